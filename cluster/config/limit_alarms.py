@@ -27,7 +27,7 @@ class LimitAlarm(Settings, frozen=True):
     """The name of a limit or of a set."""
     per: str | Annotated[list[str], msgspec.Meta(min_length=1)] | None = None
     """The attributes that identify a device; by default `web.readings.station`."""
-    lasting: str | None = None
+    lasting: str | None = None  # this and `ended_for` become the options of the same names in the `when` rule
     ended_for: str | None = None
     severity: str | None = None
 
@@ -35,8 +35,8 @@ class LimitAlarm(Settings, frozen=True):
 def with_limit_alarms(document: dict[str, Any], names: list[str], folder: Path, lines: Lines) -> dict[str, Any]:
     """Return the configuration's document with these conditions as text. Raises ConfigError."""
     source, conditions = lines.source, dict(document["conditions"])
-    given = document["web"] if isinstance(document.get("web"), dict) else {}
-    used = {key: given[key] for key in ("limits", "readings") if given.get(key) is not None}
+    web_section = document["web"] if isinstance(document.get("web"), dict) else {}
+    used = {key: web_section[key] for key in ("limits", "readings") if web_section.get(key) is not None}
     web = settings_from(used, WebSettings, source, lines, ("web",))
     if web.limits is None:
         raise ConfigError(problem_at(source, lines, ("conditions", names[0], "limit"), "needs the file web.limits"))
@@ -59,18 +59,18 @@ def with_limit_alarms(document: dict[str, Any], names: list[str], folder: Path, 
 def _family_named(name: str, limits: Limits) -> list[Limit]:
     """Return a limit with its alternatives, as the map applies them. Raises LookupError with the reason."""
     families = limits.families()
-    found = [family for family in families if any(one.name == name for one in family)]
-    found = found or [family for family in families if family[0].set == name]
-    if not found:
+    matching = [family for family in families if any(one.name == name for one in family)]
+    matching = matching or [family for family in families if family[0].set == name]
+    if not matching:
         known = ", ".join(dict.fromkeys(text for one in limits.limits for text in (one.set, one.name)))
         raise LookupError(f"web.limits has no limit or set {name!r}; it has {known}")
-    if len(found) > 1:
-        choices = ", ".join(family[0].name for family in found)
+    if len(matching) > 1:
+        choices = ", ".join(family[0].name for family in matching)
         raise LookupError(f"the set {name!r} has independent limits; write a condition for each of {choices}")
-    if found[0][0].averaging != "reading":
-        example = f"when mean({name_text(found[0][0].quantity)}, 1h) > ..."
+    if matching[0][0].averaging != "reading":
+        example = f"when mean({name_text(matching[0][0].quantity)}, 1h) > ..."
         raise LookupError(f"{name!r} is a limit for a mean, not for each reading; write a rule such as `{example}`")
-    return found[0]
+    return matching[0]
 
 
 def _outside(family: list[Limit]) -> str:
@@ -78,18 +78,20 @@ def _outside(family: list[Limit]) -> str:
 
     It must never be unknown, as `kind == "freezer"` is without `kind`, because unknown does not end an alarm.
     """
-    cases, earlier = [], list[str]()
+    cases, not_in_earlier_groups = [], list[str]()
     for limit in family:
         bounds = zip("<>", (limit.low, limit.value), strict=True)
-        beyond = " or ".join(f"{name_text(limit.quantity)} {sign} {one!r}" for sign, one in bounds if one is not None)
-        tests = [
+        beyond = " or ".join(
+            f"{name_text(limit.quantity)} {sign} {item!r}" for sign, item in bounds if item is not None
+        )
+        in_group = [
             f"{name_text(name)} in ({', '.join(text for label in sorted(labels) for text in _literals(label))})"
             for name, labels in limit.group.items()
         ]
-        other = [f"({' and '.join(tests)}) is not true"] if tests else []
-        parts = [*earlier, *(f"not {one}" for one in other)]
+        not_in_group = [f"({' and '.join(in_group)}) is not true"] if in_group else []
+        parts = [*not_in_earlier_groups, *(f"not {item}" for item in not_in_group)]
         cases.append(" and ".join([*parts, f"({beyond})"]) if parts else beyond)
-        earlier += other
+        not_in_earlier_groups += not_in_group
     return " or ".join(cases)
 
 

@@ -45,30 +45,30 @@ def config_from(
     Raises:
         ConfigError: The document is invalid. The message names the source and the key.
     """
-    other = _other_kind(document)
-    if other is not None:
-        key, text = other
+    mistaken = _other_kind(document)
+    if mistaken is not None:
+        key, text = mistaken
         raise ConfigError(problem_at(source, lines, (key,), text))
     document = _without_empty_sections(document, Config())
     conditions = document.get("conditions") if isinstance(document, dict) else None
-    for name, given in conditions.items() if isinstance(conditions, dict) else ():
-        if not isinstance(given, str):  # validated separately, because msgspec's errors omit dict keys
-            settings_from(given, ChainedCondition, source, lines, ("conditions", name))
+    for name, entry in conditions.items() if isinstance(conditions, dict) else ():
+        if not isinstance(entry, str):  # validated separately, because msgspec's errors omit dict keys
+            settings_from(entry, ChainedCondition, source, lines, ("conditions", name))
     sinks = document.get("sinks") if isinstance(document, dict) else None
-    for name, given in sinks.items() if isinstance(sinks, dict) else ():
-        settings_from(given, Sink, source, lines, ("sinks", name))
+    for name, entry in sinks.items() if isinstance(sinks, dict) else ():
+        settings_from(entry, Sink, source, lines, ("sinks", name))
     if isinstance(document, dict) and isinstance(document.get("pipeline"), dict):
         document = _with_pipeline_defaults(document, source, lines)
     config = settings_from({} if document is None else document, Config, source, lines)
-    found = [
+    errors = [
         f"{place_of(source, lines, path_of(name))}{name}: {text}" for name, text in contradictions(config, guarded)
     ]
     wrong = wrong_conditions(config) if config.conditions else ()
-    found += [problem_at(source, lines, ("conditions", name), text) for name, text in wrong]
-    found += [problem_at(source, lines, *one) for one in (wrong_sinks(config) if config.sinks else ())]
-    found += [problem_at(source, lines, *one) for one in wrong_pipeline(config)]
-    if found:
-        raise ConfigError("\n".join(found))
+    errors += [problem_at(source, lines, ("conditions", name), text) for name, text in wrong]
+    errors += [problem_at(source, lines, *error) for error in (wrong_sinks(config) if config.sinks else ())]
+    errors += [problem_at(source, lines, *error) for error in wrong_pipeline(config)]
+    if errors:
+        raise ConfigError("\n".join(errors))
     return config
 
 
@@ -147,12 +147,12 @@ def kept_directory(path: str | Path) -> Path | None:
     directory. A cluster that has its data there keeps using it.
     """
     document = read_yaml(path)
-    given = document.get("data_directory") if isinstance(document, dict) else None
-    if not isinstance(given, str) or Path(given).expanduser().is_absolute():
+    configured = document.get("data_directory") if isinstance(document, dict) else None
+    if not isinstance(configured, str) or Path(configured).expanduser().is_absolute():
         return None
-    below = Path(given).resolve()
-    beside = Path(path).absolute().parent / given
-    return below if (below / DATA_FILE).exists() and below != beside.resolve() else None
+    legacy = Path(configured).resolve()
+    beside = Path(path).absolute().parent / configured
+    return legacy if (legacy / DATA_FILE).exists() and legacy != beside.resolve() else None
 
 
 def _without_empty_sections(document: Any, defaults: Settings) -> Any:

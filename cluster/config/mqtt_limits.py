@@ -33,8 +33,8 @@ class MqttLimits(NamedTuple):
 def mqtt_limits(config: Config) -> MqttLimits:
     """Return the limits that apply to MQTT clients."""
     limits, defaults = config.client_limits, ClientLimits()
-    packet_bytes = limits.frame_bytes * 3 // 4
-    if limits.frame_bytes >= defaults.frame_bytes:
+    packet_bytes = limits.frame_bytes * 3 // 4  # base64 turns 3 bytes into 4
+    if limits.frame_bytes >= defaults.frame_bytes:  # the operator has not lowered the limit
         packet_bytes = max(packet_bytes, PACKET_BYTES)
     return MqttLimits(
         packet_bytes,

@@ -24,8 +24,9 @@ def port_collisions(config: Config, slots: Collection[int]) -> Iterator[tuple[st
     ]
     taken = [("metrics.port", metrics.host, {metrics.port})] if metrics.enabled and config.ray.address is None else []
     for name, host, first in ports:
-        if not first:
+        if not first:  # not opened (None), or any free port (0)
             continue
+        # With `shared: null`, the configured port itself is open even if no connection point has slot 0.
         numbers = {clients.port_of(first, slot) for slot in (*slots, *([0] if clients.shared is None else []))}
         key = f"{name}.port" if name in config.mqtt_listeners else name
         for other, other_host, other_numbers in taken:
@@ -50,4 +51,5 @@ def _share_an_address(one: str, other: str) -> bool:
     hosts = {one, other}
     if len(hosts) == 1 or ALL_INTERFACES in hosts or hosts in ({"localhost", "127.0.0.1"}, {"localhost", "::1"}):
         return True
+    # A wildcard address covers all hosts of its own family. Only IPv6 addresses have a colon.
     return (":" in one) == (":" in other) and not hosts.isdisjoint(("0.0.0.0", "::"))

@@ -45,7 +45,7 @@ class _Stream:
     """The send and receive state of one ordered byte stream to a peer. Its segments are numbered from 0."""
 
     slot: int
-    is_bulk: bool
+    is_bulk: bool  # whether this is the stream for session migrations
     unsent: deque[Segment] = field(default_factory=deque)
     in_flight: deque[Segment] = field(default_factory=deque)
     in_flight_bytes: int = 0
@@ -54,10 +54,7 @@ class _Stream:
     retransmit_ms: int = 0
     """When to retransmit the last segment."""
     repaired: int = 0
-    """The segment number up to which reported gaps have already been retransmitted.
-
-    It is exclusive, and is reset to 0 on a retransmission timeout.
-    """
+    """Reported gaps below this segment number have already been retransmitted. A timeout resets it to 0."""
     received: int = 0
     """The number of the next segment to deliver."""
     early: dict[int, Segment] = field(default_factory=dict)
@@ -100,6 +97,7 @@ class PeerChannel:
             stream.acknowledged += 1
             stream.in_flight_bytes -= len(stream.in_flight.popleft()[0])
             stream.retransmit_ms = self._clock.now_ms + RETRANSMIT_MS
+        # The peer lacks `missing` segments from `acknowledged` on. Send each once, however often it is reported.
         self._retransmit(stream, max(stream.acknowledged, stream.repaired), relay.acknowledged + relay.missing)
         stream.repaired = max(stream.repaired, relay.acknowledged + relay.missing)
         if relay.data and relay.number >= stream.received:
@@ -170,6 +168,7 @@ class PeerChannel:
             stream.in_flight_bytes += len(segment[0])
 
     def _probe(self, stream: _Stream) -> None:
+        """Retransmit only the last segment, so that the receiver's acknowledgement reveals any gap."""
         views = filter(None, (self._membership.view, self._membership.next))
         if stream.in_flight and any(stream.slot in view.connection_points for view in views):
             stream.retransmit_ms, stream.repaired = self._clock.now_ms + RETRANSMIT_MS, 0

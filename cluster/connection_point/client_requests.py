@@ -13,23 +13,14 @@ from cluster.wire.compression import Decompressor
 from cluster.wire.content import CONTENT
 from cluster.wire.results import KEY_PREFIX
 
-PUBLISH_US = 20
-PERMIT_US = 6
-"""The time to apply a user's permissions to one publication, in microseconds.
-
-It is charged only if the user's role restricts or sets attributes.
-"""
-BIND_US = 16
-BIND_BYTES_PER_US = 10
-"""The payload bytes per microsecond at which permissions are applied to an MQTT message.
-
-Each message also has a fixed cost of BIND_US microseconds.
-"""
-KEEP_US = 10
-"""Cost in microseconds of each publication with `valid_for`."""
+# Estimated processing times in microseconds, which are charged to `Connection.allowance` (see `clients/turns.py`).
+PUBLISH_US = 20  # per Publish frame
+PERMIT_US = 6  # per publication, if the user's role restricts or sets attributes
+BIND_US = 16  # per message with a raw payload (MQTT, links, HTTP) to which such a role is applied
+BIND_BYTES_PER_US = 10  # the speed of applying the role to that payload
+KEEP_US = 10  # per retained message
 DECOMPRESS_BYTES_PER_US = 200
-MOVE_US = 5
-"""Cost in microseconds of moving one queued notification when its subscription is paused or resumed."""
+MOVE_US = 5  # per queued notification that is moved when its subscription is paused or resumed
 
 
 class ClientRequests:
@@ -134,10 +125,10 @@ class ClientRequests:
         unsettled = 0 if session.stalled_ms is None else queue.unsettled
         if not queue.consume(count):
             raise Refusal("malformed", f"Consumed({count}) is out of range of the notifications sent")
-        if unsettled and queue.unsettled < unsettled:
+        if unsettled and queue.unsettled < unsettled:  # the client makes progress, so it is not stalled
             session.stalled_ms = None
         is_busy = queue.queued or session.subscriptions.serving or session.holds or session.rule_subscriptions
-        if is_busy or session.durable is not None or session.subscriptions.replays:
+        if is_busy or session.durable is not None or session.subscriptions.replays:  # else there is nothing to send
             self._table.touched[session.key & SESSION_MASK] = session
 
     def _request(self, connection: Connection, session: Session, frame: frames.ClientFrame) -> None:
@@ -215,7 +206,7 @@ class ClientRequests:
                 durable = session.durable
                 is_moving = durable is not None and (durable.frozen_to is not None or durable.will_hold_s)
                 if end_session and durable is not None and connection.is_mqtt and is_moving:
-                    durable.keep_for(1)
+                    durable.keep_for(1)  # expires in one second
                 elif end_session and durable is not None:
                     parts.durable_sessions.end(session)
                 connection.endpoint.close()

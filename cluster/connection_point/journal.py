@@ -254,7 +254,7 @@ class Recovered(NamedTuple):
     """The state that a connection point reads back from its database file when it starts."""
 
     sessions: list[SavedSession]
-    took: list[SaveWatermark]
+    took: list[SaveWatermark]  # the last sequence number that was received from each publisher
     retained: list[SaveRetained]
     withdrawals: list[SaveWithdrawal]
     """The records of withdrawn retained messages, from oldest to newest."""
@@ -296,11 +296,11 @@ class Journal:
         """The same for each session that has closed the gate, by the session's number."""
         self._writes: list[Write] = []
         self._changed: dict[Journalled, None] = {}  # an ordered set
-        self._changed_quietly: dict[Journalled, None] = {}
+        self._changed_quietly: dict[Journalled, None] = {}  # the changes that can wait
         self._actions: list[Callable[[], None]] = []
-        self._batches: deque[tuple[int, _Batch]] = deque()
+        self._batches: deque[tuple[int, _Batch]] = deque()  # those being written, with their numbers
         self._last = 0  # the number of the last batch passed to the shell
-        self._last_at_tick = 0
+        self._last_at_tick = 0  # `_last` at the previous tick
         self._upto = 0  # the number of the last batch on disk
         self._due: deque[Callable[[], None]] = deque()  # its callbacks that have not finished
 
@@ -425,7 +425,7 @@ class Journal:
                 touched[one] = None
             self._due.extend(batch.actions)
             while self._due:
-                self._due[0]()
+                self._due[0]()  # it stays in `_due` while it runs, which `when` relies on
                 self._due.popleft()
         if self.gate_batch:
             self.gated = {session: number for session, number in self.gated.items() if number > upto}

@@ -72,11 +72,7 @@ MQTT = "mqtt"
 
 
 class ConnectionPoint:
-    """The state machine of one connection point.
-
-    Args:
-        key: The secret key for the login `Gate`.
-    """
+    """The state machine of one connection point. `key` is the secret key for the login `Gate`."""
 
     def __init__(self, slot: int, incarnation: int, config: Config, key: bytes = b"") -> None:
         config = with_own_limits(config)
@@ -187,7 +183,7 @@ class ConnectionPoint:
                 self._tick(now_ms)
             case ClientPassable(number) if number in self._table.connections:
                 self._table.connections[number].is_passable = True
-            case ClientConnected() if event.state:
+            case ClientConnected() if event.state:  # an MQTT socket that another connection point has passed here
                 self._mqtt.adopt(event)
             case ClientConnected():
                 self._connected(event)
@@ -352,7 +348,7 @@ class ConnectionPoint:
         is_housekeeping_due = now_ms // HOUSEKEEPING_MS != former_ms // HOUSEKEEPING_MS
 
         # Clock.
-        if not former_ms:
+        if not former_ms:  # the first tick
             parts.connections.begin(now_ms)
         else:
             self._clock.time_us += 1000 * (now_ms - former_ms)

@@ -288,7 +288,8 @@ class Parts:
         sender = ConnectionSender(
             clock, membership, counters, channel, departure, release, rule_runner.lifetimes, watermarks
         )
-        self.connection_sender, departure.has_duties = sender, lambda: wills.is_busy or bool(sender.moves)
+        self.connection_sender = sender
+        departure.has_duties = lambda: wills.is_busy or bool(sender.moves)
         self.client_moves = ClientMoves(
             clock, membership, table, channel, journal, divisions, departure, release, sender
         )

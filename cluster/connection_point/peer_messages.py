@@ -161,7 +161,7 @@ class PeerMessages:
             case Relay():
                 for sender, content in parts.channel.receive(message):
                     self._relayed(sender, content)
-            case HomeFound(_, -1):
+            case HomeFound(_, -1):  # for no connection: it confirms that a session has moved here
                 parts.session_receiver.home_known(message)
             case HomeFound():
                 self.go_on_reading(parts.login.home_found(message))
@@ -195,19 +195,14 @@ class PeerMessages:
             case SessionTaken(client, same_instance):
                 # Session numbers are reused, so the whole key is compared below. The session may have ended meanwhile.
                 session = self._table.sessions.get(client & SESSION_MASK)
-                if (
-                    session is not None
-                    and slot_of(client) == self._membership.slot
-                    and session.key == client
-                    # A moving client briefly has two sessions, and closes the old one itself.
-                    and not (
-                        same_instance and (parts.client_departure.may_move(session) or self._table.is_mqtt(session))
-                    )
-                ):
-                    parts.takeovers.close_after_packets(
-                        session, partial(parts.login.take_over, session, same_instance=same_instance)
-                    )
-            case AwaitClient(client_id, instance):
+                if session is None or slot_of(client) != self._membership.slot or session.key != client:
+                    return
+                # A moving client briefly has two sessions, and closes the old one itself.
+                if same_instance and (parts.client_departure.may_move(session) or self._table.is_mqtt(session)):
+                    return
+                take_over = partial(parts.login.take_over, session, same_instance=same_instance)
+                parts.takeovers.close_after_packets(session, take_over)
+            case AwaitClient(client_id, instance):  # the client of a held will has returned
                 parts.held_wills.returned(client_id, instance)
                 parts.client_departure.schedule_check()
             case TakeoverBarrier():
@@ -364,15 +359,15 @@ class PeerMessages:
                 parts.retained.received(sender, content, leaving=parts.client_departure.moving is not None)
         parts.client_departure.schedule_check()
 
-    def _explained(self, question: Explain) -> Explained:
-        session = self._table.sessions.get(question.client & SESSION_MASK)
-        if session is not None and session.key != question.client:
+    def _explained(self, request: Explain) -> Explained:
+        session = self._table.sessions.get(request.client & SESSION_MASK)
+        if session is not None and session.key != request.client:
             session = None
         if session is not None and session.is_condition:
-            session = part_for(question, session, self._table.sessions.values(), self._clock.time_us)
+            session = part_for(request, session, self._table.sessions.values(), self._clock.time_us)
         number = None if session is None else session.connection
         connection = None if number is None else self._table.connections.get(number)
-        publisher = self._table.by_client_id.get(question.publisher)
+        publisher = self._table.by_client_id.get(request.publisher)
         pending = self._parts.changes.in_flight.__contains__
         own_form = self._parts.receive_permissions.own_form
-        return explained(question, self._recent, session, connection, publisher, pending, own_form, self._clock.time_us)
+        return explained(request, self._recent, session, connection, publisher, pending, own_form, self._clock.time_us)

@@ -52,9 +52,9 @@ _FIRST_IS_LIVE = np.arange(64) == 0
 class Connection:
     """The state of one client connection. Times in `_ms` are on the Tick clock."""
 
-    number: int
+    number: int  # negative if the client has no socket here
     endpoint: ClientEndpoint
-    since_ms: int
+    since_ms: int  # when the connection was opened
     heard_ms: int
     """When the client last sent data."""
     partial_ms: int | None = None
@@ -101,22 +101,19 @@ class Connection:
     """The next frame is blocked, for example by a recovery or by too many pending subscription changes."""
     full_ms: int | None = None
     """When the socket's write buffer filled up; None while the client keeps reading."""
-    paused: bool = False
+    paused: bool = False  # the socket is not being read
     ended: bool = False
     """The socket is closed, but the backlog is still being handled."""
     now_us: int = 0
     """When the last frames arrived, in microseconds since 1970."""
     is_translated: bool = False
     """The client has an MQTT socket here. MQTT has its own keep-alive, so the client is not pinged."""
-    checked_ms: int = 0
+    checked_ms: int = 0  # when `Connections.check` last visited it
     pongs: int = 0
     """The number of unanswered Pings."""
     pinged: int | None = None
-    """The last sequence number acknowledged to the client before the pending Ping.
-
-    The Pong proves that the client has read that acknowledgement.
-    """
-    reports_progress: bool = False
+    """The last sequence acknowledged before the pending Ping. The Pong proves that the client has read that far."""
+    reports_progress: bool = False  # whether the client answers AskProgress frames
     owes_progress: bool = False
     """Whether an AskProgress frame is unanswered."""
     traces: tuple[Trace, ...] = ()
@@ -159,7 +156,7 @@ class PendingChange:
     """A subscription change that the matchers have not confirmed."""
 
     session: int
-    request: int | None
+    request: int | None  # the client's request to answer; None if the broker made the change
     closed: int | None
     """The subscription's number, if the change removes it."""
     size: int
@@ -187,10 +184,7 @@ class ClientPublications:
     reported: int = 0
     """The last sequence sent to the client in an Acknowledged frame."""
     settled: int = 0
-    """The highest sequence number that the client is known to have seen acknowledged.
-
-    The client will not resend publications up to it.
-    """
+    """The highest sequence that the client is known to have seen acknowledged, and so will not resend."""
     awaited: int = 0
     """The last sequence whose acknowledgement must be reported without delay."""
     is_mqtt: bool = False
@@ -222,10 +216,7 @@ class ClientPublications:
     settled_in: int = 0
     """The journal batch that must be on disk before further acknowledgements."""
     claimed_in: int = 0
-    """The id of the client's latest request to replace a retained message.
-
-    The client's acknowledgements wait until that request is complete.
-    """
+    """The id of the client's latest request to replace a retained message, for which its acknowledgements wait."""
 
 
 class AskedSubscription(NamedTuple):
@@ -240,7 +231,7 @@ class AskedSubscription(NamedTuple):
 class ClientSubscriptions:
     """A client's subscriptions. The dictionaries and arrays are indexed by subscription number."""
 
-    held: HeldFilters = field(default_factory=HeldFilters)
+    held: HeldFilters = field(default_factory=HeldFilters)  # the open subscriptions, as sent to the matchers
     asked: dict[int, AskedSubscription] = field(default_factory=dict)
     """The subscriptions as the client requested them; missing for restored or migrated durable sessions."""
     closing: dict[int, int] = field(default_factory=lambda: NO_DICT)
@@ -250,10 +241,10 @@ class ClientSubscriptions:
     """The subscriptions whose filter for the matchers must be rebuilt with the user's current `permission`."""
     live: np.ndarray[Any, Any] = field(default_factory=lambda: _FIRST_IS_LIVE)
     """A mask that is False for the subscriptions whose matches must be discarded. Change it with `set_live`."""
-    closed_any: bool = False
+    closed_any: bool = False  # whether incoming matches must be checked against `live`
     closed_now: bool = False
     """Whether a subscription was closed since the last flush, so that its queued notifications must be purged."""
-    shared_any: bool = False
+    shared_any: bool = False  # whether the session has ever had a shared subscription
     serving: dict[int, Initial] = field(default_factory=dict)
     """The new subscriptions still receiving retained messages. Live notifications wait until none remain."""
     initials: dict[int, Initial] = field(default_factory=dict)
@@ -294,7 +285,7 @@ class ClientTraffic:
     rule_inputs: int = 0
     """The number of readings that the session's rules have consumed."""
     load_sample: tuple[int, float, int] | None = None
-    """(time in ms, messages, `subscription`) at the last measurement by `shedding.py`."""
+    """(time in ms, messages, `rule_inputs`) at the last measurement by `shedding.py`."""
 
 
 @dataclass(slots=True)
@@ -303,11 +294,11 @@ class Session:
 
     connection: int | None
     client_id: str
-    key: ClientKey
+    key: ClientKey  # the connection point's slot and the session's number
     instance: int
     access_point: Peer
     outbox: MemoryQueue
-    queue: SessionQueue = field(init=False)
+    queue: SessionQueue = field(init=False)  # `durable` if there is one, otherwise `outbox`
     durable: DurableSession | None = field(default=None, init=False)
     permission: Permission = EVERYTHING_ALLOWED
     guest: GuestLogin | None = None
@@ -317,28 +308,22 @@ class Session:
     subscriptions: ClientSubscriptions = field(default_factory=ClientSubscriptions)
     traffic: ClientTraffic = field(default_factory=ClientTraffic)
     holds: list[tuple[Position, list[tuple[int, int]]]] = field(default_factory=lambda: NO_LIST)
-    """The acknowledgements that are withheld from exit points because the queue is full.
-
-    Each entry is (queue position, [(exit point, token)]).
-    """
+    """The acknowledgements withheld because the queue is full, as (queue position, [(exit point, token)])."""
     stalled_ms: int | None = None
     """Since when the client has been blocking publishers without consuming anything."""
     drops_reported_ms: int | None = None
     rule_subscriptions: dict[int, RuleSubscription[Session]] = field(default_factory=dict)
     rules: SessionRules = field(default_factory=SessionRules)
-    supports_rules: bool = False
+    supports_rules: bool = False  # this and the next two are capabilities that the client declared in its Hello
     knows_shared_rules: bool = False
     knows_past: bool = False
     greeting: tuple[bool, list[tuple[int, str, str]]] | None = None
-    """The arguments of a login reply that has not been sent yet.
+    """The arguments of a login reply that has not been sent yet: (whether it resumes, the subscriptions to list).
 
     The Welcome frame waits until the login is on disk and the matchers are up to date.
     """
     awaits_takeover: bool = False
-    """Whether the login reply is waiting for an MQTT session takeover to finish.
-
-    The client's older connections must publish their wills first.
-    """
+    """Whether the login reply waits until the MQTT client's older connections have published their wills."""
     ends_with_connection: bool = False
     """Whether an MQTT client has set a session expiry interval of 0, so that its next connection starts clean."""
     context: dict[str, Scalar] = field(default_factory=dict)
@@ -355,7 +340,7 @@ class Session:
     """Whether the last in-flight notification for a migrated client has been queued here."""
     overlap: Overlap | None = None
     """The deduplication of a clean MQTT session that is moving, or that `has_arrived` lately."""
-    has_arrived: bool = False
+    has_arrived: bool = False  # a clean MQTT session has moved to here; `arrived` is about a client that has moved away
     given: list[SharedMatch] | None = None
     """What its shared subscriptions have received since the session began to move away; None unless it does."""
     awaits_socket: bool = False

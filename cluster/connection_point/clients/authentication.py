@@ -69,11 +69,9 @@ class Attempt:
 
     hello: frames.Hello = field(repr=False)
     began_ms: int
-    """When the login request arrived, on the connection point's own clock. `time_ms` is the same moment in Unix
-    time.
-    """
-    time_ms: int
-    check: Check | None = None
+    """When the login request arrived, on the connection point's own clock."""
+    time_ms: int  # the same moment in Unix time
+    check: Check | None = None  # the slow check, if the login needs one
     bye: Bye | None = None
     """The refusal to send; None while the credentials are still being checked."""
     followers: list[int] = field(default_factory=list)
@@ -124,24 +122,24 @@ class Authentication:
             _listener(connection),
         )
         time_ms = connection.now_us // 1000
-        found = self._gate.login(request, time_ms)
+        outcome = self._gate.login(request, time_ms)
         attempt = Attempt(hello, self._clock.now_ms, time_ms)
-        if isinstance(found, LoggedIn):
-            return self._entered(connection, attempt, found)
+        if isinstance(outcome, LoggedIn):
+            return self._entered(connection, attempt, outcome)
         connection.is_authenticating = True
         self._attempts[connection.number] = attempt
-        if self._is_full(found):
-            found = TOO_MANY
-        if isinstance(found, LoginRefused):
-            self._refuse(connection, attempt, found)
+        if self._is_full(outcome):
+            outcome = TOO_MANY
+        if isinstance(outcome, LoginRefused):
+            self._refuse(connection, attempt, outcome)
             return None
-        attempt.check = found
-        if isinstance(found, DirectoryCheck):
-            self._start(connection.number, found)
-        elif (first := self._same_check(found)) is not None:
+        attempt.check = outcome
+        if isinstance(outcome, DirectoryCheck):
+            self._start(connection.number, outcome)
+        elif (first := self._same_check(outcome)) is not None:
             self._follow(connection.number, first)
         else:
-            self._queued[connection.number] = found
+            self._queued[connection.number] = outcome
             self._start_queued()
         return None
 
@@ -154,8 +152,8 @@ class Authentication:
         first.followers.append(number)
 
     def _start_queued(self) -> None:
-        sharing = 1 + sum(map(self._membership.is_beside, self._membership.others))
-        while self._queued and self._running(PasswordCheck) * sharing < self.hashing_threads:
+        connection_points_here = 1 + sum(map(self._membership.is_beside, self._membership.others))
+        while self._queued and self._running(PasswordCheck) * connection_points_here < self.hashing_threads:
             check = self._queued.pop(number := next(iter(self._queued)))
             known = self._gate.cached_result(check)  # another connection point may have verified it meanwhile
             self._start(number, check if known is None else KnownResult(known))
@@ -167,12 +165,14 @@ class Authentication:
         """Return a login attempt that is already running an identical password check, or None."""
         return next((one for one in self._checking.values() if check.repeats(one.check)), None)
 
-    def _is_full(self, found: LoginRefused | Check) -> bool:
+    def _is_full(self, outcome: LoginRefused | Check) -> bool:
         """Return whether the client must retry later because too many requests to the directory are pending.
 
         This also applies to logins refused without a check. Otherwise the response would reveal which users are listed.
         """
-        is_affected = found.code == "login" if isinstance(found, LoginRefused) else isinstance(found, DirectoryCheck)
+        is_affected = (
+            outcome.code == "login" if isinstance(outcome, LoginRefused) else isinstance(outcome, DirectoryCheck)
+        )
         return is_affected and self._running(DirectoryCheck) >= DIRECTORY_CHECKS_MAX
 
     def _running(self, kind: type[Check]) -> int:
@@ -183,7 +183,7 @@ class Authentication:
         attempt = self._checking.pop(event.connection, None) or self._following.pop(event.connection)
         # The followers get the result as separate events, so that many logins do not stall the connected clients.
         self._out.extend(Authenticate(number, KnownResult(event.result)) for number in attempt.followers)
-        found = self._checked(attempt, event.result)
+        outcome = self._checked(attempt, event.result)
         if isinstance(attempt.check, PasswordCheck) and (known := self._gate.cached_result(attempt.check)):
             fingerprint = self._gate.fingerprint(attempt.check.request, known.digest)
             self._out.append(Send(COORDINATOR_PEER, PasswordsVerified([fingerprint])))
@@ -191,23 +191,23 @@ class Authentication:
         connection = self._table.connections.get(event.connection)
         if connection is None or attempt.bye is not None:
             return None  # the gate has cached the result for the client's next attempt
-        if isinstance(found, LoginRefused):
-            self._refuse(connection, attempt, found)
+        if isinstance(outcome, LoginRefused):
+            self._refuse(connection, attempt, outcome)
             return None
         del self._attempts[connection.number]
         connection.is_authenticating = False
-        return connection, self._entered(connection, attempt, found)
+        return connection, self._entered(connection, attempt, outcome)
 
     def _checked(self, attempt: Attempt, result: object) -> LoggedIn | LoginRefused:
         assert attempt.check is not None, "an attempt without a check"
         time_ms = attempt.time_ms + self._clock.now_ms - attempt.began_ms
         return self._gate.checked(attempt.check, result, time_ms)
 
-    def _entered(self, connection: Connection, attempt: Attempt, found: LoggedIn) -> frames.Hello:
+    def _entered(self, connection: Connection, attempt: Attempt, login: LoggedIn) -> frames.Hello:
         """Record the client's identity on the connection, and return its Hello without the password."""
-        connection.log_in(found, attempt.began_ms - attempt.time_ms)
-        connection.is_renamed = found.client_id != attempt.hello.client_id
-        return msgspec.structs.replace(attempt.hello, client_id=found.client_id, password="")
+        connection.log_in(login, attempt.began_ms - attempt.time_ms)
+        connection.is_renamed = login.client_id != attempt.hello.client_id
+        return msgspec.structs.replace(attempt.hello, client_id=login.client_id, password="")
 
     def renew(self, connection: Connection, token: str) -> frames.TokenRenewed:
         """Validate a new token for a connection, and return the answer."""
@@ -215,17 +215,17 @@ class Authentication:
         if connection.ends_ms is None:
             return frames.TokenRenewed(None, "this login is not by a token")
         time_ms = max(connection.now_us, self._clock.time_us) // 1000  # the frame may have waited
-        found: LoggedIn | LoginRefused = TOO_LONG
+        outcome: LoggedIn | LoginRefused = TOO_LONG
         if len(token) <= TOKEN_FRAME_BYTES:
-            found = self._gate.renew(user, token, time_ms, connection.client_name, _listener(connection))
-        if isinstance(found, LoginRefused):
+            outcome = self._gate.renew(user, token, time_ms, connection.client_name, _listener(connection))
+        if isinstance(outcome, LoginRefused):
             self._connections.refusal_log.write(
-                f"token refused: user {user!r}", connection.address, found.logged_reason
+                f"token refused: user {user!r}", connection.address, outcome.logged_reason
             )
-            return frames.TokenRenewed(connection.ends_in_ms(now_ms), found.reason)
-        assert found.ends_ms is not None, "a token without an end"
-        connection.permission, connection.guest, connection.login = found.permission, found.guest, found
-        connection.ends_ms = now_ms + found.ends_ms - time_ms
+            return frames.TokenRenewed(connection.ends_in_ms(now_ms), outcome.reason)
+        assert outcome.ends_ms is not None, "a token without an end"
+        connection.permission, connection.guest, connection.login = outcome.permission, outcome.guest, outcome
+        connection.ends_ms = now_ms + outcome.ends_ms - time_ms
         return frames.TokenRenewed(connection.ends_in_ms(now_ms))
 
     def _refuse(self, connection: Connection, attempt: Attempt, refused: LoginRefused) -> None:
@@ -242,11 +242,11 @@ class Authentication:
         for number, attempt in list(self._attempts.items()):
             late = self._clock.now_ms - attempt.began_ms >= DIRECTORY_MS
             if late and attempt.bye is None and isinstance(attempt.check, DirectoryCheck):
-                found = self._checked(attempt, DirectoryAnswer(failure=f"nothing came within {DIRECTORY_MS} ms"))
-                if isinstance(found, LoginRefused):
-                    self._refuse(self._table.connections[number], attempt, found)
+                outcome = self._checked(attempt, DirectoryAnswer(failure=f"nothing came within {DIRECTORY_MS} ms"))
+                if isinstance(outcome, LoginRefused):
+                    self._refuse(self._table.connections[number], attempt, outcome)
         for number, attempt in list(self._attempts.items()):
-            if attempt.bye is None or self._clock.now_ms - attempt.began_ms < REFUSED_MS:
+            if attempt.bye is None or self._clock.now_ms - attempt.began_ms < REFUSED_MS:  # keep the Hellos' order
                 return
             self._connections.refuse(self._table.connections[number], attempt.bye, is_logged=True)
 
@@ -280,14 +280,15 @@ class Authentication:
                 continue
             if session is not None and session.is_condition:
                 continue  # a condition's own client has no login
-            found = self.current(connection)
-            if isinstance(found, LoginRefused):
+            current = self.current(connection)
+            if isinstance(current, LoginRefused):
+                # Only a connection that has passed authentication has a login to end.
                 if session is not None or connection.asked is not None or connection.login is not None:
-                    self._connections.refuse(connection, Bye(found.code, found.reason))
-            elif found.receives != connection.permission.receives and holds_backlog(connection.client_id):
+                    self._connections.refuse(connection, Bye(current.code, current.reason))
+            elif current.receives != connection.permission.receives and holds_backlog(connection.client_id):
                 self._connections.refuse(connection, Bye("permission", "what this user may receive has changed"))
             else:
-                connection.permission = found
+                connection.permission = current
 
 
 def _listener(connection: Connection) -> str:

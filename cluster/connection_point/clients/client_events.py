@@ -43,7 +43,9 @@ class ClientEvents:
         self._clock = clock
         self._out = out
         self.queued: deque[bytes] = deque()
-        self._dropped = self._instance = self._published = self._last_us = 0
+        self._dropped = 0  # events dropped since the last `dropped` event
+        self._instance = self._published = 0  # this publisher's instance (0 until its first batch) and last sequence
+        self._last_us = 0  # the timestamp of the previous event
         self._is_in_flight = False
 
     def record(self, what: str, connection: Connection, **details: str) -> None:
@@ -54,7 +56,7 @@ class ClientEvents:
         if len(self.queued) >= QUEUED_MAX:
             self._dropped += 1
             return
-        own: dict[str, Any] = {
+        attributes: dict[str, Any] = {
             "topic": f"{CLIENT_TOPICS}{what}/{topic_of_client(session.client_id).removeprefix(OWN_TOPIC)}",
             "client_id": session.client_id,
             "user": connection.permission.user,
@@ -63,12 +65,12 @@ class ClientEvents:
             "durable": session.durable is not None,
             **{name: text[:REASON_MAX] for name, text in details.items()},
         }
-        taken = reserved_names(CLIENT_EVENTS) | own.keys()
-        own |= {name: value for name, value in connection.permission.set_values.items() if name not in taken}
+        reserved = reserved_names(CLIENT_EVENTS) | attributes.keys()
+        attributes |= {name: value for name, value in connection.permission.set_values.items() if name not in reserved}
         # The clock is estimated between reads, and can step back a little. A disconnect must not precede its connect.
         if not 0 < self._last_us - self._clock.time_us < 1_000_000:
             self._last_us = self._clock.time_us
-        self._queue(Facts(0, what, [session.client_id], self._last_us), own)
+        self._queue(Facts(0, what, [session.client_id], self._last_us), attributes)
 
     def _queue(self, facts: Facts, own: dict[str, Any]) -> None:
         attributes = fact_attributes(CLIENT_EVENTS, UNRESTRICTED, facts) | own
@@ -89,7 +91,7 @@ class ClientEvents:
             notice = {"topic": f"{CLIENT_TOPICS}dropped", "count": self._dropped}
             self._queue(Facts(0, "dropped", None, self._clock.time_us), notice)
             self._dropped = 0
-        self._instance = self._instance or max(self._clock.time_us, 1) << 11 | slot
+        self._instance = self._instance or max(self._clock.time_us, 1) << 11 | slot  # unique: a slot fits in 11 bits
         self._is_in_flight = True
         first, self._published = self._published + 1, self._published + len(batch)
         publish(self._instance, first, batch, self._acknowledged)

@@ -138,6 +138,7 @@ class Connections:
 
     def check_share(self, connection: Connection, held: int) -> None:
         """Raise Refusal if the limit is reached, and the user's `held` connections are too many for the reserve."""
+        # Count only the connections that have logged in, so neither the waiting ones nor this one.
         waiting = len(self._waiting) + (connection.number not in self._waiting)
         used, limit = max(len(self._table.connections), len(self.sockets)) - waiting, self._limits.connections
         if not may_take(connection.permission.user, limit=limit, used=used, held=held, reserve=self._reserve):
@@ -211,10 +212,7 @@ class Connections:
     def refuse(self, connection: Connection, bye: Bye, *, is_logged: bool = False) -> None:
         """Disconnect a client, and send it the reason in a Bye frame.
 
-        Its pending acknowledgements and reports of dropped notifications are sent first.
-
-        Args:
-            is_logged: The caller has already logged the reason.
+        Its pending acknowledgements and drop reports are sent first. With `is_logged`, the caller logs the reason.
         """
         if bye.code not in ROUTINE and not bye.cluster and not is_logged:
             self._log(connection, bye)
@@ -265,10 +263,7 @@ class Connections:
     # Time ---------------------------------------------------------------------------------------------------------
 
     def begin(self, now_ms: int) -> None:
-        """Set the timestamps of all open connections to now.
-
-        This is for connections that were accepted before the first Tick had set the clock.
-        """
+        """Set the timestamps of the connections that were accepted before the first Tick had set the clock."""
         for connection in self._table.connections.values():
             connection.since_ms = connection.heard_ms = now_ms
             connection.partial_ms = None if connection.partial_ms is None else now_ms
@@ -294,15 +289,15 @@ class Connections:
 
     def _stall_ms(self, session: Session) -> int:
         """Return how long a slow subscriber may block publishers before it is disconnected."""
-        own = session.permission.limits.stall_ms
-        return self._flow.stall_ms if own is None else min(own, self._flow.stall_ms)
+        role_ms = session.permission.limits.stall_ms
+        return self._flow.stall_ms if role_ms is None else min(role_ms, self._flow.stall_ms)
 
     def _ping(self, connection: Connection, session: Session) -> None:
         if connection.is_translated:
             session.publications.settled = session.publications.acknowledged  # an MQTT connection never resends a frame
             return
         if not connection.pongs and session.publications.next_sequence is not None:
-            connection.pinged = session.publications.reported
+            connection.pinged = session.publications.reported  # the Pong will prove that the client has read up to here
         connection.pongs += 1
         self._out.write(session, frames.Ping())
 
@@ -315,9 +310,7 @@ class Connections:
                 connection.pinged = None
 
     def check(self, former_ms: int) -> None:
-        """Close the connections that have timed out, and ping the others. `former_ms` is the time of the previous
-        Tick.
-        """
+        """Close the connections that have timed out, and ping the others. `former_ms` is the previous Tick's time."""
         now_ms, heartbeat_ms = self._clock.now_ms, self._timing.client_heartbeat_ms
         limits = self._limits
         self.refusal_log.tick()
@@ -331,7 +324,7 @@ class Connections:
             ping_ms = self.ping_ms if connection.endpoint.is_pinged_often else heartbeat_ms
             # The sweep does not visit a connection in every tick, so a ping is due if an interval has begun since the
             # last visit.
-            pings = now_ms // ping_ms != connection.checked_ms // ping_ms
+            is_ping_due = now_ms // ping_ms != connection.checked_ms // ping_ms
             connection.checked_ms = now_ms
             session = connection.session
             login_ms = self._mqtt_login_ms if connection.is_mqtt else limits.login_ms
@@ -363,7 +356,7 @@ class Connections:
             if bye is not None:
                 self.refuse(connection, bye)
             elif session is not None:
-                if pings:
+                if is_ping_due:
                     self._ping(connection, session)
                 # Check idle MQTT connections rarely, because they have their own keep-alive.
                 if connection.is_translated and connection.ends_ms is connection.full_ms is None and not session.holds:

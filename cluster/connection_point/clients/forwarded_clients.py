@@ -65,7 +65,7 @@ class ForwardedClients:
         self._connections = connections
         self._turns = turns
         self._last_number = -1  # never used, because HomeFound confirms a move with this number
-        self._checked: View | None = None
+        self._checked: View | None = None  # the view that `_check_view` has last handled
         self._early: list[tuple[int, FromClient]] | None = []
         """Messages that arrived before this connection point knew the users; None once it serves clients."""
         self.endpoints: dict[tuple[int, int], ForwardedEndpoint] = {}
@@ -137,7 +137,7 @@ class ForwardedClients:
 
     def _from_client(self, sender: int, message: FromClient) -> None:
         key = sender, message.client
-        if message.identity is not None:
+        if message.identity is not None:  # only a client's first message has it
             kind = ForwardedSdkEndpoint if message.is_sdk else ForwardedEndpoint
             self.endpoints[key] = kind(self, self._connections, self.new_number(), key, message.identity)
             self._connections.accept(self.endpoints[key].connection)
@@ -166,18 +166,17 @@ class ForwardedEndpoint(ClientEndpoint):
         connections: Connections,
         number: int,
         key: tuple[int, int],
-        identity: tuple[str, str, str],
+        identity: tuple[str, str, str],  # (address, certificate name, listener)
     ) -> None:
         self._owner = owner
-        self._key = key
+        self._key = key  # (the forwarder's slot, the connection's number there)
         self.connection = connections.new(number, self, *identity)
         self.connection.is_mqtt, self.connection.forwarded_by = self.IS_MQTT, key[0]
-        self.barriers, self._barrier_ms = 0, -1
+        # A barrier is a message that the forwarder echoes. The echo proves that all earlier frames have arrived.
+        self.barriers = 0  # those not yet echoed
+        self._barrier_ms = -1  # the `time_ms` of the latest barrier; -1 before the first
         self._is_starting = False
-        """Whether only an MQTT client's login frame (Hello) has been forwarded so far.
-
-        Any packets that the client sent before CONNACK come with the next frames.
-        """
+        """Whether only the Hello has been forwarded. Packets sent before CONNACK come with the next frames."""
 
     @property
     def has_unsubmitted(self) -> bool:
@@ -212,12 +211,12 @@ class ForwardedSdkEndpoint(ForwardedEndpoint):
 
     IS_MQTT = False
     is_pinged_often = True
-    _unacknowledged = 0
+    _unacknowledged = 0  # bytes received from the forwarder since the last acknowledgement
 
     def submit(self, message: FromClient, turns: Turns) -> None:
         self._unacknowledged += len(message.data)
         turns.submit(self.connection, _decode_bodies(message.data))
-        self.set_paused(self.connection.paused)
+        self.set_paused(self.connection.paused)  # acknowledges the bytes, unless the client is paused
 
     def send(self, frame: ServerFrame) -> None:
         if type(frame) is Ping:

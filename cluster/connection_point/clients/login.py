@@ -1,4 +1,9 @@
-"""Logs clients in: validates the Hello frame, locates the durable session, and closes any older connection."""
+"""Logs clients in: validates the Hello frame, locates the durable session, and closes any older connection.
+
+A login passes through `hello`, `enter`, `open` and `attach`. A durable session's *home* is the connection point that
+stores it. If the session is not here, or is *frozen* because it is moving away, `enter` asks the coordinator for the
+home, and `home_found` continues the login.
+"""
 
 from __future__ import annotations
 
@@ -115,16 +120,16 @@ class Login:
             raise Refusal("version", f"protocol version {hello.version}, this cluster speaks {frames.VERSION}")
         if not 1 <= len(hello.client_id.encode()) <= 128 or not hello.client_id.isprintable():
             raise Refusal("client_id", "a client id has 1 to 128 bytes, all printable")
-        acknowledges = hello.client_id == ACKNOWLEDGER and not hello.durable and not connection.is_mqtt
-        if hello.client_id.startswith(PUBLISHER_PREFIX) and not acknowledges:
+        is_alarm_acknowledger = hello.client_id == ACKNOWLEDGER and not hello.durable and not connection.is_mqtt
+        if hello.client_id.startswith(PUBLISHER_PREFIX) and not is_alarm_acknowledger:
             raise Refusal("client_id", f"client ids that begin with {PUBLISHER_PREFIX!r} belong to defined conditions")
         if not 0 <= hello.instance < 1 << 64:
             raise Refusal("malformed", "an instance is 0 <= instance < 2**64")
         if hello.receive_window < 1:
             raise Refusal("malformed", f"a receive window of {hello.receive_window}")
-        entered = self._authentication.authenticate(connection, hello)
-        if entered is not None:
-            self.enter(connection, entered)
+        authenticated = self._authentication.authenticate(connection, hello)
+        if authenticated is not None:
+            self.enter(connection, authenticated)
 
     def authenticated(self, event: Authenticated) -> Connection | None:
         """Continue a login after a slow credential check. Return the connection unless it is refused or closed."""
@@ -323,11 +328,7 @@ class Login:
         return self._users[user]
 
     def _check_limits(self, permission: Permission, hello: frames.Hello, *, is_new: bool) -> None:
-        """Refuse a login that exceeds the user's limit of connections or durable sessions.
-
-        Args:
-            is_new: The connection does not replace an older one with the same client id.
-        """
+        """Enforce the role's limits on connections and durable sessions. `is_new` is false for a takeover."""
         limits, user = permission.limits, permission.user
         if is_new and limits.connections is not None and self._users[user] >= limits.connections:
             reason = f"user {user!r} has {limits.connections} connections, as many as its role allows"
@@ -387,27 +388,24 @@ class Login:
         connection = self._table.connections.get(message.connection)
         hello = None if connection is None else connection.asked
         decrement(self._asking, client_id)
-        if connection is None or hello is None or hello.client_id != client_id:
-            if home == self._membership.slot:
+        own_slot = self._membership.slot
+        if connection is None or hello is None or hello.client_id != client_id:  # the client has left meanwhile
+            if home == own_slot:
                 self._not_begun(client_id)
             return None
-        if (
-            home == self._membership.slot
-            and connection.had_session_here
-            and self._resident_sessions.find(client_id) is None
-        ):
+        if home == own_slot and connection.had_session_here and self._resident_sessions.find(client_id) is None:
             self._ask(connection.number, hello)  # the answer is older than the move, and would create a second session
             return None
-        if home == self._membership.slot and self._is_frozen(client_id):
-            home, address = -1, ""
+        if home == own_slot and self._is_frozen(client_id):
+            home, address = -1, ""  # a negative home is unknown, and a home without an address is unreachable
         if self.is_shared and not self._membership.has_slot(home):
             address = ""
-        is_away = self.is_shared and home != self._membership.slot and not address
+        is_away = self.is_shared and home != own_slot and not address
         if is_away and self._clock.now_ms - connection.since_ms <= self._hold_ms and not self.is_closed:
             self._held[connection.number] = self._clock.now_ms + ASK_AGAIN_MS
             return None
         connection.asked = None
-        if home != self._membership.slot:
+        if home != own_slot:
             if address:
                 # With shared ports the frame has no address: the endpoint forwards the client, or the client retries.
                 connection.home = None if self.is_closed else home

@@ -42,11 +42,11 @@ class Referrals:
         """The client ids of all the cluster's announced sources, which include its connected links."""
         self._link = ""
         """The client id of the link that was found last, which saves a search."""
-        self._quotas: dict[str, int] = {}
-        self._until_ms = 0
+        self._quotas: dict[str, int] = {}  # how many clients may be at each partner, by URL
+        self._until_ms = 0  # when the quotas expire
         self._tickets: dict[int, str] = {}
         """The partner URL of each open ticket, by connection number."""
-        self._served: Counter[str] = Counter()
+        self._served: Counter[str] = Counter()  # the number of open tickets, by partner URL
         self._pending: dict[str, deque[int]] = {}
         """For each partner, when the referrals without a ticket stop counting."""
 

@@ -11,10 +11,7 @@ from cluster.messages import Log
 LINES_PER_S = 10
 CLIENT_LINES = 5
 PERIOD_MS = 10_000
-"""The period of the per-client log limit.
-
-Each client gets CLIENT_LINES lines per period, so that one client cannot hide the others.
-"""
+"""Each client gets CLIENT_LINES lines in this period, so that one client cannot hide the others."""
 REASON_MAX = 300
 """Maximum length of a logged reason in characters, since a reason may quote untrusted input."""
 NAME_MAX = 128
@@ -26,8 +23,8 @@ class RefusalLog:
     def __init__(self, clock: Clock, out: Output) -> None:
         self._clock = clock
         self._out = out
-        self._second_ms = self._period_ms = 0
-        self._lines = self._omitted = 0
+        self._second_ms = self._period_ms = 0  # when the current second and the current period began
+        self._lines = self._omitted = 0  # refusals in this second, and lines omitted in this period
         self._client_lines: Counter[tuple[str, str]] = Counter()
         """The lines written in this period, by client id and address."""
 

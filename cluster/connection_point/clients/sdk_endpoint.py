@@ -19,10 +19,7 @@ from cluster.wire.proxy_header import UNLISTED, begins_header
 FRAMES_PER_US = 2
 """The assumed speed of splitting received bytes into frames, used to charge a client for the processing time."""
 TLS_PREFIX = int.from_bytes(b"\x16\x03", "little")
-"""The first two bytes of a TLS handshake, used to detect a TLS client on a plain port.
-
-They are compared with the low 16 bits of what would be the frame size.
-"""
+"""The first two bytes of a TLS handshake. On a plain port, they appear as the low 16 bits of the frame size."""
 MQTT_CONNECT = re.compile(rb"\x10.{1,4}\x00(\x04MQTT|\x06MQIsdp)", re.DOTALL)
 HTTP_REQUEST = re.compile(rb"(GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) ")
 PING = encode_frame(Ping())
@@ -105,9 +102,9 @@ class ForwardingSdkEndpoint(SdkEndpoint):
         self._forwarded = forwarded
         self._hello: bytes | None = None
         """The encoded login frame, which the home needs. It has the password, so it is cleared after the login."""
-        self._home: HomeChannel | None = None
-        self._unacknowledged = 0
-        self._home_heard_ms = self._written_ms = 0
+        self._home: HomeChannel | None = None  # set while forwarding to the session's connection point (its home)
+        self._unacknowledged = 0  # forwarded bytes that the home has not acknowledged
+        self._home_heard_ms = self._written_ms = 0  # the last message from the home, and the last write to the socket
         self._pings: bytearray | None = None
         """For each unanswered Ping, oldest first, whether the home sent it.
 
@@ -124,7 +121,7 @@ class ForwardingSdkEndpoint(SdkEndpoint):
             self._log(str(error))
             self._end(Bye("too_large", str(error)))
             return
-        if self._pings:
+        if self._pings:  # forward only the Pongs that answer the home's Pings
             bodies = [body for body in bodies if not self._pings or not _is_pong(body) or self._pings.pop(0)]
         self._forward(self._home, bodies)
 
@@ -191,7 +188,7 @@ class ForwardingSdkEndpoint(SdkEndpoint):
             self._close_socket()
 
     def stalled(self, stalled_ms: int) -> None:
-        self._home_heard_ms += self._home_heard_ms and stalled_ms
+        self._home_heard_ms += self._home_heard_ms and stalled_ms  # 0 means not set, and stays 0
 
     def _tick(self) -> None:
         """Disconnect the client if its home is silent. Otherwise ping it, unless it got data in this interval."""

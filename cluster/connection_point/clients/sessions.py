@@ -47,7 +47,7 @@ class SessionFactory:
         self._ping_ms = config.client_ping_ms
         self._stores = config.output.path is not None
         self.home = None if self._stores else membership.slot
-        """The home (`Run.home`) of the MQTT connections here."""
+        """The slot that selects the exit point for the MQTT publishers here, or None; see `Run.home`."""
         self._clock = clock
         self._membership = membership
         self._table = table
@@ -71,12 +71,12 @@ class SessionFactory:
         number = self.number()
         key = client_key(self._membership.slot, number)
         session = self._table.sessions[number] = Session(
-            None,
-            hello.client_id,
-            key,
-            hello.instance,
-            _access_point(access_point_of(self._membership.view, key)),
-            self.outbox(window),
+            connection=None,
+            client_id=hello.client_id,
+            key=key,
+            instance=hello.instance,
+            access_point=_access_point(access_point_of(self._membership.view, key)),
+            outbox=self.outbox(window),
             publications=ClientPublications(key),
         )
         if hello.moving and not hello.durable:
@@ -107,23 +107,23 @@ class SessionFactory:
         self._out.write(
             session,
             frames.Welcome(
-                frames.VERSION,
-                session.key & SESSION_MASK if session.durable is None else session.durable.name,
-                self._ping_ms,
-                window,
-                window_bytes,
-                self._limits.frame_bytes if connection is None else connection.frame_bytes,
-                self._limits.attributes,
-                self._limits.string_bytes,
-                self._limits.subscriptions,
-                resumed,
-                columns.pack(columns.UINT32, sorted(session.subscriptions.held)) if resumed else b"",
-                len(listed),
-                self._stores,
-                session.durable is not None,
-                True,
-                self._flow.flight_bytes,
-                session.client_id if is_renamed else "",
+                version=frames.VERSION,
+                session=session.key & SESSION_MASK if session.durable is None else session.durable.name,
+                heartbeat_ms=self._ping_ms,
+                publish_window=window,
+                publish_window_bytes=window_bytes,
+                frame_bytes=self._limits.frame_bytes if connection is None else connection.frame_bytes,
+                attributes=self._limits.attributes,
+                string_bytes=self._limits.string_bytes,
+                subscriptions=self._limits.subscriptions,
+                resumed=resumed,
+                held=columns.pack(columns.UINT32, sorted(session.subscriptions.held)) if resumed else b"",
+                listed=len(listed),
+                stores=self._stores,
+                sets_aside=session.durable is not None,
+                judges=True,
+                flight_bytes=self._flow.flight_bytes,
+                client_id=session.client_id if is_renamed else "",
                 replaces=True,
                 context=session.context,
                 successor=None if session.rules.coming is None else session.key,
@@ -152,7 +152,7 @@ def _held_frames(listed: list[tuple[int, str, str]], frame_bytes: int) -> Iterat
     size = 0
     for one in listed:
         gathered.append(one)
-        size += len(one[1]) + 40
+        size += len(one[1]) + 40  # the filter, and an estimate for the number and the policy
         if 2 * size > frame_bytes:
             yield frames.Held(gathered)
             gathered, size = [], 0

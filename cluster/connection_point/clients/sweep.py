@@ -31,9 +31,7 @@ class Sweep(Generic[T]):
         self._visited = self._passes = 0
         self._resting: set[int] = set()
         self._waking: dict[int, list[int]] = {}
-        """The keys of idle entries, grouped by the pass that visits them next. Passes are numbered modulo
-        REST_PASSES.
-        """
+        """The keys of resting entries, by the number (modulo REST_PASSES) of the pass that visits them next."""
 
     @property
     def is_complete(self) -> bool:

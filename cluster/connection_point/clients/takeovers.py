@@ -121,7 +121,7 @@ class Takeovers:
     def received(self, barrier: TakeoverBarrier) -> None:
         """Complete the login that sent the barrier, or pass on another connection point's barrier."""
         client_id, slot = barrier.client_id, self._membership.slot
-        if barrier.visited[0] != slot:
+        if barrier.visited[0] != slot:  # the first slot is the barrier's sender
             passed = Send(COORDINATOR_PEER, TakeoverBarrier(client_id, barrier.connection, [*barrier.visited, slot]))
             self._when(
                 lambda: client_id in self._closing or self._is_in_flight(client_id),
@@ -154,8 +154,8 @@ class Takeovers:
     def _is_in_flight(self, client_id: str) -> bool:
         """Return whether a new connection of the client could overtake a will or publication of an older one."""
         view = self._membership.view
-        has_routes = view is not None and len(view.connection_points) * len(view.access_points) > 1
-        return (has_routes and client_id in self._orphaned) or self._publishers.has_pending(client_id)
+        has_several_routes = view is not None and len(view.connection_points) * len(view.access_points) > 1
+        return (has_several_routes and client_id in self._orphaned) or self._publishers.has_pending(client_id)
 
     def _delays_login(self, session: Session) -> bool:
         durable = session.durable

@@ -35,12 +35,9 @@ ROUND_US_MOST = 5000
 """Hard limit on the processing time of one scheduling round, since one frame may exceed its client's share. Clients
 that were not served go first in the next round.
 """
-FRAME_US = 5
+FRAME_US = 5  # charged for every frame
 REFILL_BELOW_US = TURN_US * 7 // 8
-"""The level below which a client's processing time budget is refilled.
-
-It is below the full budget, so that clients with little traffic rarely need a refill.
-"""
+"""An allowance is refilled only below this level, so that clients with little traffic rarely need a refill."""
 
 
 class Turns:
@@ -150,29 +147,30 @@ class Turns:
         """Start a scheduling round: refill the clients' time budgets, and handle their queued frames."""
         if not self._spent and not self._behind:
             return
-        turn = TURN_US
+        turn_us = TURN_US
         if self._behind:
-            turn = min(TURN_US, max(TURN_US_MIN, ROUND_US // len(self._behind)))
+            turn_us = min(TURN_US, max(TURN_US_MIN, ROUND_US // len(self._behind)))
         spent, self._spent = self._spent, {}
         for number, connection in spent.items():
-            connection.allowance = turn if connection.allowance >= 0 else connection.allowance + turn
+            # A debt carries over to the next round, but unused time does not.
+            connection.allowance = turn_us if connection.allowance >= 0 else connection.allowance + turn_us
             if connection.allowance < TURN_US:
                 self._spent[number] = connection
         if not self._behind:
             return
-        may_go_on = not self._membership.recovering and not self._changes.full and not self._retained.full
-        left = ROUND_US_MOST
+        may_retry = not self._membership.recovering and not self._changes.full and not self._retained.full
+        left_us = ROUND_US_MOST
         for number, connection in list(self._behind.items()):
-            if left <= 0:
+            if left_us <= 0:
                 break
-            connection.waits = connection.waits and not may_go_on
+            connection.waits = connection.waits and not may_retry
             if number in self._behind:
                 # A client that is blocked by earlier clients' requests keeps its place in the order.
                 if connection.allowance > 0 and not connection.waits:
                     del self._behind[number]
                 before = connection.allowance
                 self.work(connection)
-                left -= before - connection.allowance
+                left_us -= before - connection.allowance
         if self.has_more():
             self._out.append(Again())
 

@@ -20,11 +20,11 @@ class ClientNames:
     def __init__(self, wanted: bool) -> None:
         self._wanted = wanted
         self._names: dict[int, str] = {}
-        self._exit_points: set[Peer] = set()
-        self._new: list[tuple[int, str]] = []
+        self._exit_points: set[Peer] = set()  # those whose lane is up
+        self._new: list[tuple[int, str]] = []  # this and `_ended` are the changes since the last `flush`
         self._ended: list[int] = []
         self._queues: frozenset[int] = frozenset()
-        self._changes = 0
+        self._changes = 0  # the version of `_queues`: the value of `changes` with which it was last sent
 
     def name(self, client: int, client_id: str) -> None:
         """Register the id of a client that opens a subscription."""

@@ -49,10 +49,7 @@ class Guard:
     unanswered: int = 0
     """The number of subscription updates that the matchers have yet to confirm after a permission change."""
     stays: bool = False
-    """Whether the permission check must stay on permanently.
-
-    This is the case if a filter combined with the permission is too large for the matchers.
-    """
+    """Whether the guard is permanent, because a filter combined with the permission is too large for the matchers."""
 
     def admits(self, taken_us: int, payload: bytes) -> bool:
         """Return whether the client may receive a publication that was accepted at `taken_us`."""
@@ -65,7 +62,7 @@ class Guard:
     def admitted(self, chunk: Chunk) -> Chunk:
         """Return the notifications that the client may receive."""
         until_us, runs = self.until_us, chunk.runs
-        if min(run[2] for run in runs) > until_us:
+        if min(accepted_us for _, _, accepted_us in runs) > until_us:
             return chunk
         payloads = columns.cut(chunk.payload, columns.unpack(columns.UINT32, chunk.lengths))
         of_run = columns.unpack(columns.UINT32, chunk.run)

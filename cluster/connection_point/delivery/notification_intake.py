@@ -82,8 +82,8 @@ class NotificationIntake:
         They are acknowledged to the exit point, except those that must wait for queue space or for the disk.
         """
         run_of, sequence_of = memoryview(message.run).cast("I"), memoryview(message.sequence).cast("Q")
-        names = list(map(_without_token, message.runs))
-        is_addressed = needs_addressing(names)
+        names = list(map(_without_token, message.runs))  # (publisher, instance, time) of each run
+        is_addressed = needs_addressing(names)  # whether some runs are only for certain subscribers (`audience.py`)
         if len(run_of) >= LONG_RUN * len(names):
             duplicates = self._watermarks.take_runs(names, run_of, sequence_of)
         else:
@@ -93,7 +93,7 @@ class NotificationIntake:
         sessions, splits = self._table.sessions, SplitMessages(message.splits) if message.splits else None
         # Rules consume most readings without a result. If no publisher waits either, one sync per tick is enough.
         can_wait = message.can_wait and not self._journal.is_due
-        unstored: list[int] = []
+        unstored: list[int] = []  # the runs whose acknowledgement waits for the disk
         summaries = SummaryAudience(message, self._table.placed) if message.summaries else None
         for number, chunk, runs, chosen in shares(message, names):
             session = sessions.get(number)
@@ -107,19 +107,19 @@ class NotificationIntake:
                 # This includes runs of duplicates, whose first copies may not be on disk yet.
                 unstored += runs
             if session.subscriptions.replays:
-                own = chunk if summaries is None else summaries.addressed(session, chunk)
-                self._replays.collect(session, own, message.written)
-            repeated: Collection[int | None] = ()
+                for_replays = chunk if summaries is None else summaries.addressed(session, chunk)
+                self._replays.collect(session, for_replays, message.written)
+            repeated_splits: Collection[int | None] = ()
             if duplicates or session.durable is not None or session.subscriptions.shared_any:
                 # A duplicate is not queued, but its first copy may still be beyond the queue's limit. Acknowledging the
                 # duplicate at once would unblock the publisher too early.
-                new, waiting = self._deduplicate(session, chunk, runs, chosen, run_of, duplicates)
+                new, duplicate_runs = self._deduplicate(session, chunk, runs, chosen, run_of, duplicates)
                 if splits is not None:
-                    repeated = splits.repeated(chunk, new)
+                    repeated_splits = splits.repeated(chunk, new)
                 chunk = new
-                if waiting and not session.is_within_limit:
+                if duplicate_runs and not session.is_within_limit:
                     self._tokens.hold_until_admitted(
-                        session, session.queue.last, tokens_of(exit_point, message, waiting)
+                        session, session.queue.last, tokens_of(exit_point, message, duplicate_runs)
                     )
             if summaries is not None:
                 chunk = summaries.addressed(session, chunk)
@@ -131,7 +131,7 @@ class NotificationIntake:
                     can_wait &= session.durable is None
                     self._enqueue(session, results, exit_point, message, runs)
             if splits is not None and chunk.run and is_mqtt_subscriber(self._table, session):
-                chunk = splits.restored(session, chunk, repeated)
+                chunk = splits.restored(session, chunk, repeated_splits)
             if session.overlap is not None and chunk.run:
                 chunk = session.overlap.admit(chunk, shared_numbers(session))
             if chunk.run and (session.durable is not None or not self._writer.send_directly(session, chunk)):
@@ -173,7 +173,7 @@ class NotificationIntake:
         """
         if session.queue.frozen:
             return chunk.select(np.arange(0)), []  # the session's next home receives them too
-        if session.queue.marks is not None:
+        if session.queue.marks is not None:  # a migrated session has its own watermarks
             new = deduplication.deduplicate(session.as_durable, chunk, shared_numbers(session))
             if session.subscriptions.shared_any:
                 new = self._groups.deduplicate(session, new, None)

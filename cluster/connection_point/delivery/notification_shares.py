@@ -2,6 +2,9 @@
 
 A Deliver message contains each publication once, but each session's chunk needs its own copy. Large messages are split
 with numpy, for all sessions at once. Most messages are small and are split in plain Python.
+
+The columns are described at `Chunk`. Their items take 4 bytes, or 8 in `sequence`. In the loops below, `begin:end`
+selects one session's notifications, and `first:last` the bytes of its subscription numbers.
 """
 
 from __future__ import annotations
@@ -15,20 +18,13 @@ from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.messages import Deliver
 from cluster.wire.columns import U32, UINT32, UINT64, cut, pack, pick, u32, u64, unpack
 
-MANY = 128
-MANY_EACH = 4
-"""The minimum average number of notifications per session for splitting a message with numpy.
-
-The message must also have at least MANY notifications in total.
-"""
-_FIRST_RUN = bytes(4)
+MANY = 128  # numpy is used from this many notifications in a message,
+MANY_EACH = 4  # if the average session also has this many
+_FIRST_RUN = bytes(4)  # the `run` column of a single notification
 
 Names = list[tuple[str, int, int]]
 SessionShare = tuple[int, Chunk, list[int], Sequence[int]]
-"""One session's part of a Deliver message.
-
-The fields are (session number, notifications, indexes of their runs, indexes of their publications).
-"""
+"""(session number, its notifications, the indexes in the Deliver message of their runs, and of their publications)."""
 
 
 def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:
@@ -50,7 +46,7 @@ def _whole(message: Deliver, names: Names) -> Iterator[SessionShare]:
     count, size = len(sessions), len(message.run)
     matches, numbers = message.matches[:size], message.numbers[: len(message.numbers) // count]
     chunks: Iterator[Chunk]
-    if matches * count == message.matches and numbers * count == message.numbers:
+    if matches * count == message.matches and numbers * count == message.numbers:  # all sessions' chunks are equal
         chunks = repeat(Chunk(names, message.run, message.sequence, message.lengths, matches, numbers, message.payload))
     else:
         chunks = _whole_chunks(message, names)
@@ -89,26 +85,26 @@ def _few(message: Deliver, names: Names) -> Iterator[SessionShare]:
         if count == 1:
             # Most shares have one notification. This is the general case below without building lists.
             place = chosen[0]
-            used = [run_of[place]]
+            used_runs = [run_of[place]]
             sequence, length = message.sequence[8 * place : 8 * place + 8], message.lengths[4 * place : 4 * place + 4]
-            chunk = Chunk([names[used[0]]], _FIRST_RUN, sequence, length, *hits, payloads[place])
+            chunk = Chunk([names[used_runs[0]]], _FIRST_RUN, sequence, length, *hits, payloads[place])
         else:
             runs = [run_of[place] for place in chosen]
-            used = [0]
+            used_runs = [0]
             if len(names) > 1:
                 # A chunk lists only its own runs, renumbered from 0 in their original order.
-                used = sorted(set(runs))
-                own = {run: place for place, run in enumerate(used)}
-                runs = [own[run] for run in runs]
+                used_runs = sorted(set(runs))
+                renumbered = {run: place for place, run in enumerate(used_runs)}
+                runs = [renumbered[run] for run in runs]
             chunk = Chunk(
-                [names[run] for run in used],
+                [names[run] for run in used_runs],
                 pack(UINT32, runs),
                 pack(UINT64, [sequence_of[place] for place in chosen]),
                 pack(UINT32, [lengths[place] for place in chosen]),
                 *hits,
                 b"".join([payloads[place] for place in chosen]),
             )
-        yield number, chunk, used, chosen
+        yield number, chunk, used_runs, chosen
         begin, first = end, last
 
 
@@ -122,24 +118,24 @@ def _many(message: Deliver, names: Names) -> Iterator[SessionShare]:
     lengths = u32(message.lengths).take(publication).tobytes()
     payloads = pick(message.payload, message.lengths, publication)
     if len(names) == 1:
-        run, used, run_bounds = bytes(len(lengths)), [0] * len(hits), list(range(len(bounds)))
+        run, used_runs, run_bounds = bytes(len(lengths)), [0] * len(hits), list(range(len(bounds)))
     else:
         # A chunk lists only its own runs, renumbered from 0 in their original order.
         run_of = u32(message.run).take(publication)
-        is_new = np.empty(len(run_of), np.bool_)
-        is_new[1:] = run_of[1:] != run_of[:-1]
-        is_new[begins] = True
-        ranks = is_new.cumsum(dtype=U32)
+        starts_run = np.empty(len(run_of), np.bool_)
+        starts_run[1:] = run_of[1:] != run_of[:-1]
+        starts_run[begins] = True
+        ranks = starts_run.cumsum(dtype=U32)  # each notification's position in `used_runs`, from 1
         firsts = ranks[begins]
-        run, used = (ranks - firsts.repeat(u32(message.notifications))).tobytes(), run_of[is_new].tolist()
-        run_bounds = [*(firsts - 1).tolist(), len(used)]
+        run, used_runs = (ranks - firsts.repeat(u32(message.notifications))).tobytes(), run_of[starts_run].tolist()
+        run_bounds = [*(firsts - 1).tolist(), len(used_runs)]
     places = memoryview(message.publication).cast("I")
     begin = first = 0
     for at, (number, end) in enumerate(zip(unpack(UINT32, message.sessions), bounds[1:], strict=True)):
         last = first + 4 * hits[at]
-        own = used[run_bounds[at] : run_bounds[at + 1]]
+        session_runs = used_runs[run_bounds[at] : run_bounds[at + 1]]
         chunk = Chunk(
-            names if len(names) == 1 else [names[one] for one in own],
+            names if len(names) == 1 else [names[one] for one in session_runs],
             run[4 * begin : 4 * end],
             sequence[8 * begin : 8 * end],
             lengths[4 * begin : 4 * end],
@@ -147,5 +143,5 @@ def _many(message: Deliver, names: Names) -> Iterator[SessionShare]:
             message.numbers[first:last],
             b"".join(payloads[begin:end]),
         )
-        yield number, chunk, own, places[begin:end]
+        yield number, chunk, session_runs, places[begin:end]
         begin, first = end, last

@@ -87,7 +87,7 @@ class NotificationWriter:
             or not connection.endpoint.send_unacknowledged(chunk.payload, chunk.matches, chunk.numbers)
         ):
             return False
-        count = len(chunk.run) >> 2
+        count = len(chunk.run) >> 2  # `len(chunk)`, without the call
         self._sent_directly[number] = size
         self._counters["notifications"] += count
         self._counters["mqtt_messages"] += count
@@ -128,10 +128,10 @@ class NotificationWriter:
                 self._flush_durable(session, session.durable)
                 continue
             assert session.connection is not None, f"{session.client_id} is not connected"
-            readable = self._table.connections[session.connection].full_ms is None and session.greeting is None
-            if subscriptions.serving and readable:
+            can_send = self._table.connections[session.connection].full_ms is None and session.greeting is None
+            if subscriptions.serving and can_send:  # retained messages precede the live ones
                 self._initial_delivery.give(number, session)
-            if readable and not subscriptions.serving:
+            if can_send and not subscriptions.serving:
                 chunks = session.outbox.take()
                 if chunks:
                     self._drop_reports.send(session)
@@ -146,8 +146,9 @@ class NotificationWriter:
                 continue
             if session.holds:
                 self._tokens.release(session)
-            has_all = session.arrived and not (session.outbox.queued or session.holds or subscriptions.serving)
-            if has_all and self._rule_moves.hand_over(session):
+            # A client that has connected elsewhere (`arrived`) is disconnected here once its queue is drained.
+            is_drained = session.arrived and not (session.outbox.queued or session.holds or subscriptions.serving)
+            if is_drained and self._rule_moves.hand_over(session):
                 bye = Bye("moved", "all that was underway has come")
                 self._connections.refuse(self._table.connections[session.connection], bye)
 
@@ -168,16 +169,14 @@ class NotificationWriter:
         if session.subscriptions.serving:
             self._initial_delivery.queue(durable.number, session, durable)
         connection = None if session.connection is None else self._table.connections[session.connection]
-        if (
-            connection is not None
-            and session.greeting is None
-            and connection.full_ms is connection.suspended_ms is None
-        ):
+        is_welcomed = session.greeting is None
+        if connection is not None and is_welcomed and connection.full_ms is None and connection.suspended_ms is None:
             for batch in durable.take(session.guard):
                 count, first = len(batch.entries), batch.entries[0]
                 self._counters["notifications"] += count
                 self._counters["mqtt_messages"] += count * connection.is_mqtt
                 session.traffic.durable_sent += count
+                # One notification needs no frame, unless it is a redelivery, a retained message or a rule's result.
                 is_single = count == 1 and not (batch.again[0] or first.given or first.facts)
                 if not (is_single and connection.endpoint.send_single(first.position, first.payload, first.numbers)):
                     self._counters["redelivered"] += sum(batch.again)

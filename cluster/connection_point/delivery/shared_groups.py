@@ -83,10 +83,10 @@ def group_member(session: Session, number: int) -> GroupMember | None:
     held = session.subscription_texts.get(number)
     if held is None:
         return None
-    if (buckets := buckets_in(held.policy)) is not None:
+    if (buckets := buckets_in(held.policy)) is not None:  # one part of a divided condition (`conditions/parts.py`)
         rule = read_subscription(held.filter, WIDEST_LIMITS)[1]
         assert rule is not None, "a condition has a rule"
-        return GroupMember(0, 0, True, per=str(rule.per), buckets=buckets)
+        return GroupMember(group=0, name=0, is_connected=True, per=str(rule.per), buckets=buckets)
     if not held.policy.startswith(SHARED_POLICY):
         return None
     session.subscriptions.shared_any = True
@@ -119,9 +119,8 @@ class GroupDeliveries:
     """
 
     def __init__(self) -> None:
-        self._given: OrderedDict[tuple[int, str, int, int], None] = (
-            OrderedDict()
-        )  # group, publisher, instance, sequence
+        self._given: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
+        """The recent deliveries as (group, publisher, instance, sequence), oldest first."""
 
     def deduplicate(self, session: Session, chunk: Chunk, came_before: list[bool] | None) -> Chunk:
         """Remove duplicate notifications, tracking each shared subscription group separately.
@@ -132,9 +131,9 @@ class GroupDeliveries:
         keep = []
         # The copy of a moving session is dropped if the move is cancelled, so the group cannot count on it.
         is_copy = session.awaits_socket if session.durable is None else session.durable.arriving is not None
-        for row, match in matches_of(chunk):
+        for row, match in matches_of(chunk):  # a match is (subscription number, publisher, instance, sequence)
             held = session.subscriptions.held.get(match[0])
-            if held is None or held.member is None:
+            if held is None or held.member is None:  # not a shared subscription
                 keep.append(came_before is None or not came_before[row])
                 continue
             key = held.member.group, *match[1:]

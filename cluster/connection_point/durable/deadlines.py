@@ -30,7 +30,7 @@ class Deadlines:
         self._sweep = Sweep(table.sessions, PASS_MS)
         self._watched: dict[int, DurableSession] = {}
         self._selected: dict[int, DurableSession] = {}
-        self._looked_ms = 0
+        self._looked_ms = 0  # when `expired` last checked the sessions
 
     def watch(self, session: DurableSession) -> None:
         """Check a session in the next second, because it has gone offline, or was restored or moved here."""
@@ -61,7 +61,7 @@ class Deadlines:
         self._looked_ms = now_ms
         out = []
         for session in self:
-            if session.window or session.frozen_to is not None:
+            if session.window or session.frozen_to is not None:  # connected, or moving away
                 continue
             if session.is_known_here and session.has_lost_owner(gate):
                 out.append(session)
@@ -73,7 +73,7 @@ class Deadlines:
 
 
 def _is_near(session: DurableSession, now_ms: int) -> bool:
-    if session.window:
+    if session.window:  # connected
         return False
     delay_s, state = session.expires_s, session.mqtt
     if state is not None and state.will is not None:

@@ -7,10 +7,7 @@ from collections.abc import Collection, Iterable
 from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.session import DurableSession
-from cluster.connection_point.journal import (
-    ForgetMarks,
-    SaveMark,
-)
+from cluster.connection_point.journal import ForgetMarks, SaveMark
 from cluster.wire import columns
 
 

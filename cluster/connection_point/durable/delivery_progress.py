@@ -31,7 +31,7 @@ The backoff starts with the second refusal. 20 deliveries take 10 minutes.
 class Freed(msgspec.Struct, frozen=True):
     """The receive window capacity that a client regains once a batch of journal writes is on disk."""
 
-    connection: int
+    connection: int  # the value of `DeliveryProgress._connection` when the capacity was freed
     slots: int
     """The number of window slots that become free."""
     size: int
@@ -57,7 +57,7 @@ class DeliveryProgress:
         self.flow = flow
         # Reserve half of each frame for the names of its runs, which is enough for the worst case.
         self._frame_bytes = frame_bytes // 2
-        self.window = 0
+        self.window = 0  # the client's receive window in notifications; 0 while it is disconnected
         self.is_open = False
         """Whether the connection is recorded on disk, so that notifications may be sent."""
         self.sent = 0
@@ -145,16 +145,16 @@ class DeliveryProgress:
         queue = self._queue
         end = min(queue.stored, end)
         # Every gap in the acknowledgements is stored. At the limit only redeliveries go out, since they close gaps.
-        gaps = queue.settled.below(self.sent) >= self._config.unsettled_ranges
+        has_too_many_gaps = queue.settled.below(self.sent) >= self._config.unsettled_ranges
         while self.ready and self._used < self.window:
             position = self.ready[0]
             entry = queue.entries.get(position)
             if entry is None:  # acknowledged or removed since it was queued for sending
                 self.ready.popleft()
                 continue
-            new = position > self.sent
+            is_first_send = position > self.sent
             # Only what is on disk is sent. Stop instead of skipping, to keep the order.
-            if position > end or position in queue.unstored or (new and gaps):
+            if position > end or position in queue.unstored or (is_first_send and has_too_many_gaps):
                 break
             if self.flight and self._used_bytes >= self.flow.flight_bytes:
                 break
@@ -170,7 +170,7 @@ class DeliveryProgress:
             self._used_bytes += cost
             self.flight = self.flight or {}
             self.flight[position] = cost
-            if new:
+            if is_first_send:
                 self.sent = position
             # A rule's results and publications need different kinds of frame.
             if entries and (size + cost > self._frame_bytes or (entry.facts is None) != (entries[0].facts is None)):
@@ -278,8 +278,9 @@ def _admits(guard: Guard, entry: OwedNotification) -> bool:
     A rule's result derives from many readings that can no longer be tested. It passes if the user's permission is
     unchanged since the rule emitted it, or if the publication that it carries is permitted.
     """
+    publisher, _, accepted_us = entry.run
     if entry.facts is None:
-        return guard.admits(entry.run[2], entry.payload)
+        return guard.admits(accepted_us, entry.payload)
     if entry.told_under == fingerprint(guard.permission.receives) or entry.facts.what in ("restarted", "ended"):
         return True
-    return bool(entry.run[0]) and guard.permission.admits(entry.payload)
+    return bool(publisher) and guard.permission.admits(entry.payload)

@@ -112,18 +112,18 @@ class DurableSessions:
     def detached(self, durable: DurableSession, access_point: Peer) -> Session:
         """Create and register the `Session` of a durable session that has no connection."""
         session = self._table.sessions[durable.number] = Session(
-            None,
-            durable.client_id,
-            client_key(self._membership.slot, durable.number),
-            durable.instance,
-            access_point,
-            NO_OUTBOX,
+            connection=None,
+            client_id=durable.client_id,
+            key=client_key(self._membership.slot, durable.number),
+            instance=durable.instance,
+            access_point=access_point,
+            outbox=NO_OUTBOX,
         )
         session.make_durable(durable)
         texts = {number: held.filter for number, held in durable.subscriptions.items()}
         if any(map(names_in, texts.values())):
             session.context_filters = ContextFilters.restored(durable.context, durable.share_context_retained(), texts)
-        for number in {0, *texts}:
+        for number in {0, *texts}:  # number 0 is live by default, so it must always be set
             session.subscriptions.set_live(number, number in texts)
         session.subscriptions.closed_any = True  # matches for a subscription that was closed earlier may still arrive
         return session
@@ -150,7 +150,7 @@ class DurableSessions:
         resumed = durable is not None
         listed: list[tuple[int, str, str]] = []
         if durable is None:
-            session = self._sessions.new(hello, 1)
+            session = self._sessions.new(hello, 1)  # `make_durable` replaces the queue that has this window
             durable = self._resident_sessions.open(session.key & SESSION_MASK, hello.client_id)
             session.make_durable(durable)
         else:
@@ -159,7 +159,7 @@ class DurableSessions:
             if durable.mqtt is not None:
                 self._mqtt_sessions.count_return(durable.will_hold_s)
                 durable.mqtt.returned(hello.instance)
-            if hello.session != durable.name:
+            if hello.session != durable.name:  # the client does not know this session's subscriptions
                 listed = [(number, held.filter, held.policy) for number, held in sorted(durable.subscriptions.items())]
         number = self._sessions.number()
         session.publications.key = client_key(self._membership.slot, number)

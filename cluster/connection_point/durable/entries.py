@@ -10,10 +10,7 @@ from cluster.wire import columns
 from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify
 
 ENTRY_BYTES = 64
-"""The approximate overhead per queued notification, in bytes.
-
-It excludes the payload and the subscription numbers, and counts twice for a rule's result.
-"""
+"""The approximate bytes per queued notification besides its payload and numbers. A rule's result counts twice."""
 
 RunKey = tuple[str, int, int]
 """A notification's origin: (publisher, instance, time of acceptance in microseconds since 1970)."""
@@ -40,10 +37,10 @@ decode_entries = msgspec.msgpack.Decoder(list[StoredNotification]).decode
 class OwedNotification:
     """An unacknowledged notification in a durable session's queue."""
 
-    position: int
+    position: int  # in the session's queue; 0 until it is pushed
     run: RunKey
     sequence: int
-    numbers: bytes
+    numbers: bytes  # the matching subscriptions, as a column of uint32
     payload: bytes
     blocks: bool
     """Whether this notification applies backpressure to its publisher while it exceeds the queue's limit."""
@@ -89,6 +86,7 @@ class NotifyBatch(msgspec.Struct, frozen=True):
     def frame(self) -> Notify:
         runs: dict[RunKey, int] = {}
         run = [runs.setdefault(entry.run, len(runs)) for entry in self.entries]
+        flags = [REDELIVERED * again | GIVEN * one.given for again, one in zip(self.again, self.entries, strict=True)]
         return Notify(
             list(runs),
             columns.pack(columns.UINT32, run),
@@ -98,11 +96,6 @@ class NotifyBatch(msgspec.Struct, frozen=True):
             b"".join([entry.numbers for entry in self.entries]),
             b"".join([entry.payload for entry in self.entries]),
             columns.pack(columns.UINT64, [entry.position for entry in self.entries]),
-            bytes(
-                [
-                    REDELIVERED * again | GIVEN * entry.given
-                    for again, entry in zip(self.again, self.entries, strict=True)
-                ]
-            ),
+            bytes(flags),
             [entry.facts for entry in self.entries if entry.facts is not None],
         )

@@ -1,4 +1,4 @@
-"""Deduplicates publications for a durable session that has moved to another connection point.
+"""Deduplicates publications for a durable session that has moved from one connection point (*home*) to another.
 
 Other sessions rely on the connection point's watermarks (`delivery/notification_intake.py`), because a publication
 reaches all sessions of a connection point at once. That does not hold for a session that has moved. A publication that
@@ -72,7 +72,7 @@ class SessionMarks(Watermarks):
         """
         runs = map(chunk.runs.__getitem__, columns.unpack(columns.UINT32, chunk.run))
         duplicates = self.take(runs, columns.unpack(columns.UINT64, chunk.sequence))
-        if duplicates and shared:
+        if duplicates and shared:  # decide for each match, whose first item is the subscription number
             kept = [
                 one not in self.given if one[0] in shared else at not in duplicates for at, one in matches_of(chunk)
             ]

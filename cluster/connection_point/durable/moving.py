@@ -1,4 +1,4 @@
-"""The steps that move a durable session to another connection point. `migration/` decides when to take them.
+"""The steps that move a durable session to another connection point, its new *home*. `migration/` times them.
 
 First the new home also registers the session's subscriptions, and queues their matches at much higher positions
 (`arrive`). Then the former home stops accepting notifications for the session (`freeze`) and sends its state
@@ -13,9 +13,7 @@ import msgspec
 
 from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.deduplication import mark
-from cluster.connection_point.durable.entries import (
-    StoredNotification,
-)
+from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.reservations import RESERVED
 from cluster.connection_point.durable.restoring import resume_retained
@@ -121,8 +119,9 @@ def take_over(
         numbers = columns.unpack(columns.UINT32, entry.numbers)
         origin = entry.run[:2]
         if former_marks.get(origin, 0) >= entry.sequence:
+            # The former home has received it. Keep only the shared subscriptions that did not get it there.
             remaining = [one for one in numbers if one in shared and (one, *origin, entry.sequence) not in given]
-        else:
+        else:  # leave out the subscriptions that have already received it as a retained message
             remaining = [
                 number
                 for number in numbers

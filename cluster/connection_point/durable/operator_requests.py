@@ -100,4 +100,5 @@ def _end_sink_sessions(
     for one in idle:
         sessions.end(table.sessions[one.number])
     outcome = {"ended": ended, "busy": len(removed) - len(idle)}
+    # Reply once the deletions are on disk. Batch 0 always is, so without deletions the reply is immediate.
     resident.journal.when(resident.journal.gate_batch if idle else 0, lambda: reply(outcome))

@@ -85,6 +85,7 @@ class PausedQueue:
         self.again.discard(index)
         self.bytes -= entry.size
         self._usage.add(-entry.size)
+        # The disk can delete only a prefix: all entries before the oldest remaining one.
         self._gone = max(self._gone, index if not self.entries else next(iter(self.entries)) - 1)
         return entry
 
@@ -101,7 +102,7 @@ class PausedQueue:
             or self.bytes + size > config.queue_bytes
             or not self._usage.fits(0, config.total_bytes)
         ):
-            if self._usage.held <= self._usage.carried:
+            if self._usage.held <= self._usage.carried:  # all of it is exempt after a migration (`SessionUsage`)
                 return
             if self._closed:
                 self._drop_closed()
@@ -155,7 +156,7 @@ class PausedQueue:
             self._gone = 0
         fresh, self._fresh = [index for index in self._fresh if index in self.entries], []
         begin = 0
-        for end in range(1, len(fresh) + 1):
+        for end in range(1, len(fresh) + 1):  # one segment per range of consecutive numbers
             if end < len(fresh) and fresh[end] == fresh[end - 1] + 1:
                 continue
             segment = [self.entries[index].to_store(again=index in self.again) for index in fresh[begin:end]]

@@ -29,6 +29,7 @@ class SharedUsage:
 
     def __init__(self) -> None:
         self.bytes = 0
+        # the bytes of each holder of a fair share, usually a user (`sharer_of`)
         self.by_sharer: Counter[str] = Counter()
         self.carried = 0
         """The bytes that are exempt from the limits because of a migration. The other counts exclude them."""
@@ -49,8 +50,8 @@ class SessionUsage:
     def __init__(self, usage: SharedUsage, client_id: str) -> None:
         self._usage = usage
         self._sharer = sharer_of(client_id)
-        self.is_owned = False
-        self.held = 0
+        self.is_owned = False  # whether the session has ever belonged to a user
+        self.held = 0  # all bytes of the session, including the carried ones
         self.carried = 0
         """The session drops nothing while it holds at most this many bytes."""
         self.saved = 0
@@ -101,7 +102,7 @@ class UnsettledQueue:
         self.entries: OrderedDict[int, OwedNotification] = OrderedDict()
         """The notifications in ascending position order."""
         self.bytes = 0
-        self.next = 1
+        self.next = 1  # the position to assign next
         self.stored = 0
         """All positions up to this one are on disk, except those in `unstored`."""
         self.unstored: set[int] = NO_SET
@@ -112,7 +113,7 @@ class UnsettledQueue:
         """All notifications up to this position are acknowledged or removed, and deleted from disk."""
         self._fresh: list[OwedNotification] = NO_LIST
         """The notifications that have not been passed to the journal yet."""
-        self._count = self._ends = 0
+        self._count = self._ends = 0  # the notifications and the bytes ever appended, for `extent`
 
     def __len__(self) -> int:
         return len(self.entries)
@@ -282,23 +283,24 @@ class UnsettledQueue:
             following: The next position that the former home would have assigned.
             settled: The ranges above `upto` that were settled there.
         """
-        own = list(self.entries.values())
-        first = own[0].position if own else self.next
-        begin = min((first, *(one for one, _ in self.settled.pairs())))
-        assert following <= begin, "the former home has given positions of this one"
+        queued_here = list(self.entries.values())
+        first = queued_here[0].position if queued_here else self.next
+        first_used_here = min((first, *(one for one, _ in self.settled.pairs())))
+        assert following <= first_used_here, "the former home has given positions of this one"
         self.discarded = upto
         self.settled.forget(upto)
         self.entries.clear()
         for position, one in entries:
             self.add(OwedNotification.stored(position, one))
-        mine, self.settled = self.settled.pairs(), Ranges()
-        for low, high in (*settled, (following, begin - 1), *mine):
+        settled_here, self.settled = self.settled.pairs(), Ranges()
+        # The unused positions between the two connection points' ranges count as settled.
+        for low, high in (*settled, (following, first_used_here - 1), *settled_here):
             if low <= high and high > upto:
                 self.settled.add_all(max(low, upto + 1), high)
-        self.add_unstored(entry.position for entry in self._fresh if entry.position < begin)
-        for entry in own:
+        self.add_unstored(entry.position for entry in self._fresh if entry.position < first_used_here)
+        for entry in queued_here:
             self._append(entry, entry.size)
-        return own
+        return queued_here
 
     def check(self) -> None:
         assert self.bytes == sum(entry.size for entry in self.entries.values())

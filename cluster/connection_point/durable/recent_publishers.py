@@ -44,7 +44,7 @@ class RecentPublishers:
     def __init__(self) -> None:
         self.digests: bytes | None = b""
         """The joined digests of both periods, or None if any publisher may be a recent one."""
-        self._current: bytes | None = b""
+        self._current: bytes | None = b""  # the same for the current period alone
         self.since_ms: int | None = None
         """When the current period started; None until the next tick."""
 

@@ -29,10 +29,7 @@ from cluster.wire import columns
 RESERVED = 1 << 32
 """The number of queue positions reserved for a new subscription's retained messages: more than can exist."""
 AHEAD = 512
-"""How many retained messages may be queued ahead of sending, even if the queue is over half full.
-
-This applies only while the client is connected.
-"""
+"""How many unsent retained messages a connected client may have queued, even if its queue is over half full."""
 
 SavedRange = tuple[int, int, int, Key | None]
 """A saved range of reserved queue positions: (subscription, next position, last position, last publication's key)."""
@@ -191,6 +188,7 @@ class Reservations:
                     initial.came_live(entry.run[:2], entry.sequence)
         for number in closed:
             self.close(number)
+        # restore what was sent as retained, so that it is not repeated live
         for number in {number for number, *_ in given}:
             resumed = self.initials.get(number)
             if resumed is None:

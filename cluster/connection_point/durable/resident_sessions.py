@@ -29,8 +29,8 @@ class ResidentSessions:
         self._config = config
         self._sessions: dict[str, DurableSession] = {}
         self._arriving: dict[str, DurableSession] = {}
-        self._by_owner: Counter[str] = Counter()
-        self._by_sharer: Counter[str] = Counter()
+        self._by_owner: Counter[str] = Counter()  # sessions by user, for the role's limit
+        self._by_sharer: Counter[str] = Counter()  # sessions by `sharer_of`, for fair shares of the reserve
 
     def __len__(self) -> int:
         return len(self._sessions)

@@ -4,19 +4,12 @@ from __future__ import annotations
 
 from cluster.config import Durable, Flow
 from cluster.connection_point.delivery.queue.interface import HeldSubscription
-from cluster.connection_point.durable.entries import (
-    OwedNotification,
-    decode_entries,
-)
+from cluster.connection_point.durable.entries import OwedNotification, decode_entries
 from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.queue import SharedUsage
 from cluster.connection_point.durable.session import CARRIED, DurableSession
 from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
-from cluster.connection_point.journal import (
-    ASIDE,
-    Journal,
-    SavedSession,
-)
+from cluster.connection_point.journal import ASIDE, Journal, SavedSession
 from cluster.helpers.empty import NO_DICT
 from cluster.wire.sequences import Ranges
 
@@ -47,6 +40,7 @@ def restore_session(
     session.losses.unreported = state.unreported or NO_DICT
     for held in saved.subscriptions:
         session.subscriptions[held.number] = HeldSubscription(held.filter, held.policy, held.normal_form)
+    # Segments from position ASIDE on belong to paused subscriptions (`paused_queue.py`).
     aside = [(first, decode_entries(encoded)) for first, _, encoded in saved.segments if first >= ASIDE]
     if state.has_set_aside or state.aside or aside:
         session.enable_pausing().has_set_aside = state.has_set_aside
@@ -68,12 +62,14 @@ def restore_session(
     session.settlement.only(session.redelivered_for)
     # `only` has settled the notifications of closed subscriptions, but the client may still acknowledge them.
     progress.sent = max((session.state(session.upto).sent, *progress.deliveries))
-    earliest = session.reservations.first
-    last = queue.stored if earliest is None else earliest[1].last
+    reservation = session.reservations.first
+    last_sendable = (
+        queue.stored if reservation is None else reservation[1].last
+    )  # nothing behind a reservation was sent
     # Drops at the quota do not wait for the disk, so the client may be further than one window into this queue.
-    progress.inherited = last
-    if state.window:
-        maybe_sent = [position for position in queue.entries if position <= last]
+    progress.inherited = last_sendable
+    if state.window:  # the client was connected, so one window of notifications may have been in flight
+        maybe_sent = [position for position in queue.entries if position <= last_sendable]
         session.settlement.unacknowledged(maybe_sent[: state.window])
         session.save()
     return session

@@ -17,10 +17,7 @@ from cluster.connection_point.delivery.guard import Guard, fingerprint
 from cluster.connection_point.delivery.queue.interface import HeldSubscription, SessionQueue
 from cluster.connection_point.delivery.queue.outbox import Chunk, Position
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress, Freed
-from cluster.connection_point.durable.entries import (
-    NotifyBatch,
-    OwedNotification,
-)
+from cluster.connection_point.durable.entries import NotifyBatch, OwedNotification
 from cluster.connection_point.durable.losses import Losses
 from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.paused_queue import PausedQueue
@@ -69,7 +66,7 @@ class _Receipt(msgspec.Struct, frozen=True):
 
 def _rows(chunk: Chunk) -> Iterable[tuple[int, int, bytes, bytes, Facts | None]]:
     """Return the run, sequence, subscription numbers, payload and rule result of each notification."""
-    if len(chunk.run) == 4 and len(chunk.runs) == 1 and not chunk.facts:
+    if len(chunk.run) == 4 and len(chunk.runs) == 1 and not chunk.facts:  # the fast path for one notification
         return ((0, int.from_bytes(chunk.sequence, "little"), chunk.numbers, chunk.payload, None),)
     return zip(
         columns.unpack(columns.UINT32, chunk.run),
@@ -86,7 +83,7 @@ class DurableSession(SessionQueue):
 
     Args:
         number: Identifies the session at this connection point. It is never reused.
-        usage: The byte count that all durable sessions of the connection point usage.
+        usage: The byte count that all durable sessions of the connection point share.
         frame_bytes: The maximum size of a Notify frame.
     """
 
@@ -122,7 +119,7 @@ class DurableSession(SessionQueue):
         """False after a migration, until the coordinator confirms that the session is now stored here."""
         self.mqtt: MqttState | None = None
         """The packet identifiers and will message, if an MQTT client has used the session."""
-        self.instance = 0
+        self.instance = 0  # of the client that connected last
         self.expires_s = config.expires_s
         self._config = config
         self.subscriptions: dict[int, HeldSubscription] = {}
@@ -242,6 +239,7 @@ class DurableSession(SessionQueue):
         config, usage = self._config, self.usage
         if self.arriving is not None or self.frozen_to is not None:
             return usage.held <= 2 * config.queue_bytes  # bounds a migration that is stuck
+        # nothing is carried, and it is not offline after a move
         if not usage.carried and (self.marks is None or self.window):
             return False
         # Until they have caught up, migrated sessions share a budget of their own, as they did before the move.
@@ -392,6 +390,7 @@ class DurableSession(SessionQueue):
         self.settlement.reports_handed = reports_handed
         self.detached_ms = None
         self.progress.attach(window)
+        # What was kept beyond the quota after a move (`moving.SPARED`) must not be dropped now, so it blocks.
         for entry in self.queue.entries.values() if self.settlement.spared else ():
             entry.blocks = True
         self.settlement.spared = 0
@@ -406,7 +405,7 @@ class DurableSession(SessionQueue):
     def detach(self, now_ms: int | None) -> None:
         """End the connection. The notifications in flight will be sent again, flagged as redelivered.
 
-        If `now_ms` is None, the expiry period starts at the next check by `ResidentSessions.expired`.
+        If `now_ms` is None, the expiry period starts at the next check by `Deadlines.expired`.
         """
         if not self.window:
             return
@@ -490,18 +489,18 @@ class DurableSession(SessionQueue):
             self.instance,
             self.expires_s,
             self.settlement.max_deliver,
-            queue.next,
+            queue.next,  # next_position
             upto,
             queue.settled.pairs(),
             self.progress.window,
             self.losses.unreported,
-            reservations.saved_ranges() if reservations.serving else [],
+            reservations.saved_ranges() if reservations.serving else [],  # places
             reservations.given() if reservations.initials else [],
             self.name,
             self.arriving,
             self.frozen_to,
-            self.marks is not None,
-            sorted(self.paused.numbers),
+            self.marks is not None,  # moved
+            sorted(self.paused.numbers),  # aside
             self.unread is not None and self.unread.has_set_aside,
             self.usage.is_owned,
             self.receives,
@@ -535,11 +534,11 @@ class DurableSession(SessionQueue):
         for part in (queue, reservations, self.progress, self.paused):
             part.check()
         upto = self.upto
-        known = [(position, position) for position in queue.entries]
-        known += [(max(first, upto + 1), last) for first, last in queue.settled.pairs() if last > upto]
-        known += reservations.unused_ranges()
-        following = upto + 1
-        for first, last in sorted(known):
-            assert first == following, f"positions from {following} to {first - 1} are lost, or {first} is there twice"
-            following = last + 1
-        assert following == queue.next, f"positions from {following} on are lost"
+        ranges = [(position, position) for position in queue.entries]
+        ranges += [(max(first, upto + 1), last) for first, last in queue.settled.pairs() if last > upto]
+        ranges += reservations.unused_ranges()
+        expected = upto + 1
+        for first, last in sorted(ranges):
+            assert first == expected, f"positions from {expected} to {first - 1} are lost, or {first} is there twice"
+            expected = last + 1
+        assert expected == queue.next, f"positions from {expected} on are lost"

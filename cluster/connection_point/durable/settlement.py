@@ -37,16 +37,8 @@ class Settlement:
     """
 
     __slots__ = (
-        "_client_id",
-        "_journal",
-        "_losses",
-        "_progress",
-        "_queue",
-        "_subscriptions",
-        "changed",
-        "max_deliver",
-        "reports_handed",
-        "spared",
+        "_client_id", "_journal", "_losses", "_progress", "_queue", "_subscriptions", "changed", "max_deliver",
+        "reports_handed", "spared",
     )  # fmt: skip
 
     def __init__(

@@ -19,8 +19,8 @@ class SavedState(msgspec.Struct, array_like=True):
     client_id: str
     instance: int
     expires_s: int
-    max_deliver: int
-    next_position: int
+    max_deliver: int  # `Settlement.max_deliver`
+    next_position: int  # the queue position to assign next
     upto: int
     """All notifications up to this queue position are acknowledged or removed."""
     settled: list[tuple[int, int]]
@@ -35,14 +35,14 @@ class SavedState(msgspec.Struct, array_like=True):
     name: int = 0
     arriving: tuple[int, int] | None = None
     frozen_to: int | None = None
-    moved: bool = False
+    moved: bool = False  # whether the session has watermarks of its own from a migration (`marks.py`)
     aside: list[int] = []
     has_set_aside: bool = False
     """Whether a subscription was ever paused.
 
     If so, a crash may have left a notification on disk twice, because pausing moves notifications.
     """
-    owned: bool = False
+    owned: bool = False  # `DurableSession.is_owned`
     receives: str | None = None
     mqtt: MqttState | None = None
     context: dict[str, bool | int | float | str] = {}
@@ -50,7 +50,7 @@ class SavedState(msgspec.Struct, array_like=True):
     publishers: list[tuple[str, int]] | None = None
     """(publisher, instance) of the recent notifications. Earlier releases saved it instead of `digests`."""
     identity: str = ""
-    digests: bytes | None = None
+    digests: bytes | None = None  # `RecentPublishers.digests`
 
     @property
     def recent_digests(self) -> bytes | None:

@@ -63,13 +63,13 @@ class UnreadSubscriptions:
         """Move the notifications of these paused subscriptions back to the queue, and return their number."""
         if not numbers:
             return 0
-        back = self._paused.take_out(numbers)
-        for one, own, again in back:
-            entry = self._queue.push(replace(one, numbers=own, blocks=self._settlement.blocks(own)))
+        resumed = self._paused.take_out(numbers)
+        for paused, matching, again in resumed:
+            entry = self._queue.push(replace(paused, numbers=matching, blocks=self._settlement.blocks(matching)))
             self._progress.growing().append(entry.position)
             if again:
                 self._progress.flag(entry.position)
-        return len(back)
+        return len(resumed)
 
     def remove_duplicates(self) -> None:
         """Remove the duplicate notifications that a crash has left on disk, keeping the newer copy.
@@ -82,8 +82,8 @@ class UnreadSubscriptions:
         for entry in reversed([*self._queue.entries.values(), *self._paused.entries.values()]):
             numbers = columns.unpack(columns.UINT32, entry.numbers)
             result = entry.facts and (entry.facts.number, entry.facts.at_us)  # one reading can yield several results
-            own = [(entry.run[0], entry.run[1], entry.sequence, number, result) for number in numbers]
-            rest = [number for number, one in zip(numbers, own, strict=True) if one not in seen]
-            seen.update(own)
-            if len(rest) < len(numbers) and entry.position < ASIDE:
-                self._settlement.narrow(entry, columns.pack(columns.UINT32, rest))
+            identities = [(entry.run[0], entry.run[1], entry.sequence, number, result) for number in numbers]
+            unseen = [number for number, identity in zip(numbers, identities, strict=True) if identity not in seen]
+            seen.update(identities)
+            if len(unseen) < len(numbers) and entry.position < ASIDE:
+                self._settlement.narrow(entry, columns.pack(columns.UINT32, unseen))

@@ -18,10 +18,7 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Explained, ListClients
 
 RATE_MS_MIN, RATE_MS_MAX = 1_000, 30_000
-"""The minimum and maximum sampling interval for a client's message rates.
-
-A sample is taken when an operator requests the client list.
-"""
+"""The minimum and maximum time between the two requests from which a client's message rates are computed."""
 FILTERS_MAX: Final = 100
 FILTER_CHARACTERS: Final = 2_000
 

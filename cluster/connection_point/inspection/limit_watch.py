@@ -47,10 +47,10 @@ class LimitWatch:
         """When each limit last refused something, by setting and subject, if that was within RECENT_S."""
         self._users: list[str] = []
         """The users whose quotas the current pass has yet to check, last first."""
-        self._reported_users: list[str] = []
+        self._reported_users: list[str] = []  # the users in the last report, who are checked every time
         self.memory_fill: Callable[[], float] = lambda: 0.0
         """Returns the used fraction of the machine's or container's memory. The shell sets it."""
-        self._memory, self._memory_due_ms = 0.0, 0
+        self._memory, self._memory_due_ms = 0.0, 0  # the last result of `memory_fill`, and when to call it again
 
     def check(self) -> None:
         """Update `gauges`, and log each limit that is nearly or fully used."""
@@ -71,9 +71,9 @@ class LimitWatch:
                 fullest[use.kind] = use
         for use in fullest.values():
             self.gauges |= use.gauges
-            line = *use.kind, use.percent >= 100
-            if line not in self._logged_ms or now_ms - self._logged_ms[line] >= LOG_AGAIN_MS:
-                self._logged_ms[line] = now_ms
+            warning = *use.kind, use.percent >= 100
+            if warning not in self._logged_ms or now_ms - self._logged_ms[warning] >= LOG_AGAIN_MS:
+                self._logged_ms[warning] = now_ms
                 self._parts.out.append(Log(f"{use.text}; {use.advice}"))
 
     def _quota_gauges(self) -> dict[str, int]:
@@ -115,6 +115,7 @@ class LimitWatch:
         return LimitUse(setting, subject, int(100 * fill), (setting, subject) in self._refused_ms)
 
     def _pools(self, has_dropped: bool) -> Iterator[LimitUse]:
+        """Yield the use of each limit that all sessions share. A *fill* is the used fraction of a limit."""
         parts, durable = self._parts, self._config.durable
         connections, sessions, budgets = parts.connections, parts.resident_sessions, parts.rule_runner.budgets
         yield self._use(*connections.fill(), has_refused=self._has_risen("connections", connections.refused_at_limit))

@@ -20,7 +20,7 @@ class SessionTotals:
 
     def __init__(self, table: ClientTable) -> None:
         self._sessions = table.sessions
-        self._recounted = table.recounted
+        self._recounted = table.recounted  # the numbers of the sessions that have changed since the last tick
         self._sweep = Sweep(table.sessions)
         self._counted: dict[str, int] | None = None
         """The queue totals of the last complete pass over the sessions; None if there was none."""

@@ -61,13 +61,15 @@ class Awake:
         self._own = own
         self._known = known
         self._last_token = 0
+        # this connection point's own requests, by the token that replies repeat
         self._requests: dict[int, _Request] = {}
         self._waits: dict[tuple[int, int], tuple[Iterator[int], int]] = {}
         """For each (slot, token) that has asked: the steps of `_wait`, and when to give up."""
         self._lost: dict[str, list[_Lost]] = {}
         """The lost sources by client id."""
         self._newly_lost: list[_Lost] = []
-        self._lost_count = self._all_lost_until_ms = 0
+        self._lost_count = 0  # the sources in `_lost`
+        self._all_lost_until_ms = 0  # when the last lease of the sources beyond LOST_MAX ends
 
     @property
     def is_idle(self) -> bool:
@@ -180,11 +182,11 @@ class Awake:
             steps, end_ms = self._waits.pop(key)
             for cost in steps:
                 checks -= cost
-                if not cost or checks <= 0:
+                if not cost or checks <= 0:  # it must wait, or this tick's checks are used up
                     if end_ms > self._clock.now_ms:
                         self._waits[key] = steps, end_ms
                     break
-            else:
+            else:  # `_wait` has ended
                 slot, token = key
                 self._peers.send(slot, SourcesAwake(token))
 
@@ -198,10 +200,11 @@ class Awake:
         def fits(source: OwnSource | KnownSource) -> bool:
             return wish.counts_for(source.announced) and any(map(source.announcement.overlaps, form))
 
+        # Each widening of a source's interest is a *round*, which the source confirms (`own_sources.py`).
         unconfirmed = [(one, one.round) for one in self._own.by_id.values() if one.is_delayed or one.heard < one.round]
-        yield 1 + len(self._own.by_id) // 200
+        yield 1 + len(self._own.by_id) // 200  # scanning 200 sources counts as one check
         for source, round in unconfirmed:
-            needed = round + 1 if source.is_delayed else source.round
+            needed = round + 1 if source.is_delayed else source.round  # a delayed widening has no round yet
             if not self._is_up_to_date(source, needed):
                 is_awaited = fits(source)
                 yield len(form)

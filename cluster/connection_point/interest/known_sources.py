@@ -1,7 +1,8 @@
 """All sources of the cluster, and what this connection point's subscriptions want of each.
 
 A *source* is a publisher that has announced what it may publish, and a *wish* is a filter that subscriptions use. The
-*answer* for a source states which of its readings are wanted: all, none, or those that pass a merged filter.
+*answer* for a source states which of its readings are wanted: all, none, or those that pass a merged filter. Only a
+source with an `AnnouncedSource.basis` gets merged filters.
 
 A new filter is compared with the sources, and a new source with the filters: first by bounding boxes, then exactly. A
 wanted source records one filter that wants it, its *witness*, and is examined again only when that filter is removed.
@@ -52,10 +53,10 @@ class KnownSource:
     """The connection point that has the source's connection."""
     announced: AnnouncedSource
     announcement: Announcement
-    row: int = 0
-    answer: bytes | None = None
+    row: int = 0  # its row in the index of bounding boxes
+    answer: bytes | None = None  # encoded as in `cluster/interest/answers.py`; None until it is computed
     witness: Wish | None = None
-    """A filter that wants a source without `detail`."""
+    """The filter because of which all readings are wanted, if any."""
 
     @property
     def key(self) -> Key:
@@ -78,15 +79,18 @@ class KnownSources:
         """The number of sources by slot and user."""
         self.wishes: Wishes | None = None
         self._boxes: Boxes[KnownSource] = Boxes()
-        self._new_wishes: OrderedDict[Wish, None] = OrderedDict()
+        self._new_wishes: OrderedDict[Wish, None] = OrderedDict()  # filters not yet compared with the sources
         self._urgent: OrderedDict[Key, None] = OrderedDict()
         """The sources whose answer is missing or may be too narrow."""
         self._stale: OrderedDict[Key, None] = OrderedDict()
         """The sources whose answer may be too wide."""
         self._task: Task | None = None
-        self._is_task_urgent = self._are_merged_stale = self._wants_all = False
-        self._unsent: dict[int, dict[int, bytes]] = {}
-        self._behind_ms = self._used_ms = 0
+        self._is_task_urgent = False
+        self._are_merged_stale = False  # a filter has lost subscribers, so merged answers may be too wide
+        self._wants_all = False  # after an overload, until the changed subscriptions are indexed
+        self._unsent: dict[int, dict[int, bytes]] = {}  # the changed answers, by slot and source id
+        self._behind_ms = 0  # for how long urgent work has been pending
+        self._used_ms = 0  # when there last was a source
         self.overloads = 0
         """How often all sources were answered as wanted, because the work had fallen behind."""
 

@@ -2,7 +2,8 @@
 
 A source's *interest* is the union of all connection points' answers on which of its readings are wanted. Wider interest
 is sent as soon as allowed, under a new *round* number that the source confirms. Narrower interest is sent only after
-NARROW_MS and a *sync* with all connection points (`peers.py`).
+NARROW_MS and a *sync* with all connection points (`peers.py`). Only a source with an `AnnouncedSource.basis` is sent
+filters; any other is wanted entirely or not at all. A *card* describes a source (`cluster/interest/cards.py`).
 """
 
 from __future__ import annotations
@@ -55,10 +56,10 @@ class OwnSource:
     """One announcement of a source. Times are on the tracker's clock."""
 
     session: Session
-    frame: Advertise
+    frame: Advertise  # the announcement as the client sent it,
     permission: Permission
-    announced: AnnouncedSource
-    announcement: Announcement
+    announced: AnnouncedSource  # as it is sent to the connection points,
+    announcement: Announcement  # and parsed, for comparisons with filters
     answers: dict[int, bytes | None]
     """The answer of each connection point, or None until it arrives. One that joined later wants nothing at first."""
     not_before_ms: int
@@ -66,25 +67,25 @@ class OwnSource:
     reply_ms: int | None
     """When the client is sent a reply even without answers; None once it has one."""
     warning: str
-    sent: bytes = WANTS_ALL
-    is_known: bool = False
+    sent: bytes = WANTS_ALL  # the interest that the source was last sent
+    is_known: bool = False  # whether `sent` comes from the answers; until then, everything is wanted
     is_delayed: bool = False
     """Whether wider interest is waiting for `not_before_ms`."""
     narrower: bytes | None = None
     """All that has been wanted since the interest became narrower than `sent`."""
-    narrow_ms: int = 0
+    narrow_ms: int = 0  # the earliest time to send `narrower`
     narrow_sync: int = 0
     """The sync that must complete before `narrower` is sent; 0 before it is requested."""
-    round: int = 0
+    round: int = 0  # the round of the latest widening
     heard: int = 0  # the last round that the source has confirmed
     lease_end_ms: int | None = 0
     """When the source starts to send everything, unless it has received `round`; None until the next tick."""
-    timers: set[int] = field(default_factory=set)
+    timers: set[int] = field(default_factory=set)  # the times for which `OwnSources._timers` has this source
     placements: Placements | None = None
     """The placements from which `reports` was computed."""
     reports: dict[str, PlacedReport] = field(default_factory=dict)
     """For a gateway: the placed reports that its readings can match, by name."""
-    owes_reports: bool = True
+    owes_reports: bool = True  # whether the next reply must list `reports`
 
 
 class OwnSources:
@@ -98,16 +99,16 @@ class OwnSources:
         self.by_id: dict[int, OwnSource] = {}
         self._by_session: dict[int, dict[int, OwnSource]] = {}
         self._user_counts: Counter[str] = Counter()
-        self._announced: dict[int, AnnouncedSource] = {}
-        self._withdrawn: dict[int, bool] = {}
+        self._announced: dict[int, AnnouncedSource] = {}  # the unsent announcements, by id
+        self._withdrawn: dict[int, bool] = {}  # the unsent withdrawals: whether each source may still be asleep
         self.changed: dict[int, None] = {}
         """The ids of the sources whose interest must be computed again."""
         self._timers: list[tuple[int, int]] = []
         """A heap of (time, id)."""
         self._syncing: deque[tuple[int, int]] = deque()
         """(sync, id) of the sources that wait for a sync."""
-        self._widened: list[OwnSource] = []
-        self.changes = self.untracked = 0
+        self._widened: list[OwnSource] = []  # the sources whose `lease_end_ms` the next tick sets
+        self.changes = self.untracked = 0  # for the metrics: changes of interest sent, and announcements refused
         self.placements = Placements()
         self.gateway_counts: Counter[str] = Counter()
         """The gauges that count the gateways of each placed report."""
@@ -119,7 +120,7 @@ class OwnSources:
         former = self._by_session.get(session.key, {}).get(frame.number)
         try:
             check_sizes(frame)
-            if former is not None and former.frame.version == frame.version:
+            if former is not None and former.frame.version == frame.version:  # only the card can have changed
                 former.frame = replace(former.frame, card=frame.card)
                 former.announced = self._announced[former.announced.id] = replace(former.announced, card=frame.card)
                 return
@@ -153,18 +154,18 @@ class OwnSources:
         announcement, basis = permitted(frame, permission)
         self._last_id += 1
         announced = self._announced[self._last_id] = AnnouncedSource(
-            self._last_id,
-            session.client_id,
-            session.instance,
-            frame.generation,
-            frame.number,
-            encode_normal(announcement.form),
-            sorted(announcement.optional),
-            announcement.is_open,
-            frame.lease_ms,
-            basis,
-            frame.card,
-            frame.summarises and frame.detail and not why_unsummarised(permission),
+            id=self._last_id,
+            client_id=session.client_id,
+            instance=session.instance,
+            generation=frame.generation,
+            number=frame.number,
+            form=encode_normal(announcement.form),
+            optional=sorted(announcement.optional),
+            is_open=announcement.is_open,
+            lease_ms=frame.lease_ms,
+            basis=basis,
+            card=frame.card,
+            summarises=frame.summarises and frame.detail and not why_unsummarised(permission),
         )
         warning = ""
         if permission.interest == "none":
@@ -320,12 +321,13 @@ class OwnSources:
         self._narrow(source, wanted)
 
     def _narrow(self, source: OwnSource, wanted: bytes) -> None:
+        """Take the next step towards narrower interest: wait NARROW_MS, then sync, then send it."""
         if wanted == source.sent:
             source.narrower = None
             return
         if source.narrower in (None, source.sent):
             source.narrower, source.narrow_sync = wanted, 0
-            source.narrow_ms = self._clock.now_ms + NARROW_MS * source.is_known
+            source.narrow_ms = self._clock.now_ms + NARROW_MS * source.is_known  # a first answer does not wait
         if not self._is_due(source, source.narrow_ms):
             return
         if not source.narrow_sync:
@@ -356,7 +358,8 @@ class OwnSources:
         # The source tests its readings before the role's `set` is applied to them.
         form = tuple(without(conjunction, source.permission.set_values) for conjunction in form_of(answer))
         tree = tree_of_normal(form) if form else None
-        text, round = "" if tree is None else text_of(tree), source.round * is_wider
+        text = "" if tree is None else text_of(tree)
+        round = source.round if is_wider else 0  # only wider interest needs a confirmation
         reply = InterestChanged(frame.number, frame.version, is_known, bool(answer), text, round, source.warning)
         self._out.write(source.session, self._with_reports(source, reply))
 

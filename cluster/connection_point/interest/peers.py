@@ -20,8 +20,8 @@ class Peers:
         """This connection point's messages to itself."""
         self.synced = 0
         """The latest sync that all connection points have answered."""
-        self._wanted = self._sent = 0
-        self._answered: dict[int, int] = {}
+        self._wanted = self._sent = 0  # the numbers of the latest requested sync, and of the latest sent one
+        self._answered: dict[int, int] = {}  # the latest sync that each connection point has answered, by slot
         self._owed: dict[int, int] = {}
         """The latest unanswered sync from each connection point."""
 

@@ -1,5 +1,6 @@
 """The reports that are placed on gateways, and which of them each gateway is sent.
 
+A *placed report* is a condition with `place: gateways`, for which gateways send partial aggregates instead of readings.
 Every connection point has all definitions, so the one with a gateway's connection sends the reports by itself. The one
 that runs a report leaves its filter out of the interest in that gateway (`wishes.py`).
 """

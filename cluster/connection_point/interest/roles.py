@@ -16,10 +16,8 @@ _LIMITS = FilterLimits(predicates=128, conjunctions=CONJUNCTIONS_MAX, normal_byt
 
 def check_sizes(frame: Advertise) -> None:
     """Raise RefusedError if a part of an announcement is too large, or its lease is out of range."""
-    if (
-        max(len(frame.filter.encode()), len(" ".join(frame.optional))) > ANNOUNCEMENT_BYTES
-        or len(frame.card) > DETAILS_BYTES
-    ):
+    longest = max(len(frame.filter.encode()), len(" ".join(frame.optional)))
+    if longest > ANNOUNCEMENT_BYTES or len(frame.card) > DETAILS_BYTES:
         reason = f"an announcement may have {ANNOUNCEMENT_BYTES} bytes, and its details {DETAILS_BYTES}"
         raise RefusedError(reason, code="too_large", limit=ANNOUNCEMENT_BYTES)
     if not 0 <= frame.lease_ms <= LEASE_MS_MAX:
@@ -37,11 +35,11 @@ def permitted(frame: Advertise, permission: Permission) -> tuple[Announcement, b
         form = parse(frame.filter, _LIMITS).normal_form
     except FilterError as error:
         raise FilterError(f"the announcement: {error.reason}", position=error.position, limit=error.limit) from error
-    own = Announcement(form, frame.optional, is_open=frame.others).with_values(permission.set_values)
-    allowed = own.within(permission.publish_form)
+    announced = Announcement(form, frame.optional, is_open=frame.others).with_values(permission.set_values)
+    allowed = announced.within(permission.publish_form)
     if allowed is None:
         reason = f"permission: this user may publish none of the announced readings, but {permission.publishes[:500]}"
         raise RefusedError(reason, code=NotPermittedError.code)
     if not frame.detail or permission.interest != "filter":
-        return allowed, b""
-    return allowed, encode_normal(tuple(without(conjunction, own.optional) for conjunction in own.form))
+        return allowed, b""  # without a basis, the source learns only whether it is wanted
+    return allowed, encode_normal(tuple(without(conjunction, announced.optional) for conjunction in announced.form))

@@ -67,7 +67,8 @@ class InterestTracker:
 
     def handle(self, session: Session, frame: SourceFrame) -> int:
         """Handle a client's frame, and return its estimated CPU time in microseconds."""
-        self.is_busy, merges = True, Work.merges
+        self.is_busy = True
+        merges = Work.merges  # a global count, whose increase measures the cost of normalising the filter
         match frame:
             case frames.Advertise():
                 remote = len(self.known.sources) - self.known.counts[self._membership.slot]

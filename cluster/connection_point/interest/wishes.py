@@ -33,13 +33,14 @@ class Wish:
     clients: Counter[str] = field(default_factory=Counter)
     is_placed: bool = False
     """Whether the clients are reports that are placed on gateways."""
-    rows: tuple[int, ...] = ()
+    rows: tuple[int, ...] = ()  # the rows of its conjunctions in `Wishes.boxes`
     sources: dict[tuple[int, int], None] = field(default_factory=dict)
     """The sources, as (slot, id), that are known to be wanted because of this filter."""
 
     def counts_for(self, source: AnnouncedSource) -> bool:
         """Return whether the filter can wake this source. A client's own subscriptions do not."""
-        return len(self.clients) > (source.client_id in self.clients) and not (self.is_placed and source.summarises)
+        has_other_client = len(self.clients) > (source.client_id in self.clients)
+        return has_other_client and not (self.is_placed and source.summarises)
 
 
 def wakes(session: Session, number: int) -> bool:
@@ -64,8 +65,8 @@ class Wishes:
         """The subscriptions, as (session, number), that `update_one` has yet to look at."""
         self.boxes: Boxes[tuple[Wish, int]] = Boxes()
         """An index with one box for each conjunction of each filter, keyed by (filter, the conjunction's position)."""
-        self._wishes: dict[tuple[bytes, bool], Wish] = {}
-        self._subscriptions: dict[tuple[int, int], tuple[Wish, str]] = {}
+        self._wishes: dict[tuple[bytes, bool], Wish] = {}  # by (form, is_placed)
+        self._subscriptions: dict[tuple[int, int], tuple[Wish, str]] = {}  # (session, number) -> (wish, client id)
 
     def update_one(self) -> tuple[Wish | None, Wish | None]:
         """Apply one changed subscription. Return the filter that may now wake more, and the one that may wake less."""

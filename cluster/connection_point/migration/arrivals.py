@@ -36,8 +36,9 @@ class _StandIn(ClientEndpoint):
     """The endpoint of a clean session whose socket has not arrived."""
 
     def __init__(self, unanswered: int) -> None:
-        self.unanswered = unanswered
-        self.has_failed = self.is_reported = self.is_declined = False
+        self.unanswered = unanswered  # the subscriptions that the matchers have yet to confirm
+        self.has_failed = False  # a subscription was refused, or the connection was closed
+        self.is_reported = self.is_declined = False  # whether the donor was sent an acceptance, or a refusal
 
     def send(self, frame: ServerFrame) -> None:
         self.unanswered -= isinstance(frame, Done)
@@ -79,7 +80,7 @@ class ConnectionArrivals:
             return
         offer = msgspec.msgpack.decode(message.offer, type=Offer)
         if offer.earlier_in == message.number:
-            self._earlier[key] = {mark[:2]: mark[2] for mark in offer.earlier}
+            self._earlier[key] = {(publisher, instance): upto for publisher, instance, upto in offer.earlier}
         stand_in, hello = _StandIn(len(offer.subscriptions)), offer.login.hello
         connection = parts.connections.new(self._new_number(), stand_in)
         connection.is_mqtt = connection.is_translated = connection.is_relocating = True
@@ -94,8 +95,11 @@ class ConnectionArrivals:
             return
         parts.connections.add(connection)
         session = parts.login.attach(connection, hello)
-        session.greeting, session.overlap, session.rules.coming = (False, []), Overlap(is_taker=True), ComingState()
-        session.awaits_socket, session.overlap.earlier = True, self._earlier.get((donor, offer.earlier_in), NO_DICT)
+        session.greeting = False, []  # nothing is sent to a session whose Welcome is pending
+        session.awaits_socket = True
+        session.rules.coming = ComingState()
+        session.overlap = Overlap(is_taker=True)
+        session.overlap.earlier = self._earlier.get((donor, offer.earlier_in), NO_DICT)
         self._turns.submit(connection, offer.subscriptions)
 
     def _close(self, key: tuple[int, int]) -> None:
@@ -103,7 +107,7 @@ class ConnectionArrivals:
             connection, _ = self.stand_ins.pop(key)
             if connection.session is not None:
                 self._parts.connections.remove(connection)
-            self._parts.channel.send(key[0], AboutOffer(key[1], False))
+            self._parts.channel.send(key[0], AboutOffer(key[1], is_held=False))
 
     def _donor_restarted(self, slot: int) -> None:
         for key in [key for key in self.stand_ins if key[0] == slot]:
@@ -129,10 +133,10 @@ class ConnectionArrivals:
                 self._close(key)
             elif buffered > BUFFERED_BYTES and not stand_in.is_declined:
                 stand_in.is_declined = True  # the donor withdraws the offer, unless the socket is on its way
-                parts.channel.send(key[0], AboutOffer(key[1], False))
+                parts.channel.send(key[0], AboutOffer(key[1], is_held=False))
             elif not stand_in.unanswered and not stand_in.is_reported:
                 stand_in.is_reported = True
-                parts.channel.send(key[0], AboutOffer(key[1], True))
+                parts.channel.send(key[0], AboutOffer(key[1], is_held=True))
 
     def _join(self, endpoint: MqttEndpoint, arrival: MovedConnection) -> bool:
         """Continue or close a connection. Return False if it must wait. Raises Refusal."""
@@ -140,11 +144,11 @@ class ConnectionArrivals:
         login, durable = endpoint.mqtt.login, parts.resident_sessions.find(hello.client_id)
         is_expected = arrival.slot == parts.membership.slot and parts.clock.now_ms - connection.since_ms <= STEP_MS
         if login.is_in and hello.durable and is_expected and (durable is None or durable.frozen_to is not None):
-            return False
+            return False  # the persistent session has not arrived yet
         if login.is_in and durable is not None:  # also if the connection is refused
             self._table.sessions[durable.number].awaits_socket = False
         arrival.login.apply(connection, parts.gate, parts.clock)
-        if not login.is_in:
+        if not login.is_in:  # the socket was passed during its login
             parts.login.enter(connection, hello)
         elif not is_expected or parts.login.stops:
             parts.release.disconnect(connection)
@@ -166,7 +170,8 @@ class ConnectionArrivals:
         if former is None or session is None or session.overlap is None or session.client_id != connection.client_id:
             parts.release.disconnect(connection)
             return
-        connection.session, connection.counted, former.session, former.counted = session, former.counted, None, ""
+        connection.session, connection.counted = session, former.counted
+        former.session, former.counted = None, ""  # so that removing the stand-in does not end the session
         session.connection, session.greeting, session.has_arrived = connection.number, None, True
         session.awaits_socket = False
         parts.connections.remove(former)

@@ -30,15 +30,9 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.wire import frames
 
 MOVING_AT_ONCE = 500
-"""The maximum number of clients plus subscriptions that move at the same time.
-
-A client that exceeds this by itself moves alone.
-"""
+"""The maximum number of clients plus subscriptions that move at the same time. A larger client moves alone."""
 WAIT_LIMIT_MS = 1000
-"""How long to wait for a client to move before asking other clients in its place.
-
-After this time, the client no longer counts towards MOVING_AT_ONCE.
-"""
+"""A client that has not moved after this time no longer counts towards MOVING_AT_ONCE."""
 
 
 class ClientDeparture:
@@ -72,20 +66,17 @@ class ClientDeparture:
         self._to_ask: deque[tuple[int, int]] = deque()
         """(session number, index for round-robin addresses) of the clients not yet asked to move."""
         self._going: dict[int, tuple[int, int]] = {}
-        """The clients that are moving, by session number.
-
-        Each value is (deadline in ms, how much the client counts towards MOVING_AT_ONCE).
-        """
+        """(deadline in ms, amount counted towards MOVING_AT_ONCE) of each moving client, by session number."""
         self._ended_by: tuple[int, set[int]] = (0, set())
         """A cluster view's number, and the exit points that have finished sending notifications for that view."""
         self._flushed: set[int] = set()
         """The sessions whose clients had moved away before the current change of the cluster view began."""
         self._waiting: dict[int, Session] = {}
         """The sessions whose clients have moved as asked, until `_has_waiting` finds them complete."""
-        self._before_barrier: list[Callable[[], None]] = []
+        self._before_barrier: list[Callable[[], None]] = []  # the callbacks that wait for a view change (a barrier)
         self._in_barrier = 0
         """How many of those callbacks were added before the current view change began."""
-        self.has_duties: Callable[[], bool] = bool
+        self.has_duties: Callable[[], bool] = bool  # `bool()` is False
         """Returns whether something other than a session must end before this connection point may leave."""
 
     def with_sessions(self, session_sender: SessionSender) -> None:
@@ -139,15 +130,15 @@ class ClientDeparture:
             session = sessions.get(number)
             if session is None or session.moved or now_ms > until_ms:
                 del self._going[number]
-        room = MOVING_AT_ONCE - sum(count for _, count in self._going.values())
+        capacity = MOVING_AT_ONCE - sum(count for _, count in self._going.values())
         while self._to_ask:
             number, place = self._to_ask[0]
             session = sessions.get(number)
             if session is not None and not session.moved:
                 count = 1 + len(session.subscriptions.held)
-                if self._going and count > room:
+                if self._going and count > capacity:
                     break
-                room -= count
+                capacity -= count
                 self._going[number] = (now_ms + WAIT_LIMIT_MS, count)
                 session.was_asked_to_move = True
                 first = place % max(len(addresses), 1)
@@ -212,7 +203,7 @@ class ClientDeparture:
         self._is_due = False
         if self.moving is None or self._stays:
             if self._has_waiting() or self.session_sender.all_held:
-                self._out.append(Send(COORDINATOR_PEER, ClientsMoved(0)))
+                self._out.append(Send(COORDINATOR_PEER, ClientsMoved(0)))  # requests a view change outside a departure
             return
         if self._to_ask:
             self._ask(self.moving)

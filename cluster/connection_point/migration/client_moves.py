@@ -25,7 +25,7 @@ from cluster.messages import ExpectClients
 
 UNNOTICED, RESUMES, RECONNECTS = range(3)
 """What a move means to a client: nothing, a reconnect to its session, or a reconnect without one."""
-BATCH = 250
+BATCH = 250  # the most clean sessions that a departure moves at once
 FORWARDED_MS = 1000
 """How long a client is forwarded before its session follows. A device that only reports and sleeps is gone by then."""
 PASSES, PASS_MS = 40, 250
@@ -54,7 +54,7 @@ class ClientMoves:
         self._clock = clock
         self._membership = membership
         self._table = table
-        self._fixed = self._count_due_ms = 0
+        self._fixed = self._count_due_ms = 0  # the cached result of `count_fixed`, and when it expires
         self._channel = channel
         self._journal = journal
         self._divisions = divisions
@@ -66,8 +66,9 @@ class ClientMoves:
         """When each client was last disconnected for the sake of balance, oldest first."""
         self._to_move: deque[Connection] = deque()
         """The clean MQTT sessions that a departure has yet to try in its current pass."""
-        self._passes = self._pass_ms = self._reported_ms = 0
-        self._turn = 0
+        self._passes = self._pass_ms = 0  # the passes so far, and when the next may begin
+        self._reported_ms = 0  # when the coordinator last got a sign of progress
+        self._turn = 0  # chooses the receiving connection point (taker) round-robin
 
     @property
     def is_busy(self) -> bool:
@@ -79,7 +80,7 @@ class ClientMoves:
         return None if session.connection is None else self._table.connections[session.connection]
 
     def disruption(self, session: Session, slot: int) -> int | None:
-        """Return what a move to this connection point means to a session's client, or None if it must not move."""
+        """Return what a move to `slot` means to a session's client, or None if it must not move."""
         connection, durable = self._connection(session), session.durable
         if session.greeting is not None or session.was_asked_to_move or session.rules.coming is not None:
             return None
@@ -101,10 +102,12 @@ class ClientMoves:
             return None
         if connection.is_pinned or session.ends_with_connection:  # it would return here, or lose its subscriptions
             return None
-        return RESUMES if durable is not None else None if session.subscriptions.held else RECONNECTS
+        if durable is not None:
+            return RESUMES
+        return None if session.subscriptions.held else RECONNECTS  # a clean session would lose its subscriptions
 
     def is_fixed(self, session: Session) -> bool:
-        """Return whether a session counts towards `LoadMeasured.fixed`."""
+        """Return whether this is a clean MQTT subscriber whose socket cannot be passed on (`LoadMeasured.fixed`)."""
         if session.durable is not None or session.connection is None or not session.subscriptions.held:
             return False
         connection = self._table.connections.get(session.connection)
@@ -177,7 +180,7 @@ class ClientMoves:
             return
         takers = [slot for slot in self._membership.others if self._release.can_follow(connection, slot)]
         if self._passes > PASSES or not takers:
-            self._clean.begin(connection, session, None)
+            self._clean.begin(connection, session, None)  # disconnects the client
         elif is_live(session):
             self._turn += 1
             self._clean.begin(connection, session, takers[self._turn % len(takers)])

@@ -56,9 +56,9 @@ class CleanSession(msgspec.Struct, array_like=True):
     offer: tuple[int, int]
     """The donor's slot, and its number for the move."""
     unsent: list[Chunk]
-    marks: list[tuple[str, int, int]]
-    rules: bytes
-    given: list[SharedMatch]
+    marks: list[tuple[str, int, int]]  # the last publications queued at the donor: (publisher, instance, sequence)
+    rules: bytes  # from `moved_rules`
+    given: list[SharedMatch]  # what the shared subscriptions have received since the offer
 
 
 @dataclass(slots=True)
@@ -132,7 +132,7 @@ class ConnectionSender:
         offer = Offer(MovedLogin.of(connection, protocol.login.hello_again()), subscriptions)
         if subscriptions:
             offer.earlier_in = self._earlier_in.setdefault((taker, id(session.overlap.earlier)), self._last_number)
-        if offer.earlier_in == self._last_number:
+        if offer.earlier_in == self._last_number:  # the first offer of its kind in this round carries the watermarks
             earlier = Watermarks(EARLIER_MAX)
             for origin, upto in (*session.overlap.earlier.items(), *self._watermarks.latest(EARLIER_MAX)):
                 earlier.raise_to(origin, upto)
@@ -145,7 +145,7 @@ class ConnectionSender:
             return
         if not answer.is_held:
             self._end(answer.number)
-        elif move.changes:
+        elif move.changes:  # only a client with subscriptions has notifications in flight
             move.stage = "flushing"
             self._departure.after_barrier(partial(setattr, move, "stage", "ready"))
         else:

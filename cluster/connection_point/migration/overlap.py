@@ -12,11 +12,11 @@ from cluster.messages.handover import SharedMatch
 
 
 class Overlap:
-    """The donor records what it has queued since the move began. The taker buffers, and later skips those."""
+    """The old connection point (donor) records what it queues. The new one (taker) buffers, and later skips those."""
 
     def __init__(self, *, is_taker: bool) -> None:
         self.marks = SessionMarks()
-        self.buffer: list[Chunk] | None = [] if is_taker else None
+        self.buffer: list[Chunk] | None = [] if is_taker else None  # None unless the session awaits its socket
         self.buffered_bytes = 0
         self.earlier: Sequences = NO_DICT
         """The donor's watermarks from before the move. A recovery can still repeat those publications."""
@@ -24,7 +24,7 @@ class Overlap:
     def admit(self, chunk: Chunk, shared: Collection[int]) -> Chunk:
         """Return the notifications to queue now."""
         if self.buffer is None:
-            for run in chunk.runs:
+            for run in chunk.runs:  # `run[:2]` is (publisher, instance)
                 self.marks.raise_to(run[:2], self.earlier.get(run[:2], 0))
             return self.marks.new_of(chunk, shared)
         self.buffer.append(chunk)

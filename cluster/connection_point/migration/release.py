@@ -49,7 +49,7 @@ class ConnectionRelease:
         self._wills = wills
 
     def can_follow(self, connection: Connection, slot: int) -> bool:
-        """Return whether the client stays connected if its session moves to this connection point."""
+        """Return whether the client stays connected if its session moves to the connection point `slot`."""
         if connection.forwarded_by is not None:
             return connection.is_mqtt and connection.forwarded_by == slot
         return connection.is_mqtt and connection.is_passable and self._membership.is_beside(slot)

@@ -49,10 +49,8 @@ _moved_rules = msgspec.msgpack.Decoder(_MovedRules).decode
 
 def moved_rules(session: Session) -> bytes:
     """Serialise the state of a session's rules, for `ComingState.state`."""
-    rules, rule_states = (
-        session.rules,
-        {number: subscription.moved() for number, subscription in session.rule_subscriptions.items()},
-    )
+    rules = session.rules
+    rule_states = {number: subscription.moved() for number, subscription in session.rule_subscriptions.items()}
     return msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), rule_states, [*rules.retained]))
 
 

@@ -66,13 +66,13 @@ class ArrivingSession:
     """A durable session that is migrating here from the connection point in slot `source`."""
 
     source: int
-    handover: int
+    handover: int  # the id of the source's attempt
     session: Session
     held: bool = False
     """Whether the sending connection point knows that the session's subscriptions are active here."""
     frozen: bool = False
     """Whether the source connection point has stopped queueing notifications, so the migration must complete."""
-    is_refused: bool = False
+    is_refused: bool = False  # whether the last reply was `refused`, because this connection point is leaving too
     finishing: bool = False
     """Whether the stored data has arrived and is being written."""
 
@@ -120,7 +120,7 @@ class SessionReceiver:
         """The arrivals that have not been reported as held."""
         self._taken: dict[str, tuple[int, int]] = {}
         """By client id: (source, attempt id) of completed migrations that the source does not know of yet."""
-        self._notified_ms = 0
+        self._notified_ms = 0  # when the coordinator was last notified of those
         self._confirmed: dict[str, int] = {}
         """Since when each of those that the coordinator has confirmed waits for its socket."""
 
@@ -158,6 +158,7 @@ class SessionReceiver:
         return True
 
     def _bring(self, sender: int, message: PrepareMove) -> None:
+        """Open a copy of the offered session, or answer again if the source repeats its offer."""
         client_id = message.client_id
         if self._is_home(sender, message.handover, client_id):
             return
@@ -194,7 +195,10 @@ class SessionReceiver:
         number = self._sessions.number()
         durable = self._resident_sessions.arrive(number, client_id)
         durable.context.update(message.context)
-        subscriptions = {own: HeldSubscription(text, policy, form) for own, text, policy, form in message.subscriptions}
+        subscriptions = {
+            subscription: HeldSubscription(text, policy, form)
+            for subscription, text, policy, form in message.subscriptions
+        }
         moving.arrive(durable, message.after, sender, message.handover, subscriptions)
         key = client_key(self._membership.slot, number)
         access_point = Peer(ACCESS_POINT, access_point_of(self._membership.view, key))
@@ -206,11 +210,11 @@ class SessionReceiver:
         self._journal.close_gate()  # also for a session without subscriptions
         self._opening[client_id] = arrival
         changes = []
-        for own, held in sorted(durable.subscriptions.items()):
-            session.subscriptions.held[own] = self._changes.create(
-                number, None, None, subscription_id(key, own), held.normal_form
+        for subscription, held in sorted(durable.subscriptions.items()):
+            session.subscriptions.held[subscription] = self._changes.create(
+                number, None, None, subscription_id(key, subscription), held.normal_form
             )
-            changes.append(session.subscriptions.held[own])
+            changes.append(session.subscriptions.held[subscription])
         if changes:
             self._client_names.name(key, client_id)
             self._changes.send(session.access_point, changes)
@@ -223,6 +227,7 @@ class SessionReceiver:
         self._durable_sessions.discard(arrival.session)
 
     def _hand(self, sender: int, message: TransferSession) -> None:
+        """Merge the source's stored data into the copy of the session."""
         client_id = message.client_id
         if self._is_home(sender, message.handover, client_id):
             return

@@ -1,12 +1,12 @@
 """Migrates durable sessions to other connection points (`session_receiver.py`).
 
-    bringing   The receiver gets the subscriptions and registers them with the matchers. From then on, both connection
+    offering   The receiver gets the subscriptions and registers them with the matchers. From then on, both connection
                points persist the session's notifications.
     held       The receiver has confirmed. When all sessions are held, the sender requests a view change that changes
                no slices and serves as a barrier.
     freezing   The view change has ended. All earlier notifications have arrived here, and the receiver gets all later
                ones. The sender stops accepting notifications for the sessions, and persists that decision.
-    handing    The sender releases the clients (`release.py`) and sends each session's data. It includes the watermarks
+    transfer   The sender releases the clients (`release.py`) and sends each session's data. It includes the watermarks
                of the session's recent publishers, which the receiver uses to drop duplicates.
     (gone)     The receiver has persisted the data, and the coordinator has recorded it as the session's home.
 
@@ -65,10 +65,10 @@ class DepartingSession:
     """The connection points, by slot, that have refused the session because they are departing too."""
     retry_ms: int | None = 0
     """When to offer the session to its receiver (PrepareMove message); None while the reply is awaited."""
-    held: bool = False
+    held: bool = False  # whether the receiver has confirmed the subscriptions
     chosen_ms: int | None = None
     """When the session was chosen for one receiver. It stays if that fails. None in a departure."""
-    then: Callable[[], None] | None = None
+    then: Callable[[], None] | None = None  # see `when_taken`
 
 
 class SessionSender:
@@ -99,17 +99,17 @@ class SessionSender:
         self._release = release
         self._counters = counters
         self._end = end
-        self._next = first_number(incarnation)
-        self._hands: dict[str, DepartingSession] = {}
+        self._next = first_number(incarnation)  # the id of the latest attempt
+        self._hands: dict[str, DepartingSession] = {}  # the current batch, by client id
         self._addresses: list[str] = []
-        self._to_hand: deque[DepartingSession] = deque()
+        self._to_transfer: deque[DepartingSession] = deque()
         """The frozen sessions whose data is still to be sent."""
-        self._flushes = False
+        self._is_in_barrier = False
         """Whether the sessions can be handed over when the current cluster view change ends.
 
         This requires that the receivers had confirmed every session before the change began.
         """
-        self._freezes = False
+        self._is_freezing = False  # the batch can no longer be cancelled; `frozen` follows once that is on disk
         self.frozen = False
         """Whether the migrating sessions have stopped queueing notifications here, and that is recorded on disk."""
         channel.on_restart.append(self._start_over)
@@ -122,9 +122,9 @@ class SessionSender:
     @property
     def all_held(self) -> bool:
         """Whether the receivers have confirmed all sessions' subscriptions, so that the cutover can begin."""
-        if self._freezes:
+        if self._is_freezing:
             return False
-        return bool(self._hands) and all(hand.held for hand in self._hands.values())
+        return bool(self._hands) and all(move.held for move in self._hands.values())
 
     def moves(self, session: Session) -> bool:
         """Return whether this session is migrating, so that its subscriptions must not change."""
@@ -147,22 +147,22 @@ class SessionSender:
             durable = self._resident_sessions.find(client_id)
             assert durable is not None, "just listed"
             if durable.frozen_to is not None:
-                self._freezes = self.frozen = True
+                self._is_freezing = self.frozen = True
                 self._add(self._table.sessions[durable.number]).receiver = durable.frozen_to
         self._keep_marks()  # earlier releases did not store them
 
     def _keep_marks(self) -> None:
-        sessions = [hand.session.as_durable for hand in self._hands.values()]
+        sessions = [move.session.as_durable for move in self._hands.values()]
         marks = MarksByDigest(self._watermarks, [one.publishers for one in sessions if one.marks is None])
         for durable in sessions:
             deduplication.keep_marks(durable, marks.of(durable.publishers))
 
     def move(self, session: Session, receiver: int) -> None:
         """Add a session to a batch that is not frozen."""
-        hand, self._addresses = self._add(session), []
-        hand.receiver, hand.chosen_ms = receiver, self._clock.now_ms
+        move, self._addresses = self._add(session), []
+        move.receiver, move.chosen_ms = receiver, self._clock.now_ms
         if len(self._hands) <= PER_TICK:  # `tick` offers the others
-            self._bring(hand)
+            self._offer(move)
 
     def when_taken(self, client_id: str, action: Callable[[], None]) -> None:
         """Call `action` once a frozen session has arrived at its receiver."""
@@ -171,151 +171,151 @@ class SessionSender:
     def begin(self, addresses: list[str]) -> None:
         """Start the next batch of a departure. SDK clients are later redirected to one of `addresses`."""
         self._addresses = addresses
-        if self._freezes or len(self._hands) >= min(BATCH, len(self._resident_sessions)):
+        if self._is_freezing or len(self._hands) >= min(BATCH, len(self._resident_sessions)):
             return
         new = (self._table.sessions[one.number] for one in self._resident_sessions if one.client_id not in self._hands)
         for place, session in enumerate(list(islice(filter(self.can_move, new), BATCH - len(self._hands)))):
-            hand = self._add(session)
+            move = self._add(session)
             if place < PER_TICK:  # `tick` offers the others
-                self._bring(hand)
+                self._offer(move)
 
     def stay(self) -> None:
         """Cancel all session migrations, unless the cutover (freeze) has begun."""
-        if self._freezes:
+        if self._is_freezing:
             return
-        hands, self._hands = self._hands, {}
-        for hand in hands.values():
-            hand.session.given = None
-            self._cancel(hand)
-        self._flushes = False
+        moves, self._hands = self._hands, {}
+        for move in moves.values():
+            move.session.given = None
+            self._cancel(move)
+        self._is_in_barrier = False
 
     def ended(self, session: Session) -> None:
         """Stop migrating a session that has ended or stays. A receiver that has not got its data drops its copy."""
-        hand, session.given = self._hands.pop(session.client_id, None), None
-        if hand is not None:
-            self._cancel(hand)
+        move, session.given = self._hands.pop(session.client_id, None), None
+        if move is not None:
+            self._cancel(move)
         if not self._hands:
-            self._freezes = self.frozen = self._flushes = False
-            self._to_hand.clear()
+            self._is_freezing = self.frozen = self._is_in_barrier = False
+            self._to_transfer.clear()
 
-    def _cancel(self, hand: DepartingSession) -> None:
-        if hand.receiver is not None:
-            self._channel.send(hand.receiver, CancelMove(hand.handover, hand.session.client_id))
+    def _cancel(self, move: DepartingSession) -> None:
+        if move.receiver is not None:
+            self._channel.send(move.receiver, CancelMove(move.handover, move.session.client_id))
 
     def _add(self, session: Session) -> DepartingSession:
         self._next += 1
-        self._flushes = False
+        self._is_in_barrier = False
         session.given = []
-        hand = self._hands[session.client_id] = DepartingSession(session, self._next)
-        return hand
+        move = self._hands[session.client_id] = DepartingSession(session, self._next)
+        return move
 
-    def _bring(self, hand: DepartingSession) -> None:
+    def _offer(self, move: DepartingSession) -> None:
         """Send the session's subscriptions to its receiver, choosing a receiver if it has none."""
-        self._flushes = False
-        durable = hand.session.as_durable
-        if hand.receiver is None:
-            able = [slot for slot in self._membership.others if slot not in hand.refused]
-            if (connection := self._mqtt_connection(hand.session)) is not None:
+        self._is_in_barrier = False
+        durable = move.session.as_durable
+        if move.receiver is None:
+            able = [slot for slot in self._membership.others if slot not in move.refused]
+            if (connection := self._mqtt_connection(move.session)) is not None:
                 able = [slot for slot in able if self._release.can_follow(connection, slot)] or able
             if not able:
-                hand.refused.clear()  # retry later: a connection point may join, or cancel its departure
-                hand.retry_ms = self._clock.now_ms + RETRY_MS
+                move.refused.clear()  # retry later: a connection point may join, or cancel its departure
+                move.retry_ms = self._clock.now_ms + RETRY_MS
                 return
-            hand.receiver = able[hand.handover % len(able)]
+            move.receiver = able[move.handover % len(able)]
         subscriptions = [(number, *held) for number, held in sorted(durable.subscriptions.items())]
-        hand.held, hand.retry_ms = False, None
-        login = hand.session.guest
+        move.held, move.retry_ms = False, None
+        login = move.session.guest
         guest = None if login is None else (login.role, login.source, login.terms)
         after, context = moving.position_after_move(durable), dict(durable.context)
-        message = PrepareMove(hand.handover, durable.client_id, self.frozen, after, subscriptions, context, guest)
-        self._channel.send(hand.receiver, message)
+        message = PrepareMove(move.handover, durable.client_id, self.frozen, after, subscriptions, context, guest)
+        self._channel.send(move.receiver, message)
 
-    def _hand(self, hand: DepartingSession) -> None:
+    def _transfer(self, move: DepartingSession) -> None:
         """Release the session's client, and send its stored data to the connection point that takes it over."""
-        assert hand.receiver is not None, "a frozen session without a receiver"
-        if (connection := self._mqtt_connection(hand.session)) is not None:
+        assert move.receiver is not None, "a frozen session without a receiver"
+        if (connection := self._mqtt_connection(move.session)) is not None:
             if is_subscribing(connection):  # the change was on its way, and would wait for the end of the migration
                 self._release.disconnect(connection)
             elif not self._release.make_quiet(connection):
-                self._to_hand.append(hand)
+                self._to_transfer.append(move)
                 return
-            elif self._release.can_follow(connection, hand.receiver):
-                self._release.relocate(connection, hand.receiver)
+            elif self._release.can_follow(connection, move.receiver):
+                self._release.relocate(connection, move.receiver)
             else:
                 self._release.disconnect(connection)
-        elif hand.session.connection is not None:
+        elif move.session.connection is not None:
             address = next((one for one in self._addresses if one), "")
-            code = "redirect" if address or hand.session.is_condition else "unavailable"
+            code = "redirect" if address or move.session.is_condition else "unavailable"
             bye = Bye(code, "the durable session moves to another connection point", address)
-            self._connections.refuse(self._table.connections[hand.session.connection], bye)
-        durable = hand.session.as_durable
+            self._connections.refuse(self._table.connections[move.session.connection], bye)
+        durable = move.session.as_durable
         state, deliveries, entries = moving.export(durable)
         assert durable.marks is not None, "a session is handed over before it is frozen"
         marks = MarksByDigest(durable.marks, [durable.publishers]).of(durable.publishers)
-        encoded, rule_states, replays = (
-            msgspec.msgpack.encode(entries),
-            moved_rules(hand.session),
-            moved_positions(hand.session),
-        )
+        encoded = msgspec.msgpack.encode(entries)
+        rule_states, replays = moved_rules(move.session), moved_positions(move.session)
+        away_ms = None
+        if durable.detached_ms is not None and not durable.will_hold_s:
+            away_ms = self._clock.now_ms - durable.detached_ms
         message = TransferSession(
-            hand.handover,
-            durable.client_id,
-            state,
-            deliveries,
-            encoded,
-            marks,
-            rule_states,
-            replays,
-            connection is not None and connection.is_relocating,
-            hand.session.given or [],
-            None if durable.detached_ms is None or durable.will_hold_s else self._clock.now_ms - durable.detached_ms,
+            handover=move.handover,
+            client_id=durable.client_id,
+            state=state,
+            deliveries=deliveries,
+            entries=encoded,
+            marks=marks,
+            rule_states=rule_states,
+            replays=replays,
+            brings_socket=connection is not None and connection.is_relocating,
+            given=move.session.given or [],
+            away_ms=away_ms,
         )
-        self._channel.send(hand.receiver, message)
+        self._channel.send(move.receiver, message)
 
     def _start_over(self, slot: int) -> None:
         """Repeat the migrations to a connection point that has been restarted."""
-        for hand in self._hands.values():
-            if hand.receiver == slot and (self.frozen or not hand.held):
-                hand.retry_ms = 0
+        for move in self._hands.values():
+            if move.receiver == slot and (self.frozen or not move.held):
+                move.retry_ms = 0
 
-    def _give_up(self, hand: DepartingSession) -> None:
-        """Abandon the current attempt, so that the next `_bring` chooses a receiver again."""
+    def _give_up(self, move: DepartingSession) -> None:
+        """Abandon the current attempt, so that the next `_offer` chooses a receiver again."""
         self._next += 1
-        hand.handover = self._next
-        hand.receiver, hand.held = None, False
+        move.handover = self._next
+        move.receiver, move.held = None, False
 
     def received(self, sender: int, answer: AboutHandover) -> None:
         """Handle a receiver's reply. If the reply belongs to an abandoned attempt, cancel that attempt."""
-        hand = self._hands.get(answer.client_id)
-        if hand is None or hand.handover != answer.handover:
-            has_only_copy = hand is not None and self._freezes and sender == hand.receiver
+        move = self._hands.get(answer.client_id)
+        if move is None or move.handover != answer.handover:
+            has_only_copy = move is not None and self._is_freezing and sender == move.receiver
             if answer.word in ("held", "refused") and not has_only_copy:
                 self._channel.send(sender, CancelMove(answer.handover, answer.client_id))
             return
-        if sender != hand.receiver:
+        if sender != move.receiver:
             return
         match answer.word:
             case "busy":
-                hand.retry_ms = self._clock.now_ms + RETRY_MS
-            case "held" if not hand.held:
-                hand.held, hand.retry_ms = True, None
+                move.retry_ms = self._clock.now_ms + RETRY_MS
+            case "held" if not move.held:
+                move.held, move.retry_ms = True, None
                 if self.frozen:
-                    self._hand(hand)
-            case "refused" if not self._freezes and hand.chosen_ms is not None:
-                self.ended(hand.session)
-            case "refused" if not self._freezes:
-                self._cancel(hand)
-                hand.refused.add(sender)
-                self._give_up(hand)
-                self._bring(hand)
-            case "unknown" if self.frozen and hand.held:
-                self._bring(hand)
+                    self._transfer(move)
+            case "refused" if not self._is_freezing and move.chosen_ms is not None:
+                self.ended(move.session)
+            case "refused" if not self._is_freezing:
+                self._cancel(move)
+                move.refused.add(sender)
+                self._give_up(move)
+                self._offer(move)
+            case "unknown" if self.frozen and move.held:  # the receiver has no copy for this attempt
+                self._offer(move)
             case "taken":
-                hand.receiver = None  # there is nothing to cancel
+                move.receiver = None  # there is nothing to cancel
                 self._counters["clients_moved"] += 1
-                self._end(hand.session)
-                if hand.then is not None:
-                    hand.then()
+                self._end(move.session)
+                if move.then is not None:
+                    move.then()
             case _:
                 pass
 
@@ -324,73 +324,75 @@ class SessionSender:
 
         If they are, the handover starts when the change ends.
         """
-        self._flushes = self.all_held
+        self._is_in_barrier = self.all_held
 
     def void(self) -> None:
         """Postpone the handover of the sessions to a later view change, because a recovery has interrupted this one."""
-        self._flushes = False
+        self._is_in_barrier = False
 
     def flushed(self) -> None:
         """Handle the end of a cluster view change: start handing over the sessions if they are ready.
 
         Their receivers must have confirmed all of them before the change began.
         """
-        if not self._flushes or not self.all_held:
+        if not self._is_in_barrier or not self.all_held:
             return
-        self._flushes = False
-        for hand in [one for one in self._hands.values() if not self._may_freeze(one)]:
-            self.ended(hand.session)
+        self._is_in_barrier = False
+        for move in [one for one in self._hands.values() if not self._may_freeze(one)]:
+            self.ended(move.session)
         if not self._hands:
             return
-        self._freezes = True
+        self._is_freezing = True
         self._keep_marks()
-        for hand in self._hands.values():
-            if (connection := self._mqtt_connection(hand.session)) is not None:
+        for move in self._hands.values():
+            if (connection := self._mqtt_connection(move.session)) is not None:
                 self._release.suspend(connection)
-            assert hand.receiver is not None, "held by nobody"
-            moving.freeze(hand.session.as_durable, hand.receiver)
+            assert move.receiver is not None, "held by nobody"
+            moving.freeze(move.session.as_durable, move.receiver)
         self._journal.then(partial(self._freeze, list(self._hands.values())))
 
-    def _may_freeze(self, hand: DepartingSession) -> bool:
-        session = hand.session
+    def _may_freeze(self, move: DepartingSession) -> bool:
+        session = move.session
         has_sdk_client = session.connection is not None and not (session.is_condition or self._mqtt_connection(session))
-        return self.can_move(session) and not (has_sdk_client and hand.chosen_ms is not None)
+        # An SDK client is disconnected for a departure, but not merely to even out the load.
+        return self.can_move(session) and not (has_sdk_client and move.chosen_ms is not None)
 
     def _freeze(self, batch: list[DepartingSession]) -> None:
         """Start sending the sessions to their new connection points, now that the decision to do so is on disk."""
-        if not any(self._hands.get(hand.session.client_id) is hand for hand in batch):
+        if not any(self._hands.get(move.session.client_id) is move for move in batch):
             return  # they have all ended, and another batch may have begun
         self.frozen = True
-        for hand in self._hands.values():
-            hand.session.as_durable.frozen = True
-        self._to_hand = deque(self._hands.values())
-        self._hand_some()
+        for move in self._hands.values():
+            move.session.as_durable.frozen = True
+        self._to_transfer = deque(self._hands.values())
+        self._transfer_some()
 
-    def _hand_some(self) -> None:
-        for _ in range(min(len(self._to_hand), PER_TICK)):
-            hand = self._to_hand.popleft()
+    def _transfer_some(self) -> None:
+        for _ in range(min(len(self._to_transfer), PER_TICK)):
+            move = self._to_transfer.popleft()
             # A session that is being offered again is sent when its receiver confirms that.
-            if self._hands.get(hand.session.client_id) is hand and hand.held:
-                self._hand(hand)
+            if self._hands.get(move.session.client_id) is move and move.held:
+                self._transfer(move)
 
     def tick(self, now_ms: int) -> None:
         """Start the migration attempts that are due, and replace receivers that have left the cluster."""
         if not self._hands or self._membership.recovering or self._membership.view is None:
             return
-        self._hand_some()
-        members, left = {None, *self._membership.view.connection_points}, PER_TICK
-        for hand in list(self._hands.values()):
-            is_optional = hand.chosen_ms is not None and not self._freezes
-            if is_optional and (hand.receiver not in members or now_ms - (hand.chosen_ms or now_ms) > STEP_MS):
-                self.ended(hand.session)
+        self._transfer_some()
+        members = {None, *self._membership.view.connection_points}  # None stands for a receiver not yet chosen
+        left = PER_TICK
+        for move in list(self._hands.values()):
+            is_optional = move.chosen_ms is not None and not self._is_freezing
+            if is_optional and (move.receiver not in members or now_ms - (move.chosen_ms or now_ms) > STEP_MS):
+                self.ended(move.session)
                 continue
-            if self.frozen and hand.receiver is not None and hand.receiver not in members:
+            if self.frozen and move.receiver is not None and move.receiver not in members:
                 # It could leave only after passing the session on, so a crash has lost its reply.
-                self.received(hand.receiver, AboutHandover(hand.handover, hand.session.client_id, "taken"))
+                self.received(move.receiver, AboutHandover(move.handover, move.session.client_id, "taken"))
                 continue
-            if not self._freezes and hand.receiver not in members:
-                self._give_up(hand)
-                hand.retry_ms = 0
-            if left and hand.retry_ms is not None and now_ms >= hand.retry_ms:
+            if not self._is_freezing and move.receiver not in members:
+                self._give_up(move)
+                move.retry_ms = 0
+            if left and move.retry_ms is not None and now_ms >= move.retry_ms:
                 left -= 1
-                self._bring(hand)
+                self._offer(move)

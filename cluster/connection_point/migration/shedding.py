@@ -2,6 +2,7 @@
 
 The work is done only when the coordinator asks (`coordinator/rebalancing.py`), from the sessions' traffic counters. A
 request is a generator that advances once per tick, so that many sessions cause no stall. A new request replaces it.
+*Load* is estimated CPU microseconds per second. A *share* is the load to give to one connection point, its *taker*.
 
 Sessions that a move disrupts least go first. Among those, a cross-section moves: the same fraction of busy and quiet
 ones. Taking only the busiest would need fewer moves, but would sort the clients by kind, so that every error in the
@@ -36,7 +37,7 @@ UNBATCHED_PER_S = 20
 """The rate up to which an SDK client's messages are assumed to travel alone."""
 CONNECTED_US, OFFLINE_US = 5, 1
 """The load of a session without traffic."""
-PER_TICK = 1000
+PER_TICK = 1000  # sessions examined per tick
 BATCH_SUBSCRIPTIONS = 1000
 """A batch ends at this many subscriptions, because the taker must register them all at once."""
 LONG_QUEUE = 10_000
@@ -102,7 +103,7 @@ class Shedding:
             chosen = yield from self._fill(share, order.tolist(), share.taker not in request.without_rules)
             if chosen:
                 self._chosen[share.taker] = deque(self._keys[index] for index in chosen)
-                reconnects += sum(map(bool, chosen.values()))
+                reconnects += sum(map(bool, chosen.values()))  # every disruption but UNNOTICED (0) is a reconnect
                 if any(chosen.values()):  # a load balancer needs time to notice
                     self._moves.announce(share.taker, [])
                 order = order[~np.isin(order, list(chosen))]
@@ -110,7 +111,7 @@ class Shedding:
 
     def _fill(self, share: Share, order: list[int], with_rules: bool) -> Generator[None, None, dict[int, int]]:
         """Choose the sessions for one share. Return the disruption of each, by its index in the measurement."""
-        movable: defaultdict[tuple[int, bool], list[int]] = defaultdict(list)
+        movable: defaultdict[tuple[int, bool], list[int]] = defaultdict(list)  # by (disruption, has a long queue)
         for count, index in enumerate(order, 1):
             if (disruption := self._disruption(self._keys[index], share.taker)) is not None:
                 session = self._sessions[self._keys[index] & SESSION_MASK]
@@ -189,7 +190,7 @@ def _sample(session: Session, now_ms: int) -> tuple[float, float]:
     traffic.load_sample = now_ms, messages, traffic.rule_inputs
     seconds = (now_ms - then_ms or 1) / 1000
     per_s = (messages - messages_then) / seconds
-    alone = per_s if per_s < UNBATCHED_PER_S or session.publications.is_mqtt else UNBATCHED_PER_S
+    unbatched_per_s = per_s if per_s < UNBATCHED_PER_S or session.publications.is_mqtt else UNBATCHED_PER_S
     rule_load = READING_US * (traffic.rule_inputs - inputs_then) / seconds
-    load = MESSAGE_US * alone + BATCHED_US * (per_s - alone) + rule_load
+    load = MESSAGE_US * unbatched_per_s + BATCHED_US * (per_s - unbatched_per_s) + rule_load
     return load + (OFFLINE_US if session.connection is None else CONNECTED_US), MESSAGE_US * load / seconds

@@ -18,7 +18,7 @@ class Births:
         self._channel = channel
         self._journal = journal
         self._known = known
-        self._informed: list[int] = []
+        self._informed: list[int] = []  # the slots that have been sent all declarations
 
     def flush(self, *, is_news: bool = True) -> None:
         """Store the changed declarations, and send them on if they were made here."""
@@ -27,16 +27,16 @@ class Births:
             self._journal.write(SaveBirth(key, record))
         if is_news and (records := [record for _, record in changes if record]):
             for slot in self._informed:
-                self._channel.send(slot, BirthsDeclared(records, True))
+                self._channel.send(slot, BirthsDeclared(records, are_new=True))
 
     def view_changed(self) -> None:
         """Send all declarations to the connection points that have joined."""
         former, self._informed = self._informed, self._membership.others
         for slot in self._informed:
             if slot not in former and (records := self._known.records()):
-                self._channel.send(slot, BirthsDeclared(records, False))
+                self._channel.send(slot, BirthsDeclared(records, are_new=False))
 
     def received(self, message: BirthsDeclared) -> None:
-        self.flush()
+        self.flush()  # send local changes first, so that they are not mistaken for adopted ones
         self._known.adopt(message.records, replaces=message.are_new)
         self.flush(is_news=False)

@@ -50,7 +50,7 @@ class DetachedPublishers:
         self.in_flight: list[tuple[Session, Callable[[], None] | None]] = []
         self._pending: Counter[str] = Counter()
         """The number of unacknowledged publications, by client id."""
-        self._notice_us = 0
+        self._notice_us = 0  # the time of the last notice, made strictly increasing
 
     def has_pending(self, client_id: str) -> bool:
         """Return whether a publication on behalf of the client is not yet acknowledged."""
@@ -100,7 +100,7 @@ class DetachedPublishers:
         """Publish a notice for uplinks (`wire/retention.py`), and call `done` when it is acknowledged."""
         # Like a will, each notice has a publisher instance of its own, so that it needs no order with the others.
         self._notice_us = max(self._notice_us + 1, self._clock.time_us)
-        instance = self._notice_us << 11 | self._membership.slot
+        instance = self._notice_us << 11 | self._membership.slot  # unique: a slot fits in 11 bits
         self._publish(publisher, instance, _frame(1, [notice], 0, []), done)
         self._finished.add((publisher, instance))
 
@@ -121,12 +121,12 @@ class DetachedPublishers:
         number = self._sessions.number()
         key = client_key(self._membership.slot, number)
         session = Session(
-            None,
-            client_id,
-            key,
-            instance,
-            Peer(ACCESS_POINT, access_point_of(self._membership.view, routing_key)),
-            self._sessions.outbox(1),
+            connection=None,
+            client_id=client_id,
+            key=key,
+            instance=instance,
+            access_point=Peer(ACCESS_POINT, access_point_of(self._membership.view, routing_key)),
+            outbox=self._sessions.outbox(1),
             permission=permission,
             publications=ClientPublications(key, is_mqtt=True, home=home, granted_window=len(frame.lengths) // 4),
         )

@@ -33,7 +33,7 @@ from cluster.users.permission import Permission
 from cluster.wire.frames import PublishAgain
 from cluster.wire.mqtt_state import DetachedPublication
 
-EXPLAIN_MS = 10_000
+EXPLAIN_MS = 10_000  # a hold that lasts this long is explained in the log
 AT_ONCE = 2000
 """Maximum number of wills that are published in one second."""
 
@@ -55,14 +55,14 @@ class HeldWills:
         self._journal = journal
         self._sessions = sessions
         self._is_stopping = False
-        self._serving_ms = 0
+        self._serving_ms = 0  # when the cluster began to serve, which starts the restored holds
         self._settings = config.mqtt
         self._clock = clock
         self._out = out
         self._gate = gate
         self._publishers = publishers
         self._finished = finished
-        self._quiet_until_ms = 0
+        self._quiet_until_ms = 0  # no wait is logged before this time
         self.held: OrderedDict[str, tuple[int, LoggedIn | DueWill, DetachedPublication]] = OrderedDict()
         """By client id, oldest first: the start of the hold in ms, the login or its stored note, and the will."""
 

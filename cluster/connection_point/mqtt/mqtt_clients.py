@@ -58,7 +58,7 @@ class MovedConnection(NamedTuple):
 
     slot: int
     login: MovedLogin
-    session: bytes
+    session: bytes  # an encoded `CleanSession`; empty for a persistent session, and during the login
 
 
 class MqttClients:
@@ -169,7 +169,7 @@ class MqttEndpoint(SocketEndpoint):
         self._owner = owner
         self._number = event.connection
         self._protocol = protocol
-        self._link = protocol.link
+        self._link = protocol.link  # the protocol's buffers of packets, frames and log lines
         self.connection = owner.connections.new(
             event.connection, self, event.address, event.certificate_name, event.listener
         )
@@ -179,10 +179,12 @@ class MqttEndpoint(SocketEndpoint):
         """
         self.connection.is_mqtt = self.connection.is_translated = True
         self.connection.is_pinned = event.is_pinned
-        self._home: HomeChannel | None = None
+        self._home: HomeChannel | None = None  # set while forwarding to the session's connection point (its home)
         self._home_heard_ms = 0
-        self._is_paused = self._is_disconnected = self._sent_goodbye = False
-        self._is_reading = True
+        self._is_paused = False  # the connection point wants no more frames for now
+        self._is_reading = True  # whether the shell was last asked to read the socket
+        self._is_disconnected = False  # the socket is closed, but received packets may remain
+        self._sent_goodbye = False  # Goodbye was submitted, or is needless because the home has ended the connection
 
     # From the socket ----------------------------------------------------------------------------------------------
 
@@ -190,6 +192,7 @@ class MqttEndpoint(SocketEndpoint):
         owner, connection = self._owner, self.connection
         owner.system_topics.bytes_received += len(data)
         now_us = owner.clock.time_us
+        # The two short paths: a single PUBACK (two header bytes and the packet id), and a single reading.
         if len(data) == 4 and data[:2] == PUBACK_HEAD and (durable := unhindered_session(connection)):
             packet_id = data[2] << 8 | data[3]
             if position := self._protocol.take_puback(packet_id, owner.next_tick):
@@ -253,7 +256,7 @@ class MqttEndpoint(SocketEndpoint):
         self._write()  # a quiet connection has no frames that matter
         arrival = MovedConnection(slot, MovedLogin.of(former, protocol.login.hello_again()), session)
         owner.clients.pop(self._number, None)
-        if self._home is None:
+        if self._home is None:  # the socket moves; otherwise it stays, and a forwarded client's session comes to it
             order = PassClient(self._number, slot, owner.codec.encode((protocol, arrival), protocol.payloads))
             owner.connections.sockets[self._number] = PassedEndpoint(owner.out, order)
             return
@@ -341,7 +344,7 @@ class MqttEndpoint(SocketEndpoint):
         """Write the buffered packets, submit the buffered frames, and end the connection if it is finished."""
         owner, protocol = self._owner, self._protocol
         frames = self._write()
-        is_drained = False
+        is_drained = False  # the socket is closed, and none of its packets remains to be published
         if self._link.is_over and self.connection.session is None and self._home is None:
             owner.connections.refuse(self.connection, Bye("malformed", "an invalid CONNECT"), is_logged=True)
             return
@@ -358,7 +361,7 @@ class MqttEndpoint(SocketEndpoint):
                 self._close_socket()
         elif frames:
             owner.turns.submit(self.connection, frames)
-            if self._is_disconnected:
+            if self._is_disconnected:  # a further flush, without frames, ends the connection
                 owner.pending[self._number] = self
         elif is_drained:
             owner.turns.disconnected(self.connection)
@@ -396,7 +399,7 @@ class MqttEndpoint(SocketEndpoint):
 
     def stalled(self, stalled_ms: int) -> None:
         self._protocol.stalled(stalled_ms)
-        self._home_heard_ms += self._home_heard_ms and stalled_ms
+        self._home_heard_ms += self._home_heard_ms and stalled_ms  # 0 means not set, and stays 0
 
     def tick(self, now_ms: int) -> bool:
         """Check the timeouts, and send the `$SYS` metrics that are due.

@@ -2,7 +2,8 @@
 
 Both belong to the durable session, so they survive a crash and move with it. `cluster/mqtt/exchanges.py` and
 `receipts.py` use the identifiers. The will is published once the client has been offline for the will delay, or when
-the session ends earlier [3.1.2-8]. The delay restarts after a crash.
+the session ends earlier [3.1.2-8]. The delay restarts after a crash. A *hold* delays the will of a client that the
+broker itself has disconnected (`held_wills.py`).
 
 A will that is due moves from the session to a note (`notes.py`) in one write, and the note is deleted when the will is
 acknowledged. After a crash the will is published again under the same id, so that subscribers get it once.
@@ -69,8 +70,8 @@ class MqttSessions:
         self._finished = finished
         self.is_serving = False
         """Whether the cluster has admitted publishers. Wills wait for that."""
-        self.has_restored_holds = False
-        self._serving_ms = self._returning_until_ms = 0
+        self.has_restored_holds = False  # whether any will has been held since before the start
+        self._serving_ms = self._returning_until_ms = 0  # when serving began, and until when the holds are prolonged
 
     @property
     def is_fleet_returning(self) -> bool:
@@ -119,7 +120,7 @@ class MqttSessions:
 
     def handle(self, connection: Connection, session: Session, frame: KeepIdentifiers | SetWill | PublishAgain) -> None:
         """Handle a frame that only MQTT connections may send. Raises Refusal."""
-        if isinstance(frame, PublishAgain) and not frame.request and connection.is_mqtt:
+        if isinstance(frame, PublishAgain) and not frame.request and connection.is_mqtt:  # a will has no request
             # Detach the will from its connection, so that it is resent if a slice fails before the acknowledgement.
             self._publishers.publish(session.client_id, session.key, session.permission, frame.publication)
             return
@@ -148,7 +149,7 @@ class MqttSessions:
             home = session.publications.home
             _update(state.received, {key: one and replace(one, home=home) for key, one in frame.received.items()})
         if frame.received and any(one is not None and not one.is_acknowledged for one in frame.received.values()):
-            connection.publishes_after = self._journal.present
+            connection.publishes_after = self._journal.present  # a QoS 2 receipt is stored before its publication
         if frame.request:
             self._journal.then(partial(self._done, connection, frame.request))
 
@@ -246,9 +247,8 @@ class MqttSessions:
         # crash does not repeat the will after the client's "online".
         self._publishers.begin_pending(client_id)
         permission = self._gate.owner_permission(client_id, due.guest)
-        if permission is None or (
-            due.identity is not None and self._gate.has_removed(owner_of(client_id), due.identity)
-        ):
+        is_removed = due.identity is not None and self._gate.has_removed(owner_of(client_id), due.identity)
+        if permission is None or is_removed:
             self._delete(about)
         else:
             self._publishers.publish(client_id, due.session_key, permission, due.will, partial(self._delete, about))
@@ -259,8 +259,9 @@ class MqttSessions:
 
     def _deleted(self, about: PublicationId) -> None:
         self._table.due_wills.pop(about, None)
-        self._publishers.end_pending(about[0])
-        self._finished.add(about[:2])
+        client_id, instance, _ = about
+        self._publishers.end_pending(client_id)
+        self._finished.add((client_id, instance))
 
 
 def _update(stored: dict[int, Stored], changes: Mapping[int, Stored | None]) -> None:

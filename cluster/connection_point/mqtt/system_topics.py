@@ -47,9 +47,9 @@ class SystemTopics:
         self._interval_ms = 1000 * interval_s
         self.bytes_received = self.bytes_sent = 0
         self.started_ms = 0
-        self._asked_ms: int | None = None
-        self._answers: dict[int, dict[str, int]] = {}
-        self._values: dict[str, int | str] = {}
+        self._asked_ms: int | None = None  # when the pending request was sent; None without one
+        self._answers: dict[int, dict[str, int]] = {}  # the replies to it, by slot
+        self._values: dict[str, int | str] = {}  # the sums by topic, cached until `_current_until_ms`
         self._current_until_ms = 0
 
     def current(self) -> Mapping[str, int | str] | None:

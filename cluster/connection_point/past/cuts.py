@@ -1,4 +1,7 @@
-"""Requests cuts of the matched output from the exit points, one at a time (`cluster/messages/past.py`)."""
+"""Requests cuts of the matched output from the exit points, one at a time (`cluster/messages/past.py`).
+
+A *cut* is an offset in each exit point's log. Every publication that was matched before the request is below it.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +23,9 @@ class CutRequests:
         self._out = out
         self._number = 0
         self._request: Cut | None = None
-        self._unanswered: set[int] = set()
+        self._unanswered: set[int] = set()  # the slots of the exit points that have yet to answer
         self._offsets: Offsets = {}
-        self.is_partial = False
+        self.is_partial = False  # whether any answer had `CutDone.is_partial`
         self.sent_ms = 0
         self.time_us = 0
         """When the latest cut was requested, in microseconds since 1970."""

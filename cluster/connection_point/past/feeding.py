@@ -59,7 +59,7 @@ class Feeding:
         if session.is_frozen or session.connection is None:
             return 0
         if replay.number in session.rule_subscriptions:
-            is_full = 2 * outbox.queued_bytes >= self._flow.queue_bytes
+            is_full = 2 * outbox.queued_bytes >= self._flow.queue_bytes  # the rule's results may fill half the queue
             return 0 if is_full else (self._flow.queue_messages + 1) // 2 - outbox.queued
         is_full = self._table.connections[session.connection].full_ms is not None
         return 0 if is_full or outbox.queued or session.subscriptions.serving else outbox.flight.credit
@@ -67,7 +67,8 @@ class Feeding:
     def feed(self, session: Session, replay: Replay, buffer: Buffer, space: int, budget_us: int) -> int:
         """Deliver notifications from the front of a buffer, up to its next checkpoint. Return the cost in µs."""
         has_rule = replay.number in session.rule_subscriptions
-        cost_us = RULE_COST if has_rule else DIRECT_COST if session.durable is None else QUEUE_COST
+        plain_cost_us = DIRECT_COST if session.durable is None else QUEUE_COST
+        cost_us = RULE_COST if has_rule else plain_cost_us
         cost_us = cost_us if replay.is_live else max(cost_us, STORED_COST_MIN)
         taken = _take(buffer, min(space, budget_us // cost_us + 1), self.batch_bytes)
         chunk = _new_of(replay, taken)
@@ -126,7 +127,9 @@ def _new_of(replay: Replay, chunk: Chunk) -> Chunk:
     row_runs = [chunk.runs[run] for run in columns.unpack(columns.UINT32, chunk.run)]
     skipped = replay.marks.take(row_runs, columns.unpack(columns.UINT64, chunk.sequence))
     if replay.is_live and replay.cursor.before_us != NEVER_US:
-        skipped.update(row for row, run in enumerate(row_runs) if run[2] >= replay.cursor.before_us)
+        skipped.update(
+            row for row, (_, _, accepted_us) in enumerate(row_runs) if accepted_us >= replay.cursor.before_us
+        )
     if not skipped:
         return chunk
     return chunk.select(np.array([row for row in range(len(chunk)) if row not in skipped], np.int64))

@@ -1,4 +1,8 @@
-"""Validates a Subscribe frame's `since` clause, and decides whether the stored past is complete enough."""
+"""Validates a Subscribe frame's `since` clause, and decides whether the stored past is complete enough.
+
+The *past* is the rows of the matched output. A `Cursor` is a subscription's position in them, and a *gap* is a time
+whose rows are missing. All times are in microseconds since 1970.
+"""
 
 from __future__ import annotations
 
@@ -58,33 +62,34 @@ def checked_cursor(session: Session, past: Past, resume: bytes, now_us: int, clu
     except msgspec.DecodeError as error:
         raise RefusedError(f"the position to resume at is invalid: {error}", code="malformed") from None
     session.permission.check_past(now_us - cursor.time_us)
-    if cursor.cluster != cluster:
+    if cursor.cluster != cluster:  # another cluster's offsets mean nothing here, so resume by time
         cursor = replace(cursor, cluster=cluster, since_us=cursor.time_us, offsets={})
     return replace(cursor, since_us=max(cursor.since_us, now_us - session.permission.past_us))
 
 
 def missing_rows(cursor: Cursor, read: PastRead) -> tuple[int, str]:
     """Return the end and the cause of the latest gap in the rows that remain to be read, or (0, "")."""
+    # `gone_us` is the time of the newest requested row that has expired or cannot be decoded.
     gaps = [(read.gone_us, "earlier rows have been deleted by retention, or are damaged")]
+    # `lost_us` is when an exit point last lost any rows, which matters only if the cursor has not passed that time.
     if read.lost_us >= cursor.time_us:
-        gaps.append(
-            (read.lost_us, "rows may have been lost to a full disk, a power failure, a damaged file or a restore")
-        )
+        cause = "rows may have been lost to a full disk, a power failure, a damaged file or a restore"
+        gaps.append((read.lost_us, cause))
     end_us, cause = max(gaps)
-    return (end_us, cause) if end_us > cursor.missing_us else (0, "")
+    is_new = end_us > cursor.missing_us  # the subscription has already skipped the gaps up to `missing_us`
+    return (end_us, cause) if is_new else (0, "")
 
 
 def unstored_time(cursor: Cursor, read: PastRead, stored: StoredSince | None, now_us: int) -> tuple[int, str]:
     """Return the end and the cause of a time after the cursor in which not all publications were stored, or (0, "")."""
     if stored is None:
         return now_us, "without the setting output.all, only publications that matched a subscription are stored"
-    if stored.time_us <= cursor.time_us:
+    if stored.time_us <= cursor.time_us:  # the cluster has stored everything since before the cursor
         return 0, ""
     if not stored.is_creation:
-        return (
-            stored.time_us,
-            "the cluster did not store every publication in this output.path earlier, or was restored",
-        )
+        cause = "the cluster did not store every publication in this output.path earlier, or was restored"
+        return stored.time_us, cause
+    # The cluster has stored everything since its creation, so there is a gap only if older rows reveal a predecessor.
     if 0 < read.oldest_us < stored.time_us:
         return stored.time_us, "earlier rows are from a cluster whose state was discarded"
     return 0, ""
@@ -92,4 +97,5 @@ def unstored_time(cursor: Cursor, read: PastRead, stored: StoredSince | None, no
 
 def incomplete(end_us: int, cause: str) -> str:
     """Describe a gap that ends at `end_us`, with a time that can be used for `since`."""
-    return f"the stored past is complete only since {iso_text(end_us - end_us % 1000 + 1000)}: {cause}"
+    next_millisecond_us = end_us - end_us % 1000 + 1000
+    return f"the stored past is complete only since {iso_text(next_millisecond_us)}: {cause}"

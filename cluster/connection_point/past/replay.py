@@ -1,5 +1,7 @@
 """The state of one subscription that reads the matched output, and its stored form.
 
+The package's docstring defines *cursor*, *marks*, *cut* and *backlog*.
+
 A durable session stores the position among the subscription's rule records, as a snapshot followed by the marks that
 each write has changed. A new snapshot replaces them when they have grown to several times its size.
 """
@@ -23,12 +25,12 @@ from cluster.wire.sequences import Key, Watermarks
 
 FORMAT = 1
 """The format of `SavedPosition`."""
-RECORD_KEY = b"@"
+RECORD_KEY = b"@"  # the key of the position among the rule records
 MARKS_KEPT = 100_000
 """Maximum number of publishers whose last delivered sequence number a subscription tracks."""
 SNAPSHOT_SLACK = 256
 """The position is rewritten once its changes list four times as many marks as it has, plus this number."""
-NEVER_US = 1 << 56
+NEVER_US = 1 << 56  # `Cursor.before_us` of a subscription without `before`
 
 _Bounded = Annotated[int, msgspec.Meta(ge=0, le=NEVER_US)]
 
@@ -36,12 +38,12 @@ _Bounded = Annotated[int, msgspec.Meta(ge=0, le=NEVER_US)]
 class Cursor(msgspec.Struct, frozen=True, array_like=True):
     """How far a subscription has read. Times are in microseconds since 1970."""
 
-    cluster: str
-    since_us: _Bounded
-    before_us: _Bounded
+    cluster: str  # the id of the cluster whose logs `offsets` refers to
+    since_us: _Bounded  # rows that were accepted earlier are skipped; 0 after the first cut
+    before_us: _Bounded  # the subscription ends at this time
     time_us: _Bounded
     """Approximately when the rows at `offsets` were written."""
-    offsets: Annotated[dict[_Bounded, _Bounded], msgspec.Meta(max_length=4096)] = {}
+    offsets: Annotated[dict[_Bounded, _Bounded], msgspec.Meta(max_length=4096)] = {}  # by exit point's slot
     missing_us: _Bounded = 0
     """The end of the latest gap in the output that the subscription has skipped."""
     is_caught_up: bool = False
@@ -52,7 +54,7 @@ class Checkpoint(NamedTuple):
     """A cursor that takes effect once the notifications before it have been delivered."""
 
     cursor: Cursor
-    is_cut: bool
+    is_cut: bool  # whether the cursor is at a complete cut, and not just at the end of one read
 
 
 class Buffer:
@@ -96,7 +98,7 @@ class Replay:
     """One subscription with `since` or `warm`."""
 
     number: int
-    past: Past
+    past: Past  # the parsed clause
     cursor: Cursor
     journal: Journal | None
     """None unless the session is durable."""
@@ -126,13 +128,13 @@ class Replay:
 
     backlog: Buffer | None = None
     """The live notifications since the latest cut was requested; None if some of them were discarded."""
-    is_live: bool = False
-    is_cutting: bool = False
+    is_live: bool = False  # whether it delivers from `backlog`, and not from `rows`
+    is_cutting: bool = False  # whether it takes part in the pending cut
     cut_ms: int = 0
     """When the subscription last took part in a cut."""
     end: Offsets | None = None
     """The cut up to which the subscription is reading."""
-    end_us: int | None = 0  # None if the cut is partial
+    end_us: int | None = 0  # when that cut was requested; None if it is partial
     ahead: Cursor | None = None
     """Where the next read starts; None once the reads have reached `end`."""
     read_ms: int | None = 0
@@ -142,9 +144,9 @@ class Replay:
     outages: dict[int, int] | None = None
     """The restarts of the cluster that the rule has yet to pass, oldest first, each with the time of the stop."""
 
-    _changed: dict[Key, None] = field(default_factory=dict)
-    _parts: int = 0
-    _listed: int = 0
+    _changed: dict[Key, None] = field(default_factory=dict)  # the publishers whose marks are not saved yet
+    _parts: int = 0  # the stored records, including the snapshot; 0 makes the next write a snapshot
+    _listed: int = 0  # the records and marks written since the snapshot
 
     @property
     def is_behind(self) -> bool:
@@ -180,7 +182,7 @@ class Replay:
     def erase(self) -> None:
         """Release the buffers, and delete the stored position, because the subscription is closed."""
         self.interrupt()
-        self.rows, self.failure = Buffer(), {}
+        self.rows, self.failure = Buffer(), {}  # any `failure` but None means that it has ended
         journal, self.journal = self.journal, None
         if journal is not None and self.is_accepted:
             journal.gone(self)

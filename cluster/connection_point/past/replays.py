@@ -118,9 +118,9 @@ class Replays:
         self._sessions: dict[Replay, Session] = {}
         self._ready: dict[Replay, None] = {}
         """The subscriptions that may be able to deliver something, in the order of their turns."""
-        self._reading: dict[int, Replay] = {}
+        self._reading: dict[int, Replay] = {}  # the subscriptions with a read in flight, by subscription id
         self._finished = FinishedLog()
-        self.queue_changes = 0
+        self.queue_changes = 0  # counts the changes of `queues`
         self.queues: set[int] = set()
         """The ids of the durable subscriptions, whose rows the exit points must not drop on a full disk."""
 
@@ -131,9 +131,8 @@ class Replays:
         )
         gauges = {"past_subscriptions": len(running), "past_behind_seconds": max(lag_us, 0) // 1_000_000}
         for replay in running:
-            if sink_of(client_id := self._sessions[replay].client_id) and self._is_running(
-                self._sessions[replay], replay
-            ):
+            session = self._sessions[replay]
+            if sink_of(client_id := session.client_id) and self._is_running(session, replay):
                 values = zip(BACKLOG_GAUGES, (int(replay.is_behind), *(replay.gap_us or (0, 0))), strict=True)
                 gauges |= {f"{name}:{client_id}": value for name, value in values if value}
         return gauges
@@ -173,8 +172,11 @@ class Replays:
     def _check_count(self, session: Session) -> None:
         user = session.permission.user
         is_limited = session.permission.past != "all"
-        own = sum(other.permission.user == user for other in self._sessions.values()) if is_limited else 0
-        for count, limit, owner in ((len(self._sessions), REPLAYS_MAX, "connection point"), (own, USER_MAX, "user")):
+        of_user = sum(other.permission.user == user for other in self._sessions.values()) if is_limited else 0
+        for count, limit, owner in (
+            (len(self._sessions), REPLAYS_MAX, "connection point"),
+            (of_user, USER_MAX, "user"),
+        ):
             if count >= limit:
                 reason = f"this {owner} has {limit} subscriptions with 'since' or 'warm' already"
                 raise RefusedError(reason, code="too_many", limit=limit)
@@ -221,8 +223,10 @@ class Replays:
 
     def _new(self, session: Session, number: int, past: Past, cursor: Cursor) -> Replay:
         journal = None if session.durable is None else self._journal
-        key, reach_us = session.key & SESSION_MASK, self._clock.time_us - cursor.since_us
-        return Replay(number, past, cursor, journal, key, past.since != NOW, self._clock.now_ms, reach_us)
+        session_number = session.key & SESSION_MASK
+        needs_all = past.since != NOW
+        reach_us = self._clock.time_us - cursor.since_us
+        return Replay(number, past, cursor, journal, session_number, needs_all, self._clock.now_ms, reach_us)
 
     def _add(self, session: Session, replay: Replay) -> None:
         session.subscriptions.replays[replay.number] = replay
@@ -277,17 +281,17 @@ class Replays:
         for number, replay in session.subscriptions.replays.items():
             if replay.backlog is None:
                 continue
-            own = chunk.with_hits(numbers == number)
+            matched = chunk.with_hits(numbers == number)
             if replay.is_cutting and not replay.cursor.is_caught_up:
                 # These may be below the first cut, where a read would skip those that were accepted before `since`.
-                is_recent = np.array([run[2] >= replay.cursor.since_us for run in own.runs], np.bool_)
-                own = own.select(np.flatnonzero(is_recent[columns.u32(own.run)]))
-            if not len(own):
+                is_recent = np.array([run[2] >= replay.cursor.since_us for run in matched.runs], np.bool_)
+                matched = matched.select(np.flatnonzero(is_recent[columns.u32(matched.run)]))
+            if not len(matched):
                 continue
             self._ready[replay] = None
             backlog = replay.backlog
             if backlog.count < self._flow.queue_messages and backlog.size < self._flow.queue_bytes:
-                backlog.append(own)
+                backlog.append(matched)
             else:
                 self._counters["past_fallbacks"] += replay.is_live
                 replay.interrupt()
@@ -317,6 +321,7 @@ class Replays:
         if self._cuts.is_pending or membership.recovering or membership.view is None:
             return
         eligible = [one for one, session in self._sessions.items() if self._can_cut(session, one)]
+        # A cut is needed to catch up, for a periodic checkpoint, or to end at `before`. The others then join it.
         due = [
             one
             for one in eligible
@@ -371,7 +376,7 @@ class Replays:
         assert held.normal_form is not None, "a closed subscription"
         if held.subscription in self._reading:
             return  # a read for an earlier subscription with this number is still in flight
-        if any(offset > end.get(slot, 0) for slot, offset in cursor.offsets.items()):
+        if any(offset > end.get(slot, 0) for slot, offset in cursor.offsets.items()):  # the cursor is beyond the log
             cursor = replace(cursor, since_us=cursor.time_us, offsets={})
             if not self._skip(session, replay, self._clock.time_us, "the matched output has been replaced"):
                 return
@@ -395,12 +400,13 @@ class Replays:
         if read.error and read.error != replay.error:
             self._out.append(Log(f"the matched output cannot be read for {session.client_id!r}: {read.error}"))
         replay.error = read.error
-        if read.offsets is None:
+        if read.offsets is None:  # the read has failed, and will be retried
             return
-        gap = missing_rows(cursor, read)  # (the gap's end in µs, its cause or "")
+        gap = missing_rows(cursor, read)
         if replay.needs_all and not replay.is_accepted:
             gap = max(gap, unstored_time(cursor, read, self.stored, self._clock.time_us))
-        if gap[1] and not self._skip(session, replay, *gap):
+        gap_end_us, cause = gap
+        if cause and not self._skip(session, replay, gap_end_us, cause):
             return
         if not replay.is_accepted:
             replay.is_accepted = True
@@ -572,6 +578,7 @@ class Replays:
 
 
 def _is_home(session: Session) -> bool:
+    """Return whether a session is neither moving here nor moving away."""
     durable = session.durable
     return not session.is_frozen if durable is None else durable.arriving is None and durable.frozen_to is None
 

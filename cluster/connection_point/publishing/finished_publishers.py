@@ -36,7 +36,7 @@ from cluster.wire.sequences import Key
 DELAY_MS = 25_000
 """The minimum time between the end of an instance and its announcement.
 
-New subscriptions need the instance's last sequence number for up to `FORGETTING_MS` (`retained/initial_delivery.py`).
+New subscriptions need the instance's last sequence number for up to `PRUNING_MS` (`retained/initial_delivery.py`).
 """
 PER_MESSAGE = 1000
 PER_SECOND = 5000

@@ -168,7 +168,8 @@ class PublicationIntake:
             self._start(session, first)
         # `credited` is the last sequence that must be within the client's credit. For a split message it is the first
         # reading.
-        credited, split, has_no_credit = first + count - 1, b"", False
+        credited = first + count - 1
+        split, has_no_credit = b"", False  # `split` is the whole split message, if the frame is one
         # A split message arrives in one of two forms. From MQTT, it is a single publication. From other clients, it is
         # the readings, preceded by an Original that must split into exactly those readings.
         if count == 1 and publications.is_mqtt and is_split(payload):
@@ -196,12 +197,12 @@ class PublicationIntake:
         run = Run(
             publisher_of(session.client_id),
             session.instance,
-            publications.key,
-            first,
+            publications.key,  # client
+            first,  # first_sequence
             count,
-            now_us,
-            frame.acknowledge == frames.ACKNOWLEDGE_STORED,
-            frame.time_us,
+            now_us,  # time_us
+            frame.acknowledge == frames.ACKNOWLEDGE_STORED,  # stored
+            frame.time_us,  # published_us
             settled if settled > oldest else oldest,
             can_wait,
             is_single_reading,
@@ -247,8 +248,12 @@ class PublicationIntake:
             return False
         if connection.traces:
             return False
-        own, after = session.publications, connection.publishes_after
-        return own.next_sequence is not None and not own.unacknowledged and (not after or self._journal.has(after))
+        publications, batch = session.publications, connection.publishes_after
+        return (
+            publications.next_sequence is not None
+            and not publications.unacknowledged
+            and (not batch or self._journal.has(batch))
+        )
 
     def publish_reading(self, connection: Connection, reading: Reading) -> None:
         """Accept one unretained MQTT message with QoS 0 or 1, for which the client has credit.
@@ -267,17 +272,17 @@ class PublicationIntake:
         connection.heard_ms, now_us = self._clock.now_ms, self._clock.time_us
         settled = max(own.settled, sequence - self._flow.publish_window)
         run = Run(
-            session.client_id,
+            session.client_id,  # publisher
             session.instance,
-            own.key,
-            sequence,
-            1,
-            now_us,
-            False,
-            0,
+            own.key,  # client
+            sequence,  # first_sequence
+            1,  # count
+            now_us,  # time_us
+            False,  # stored
+            0,  # published_us
             settled,
             can_wait,
-            True,
+            True,  # is_single_reading
             own.home,
         )
         lengths = _pack_length(size)
@@ -344,7 +349,7 @@ class PublicationIntake:
         if not permission.unrestricted_publish:
             keys = [permission.replacing_key(key, is_mqtt=publications.is_mqtt) for key in keys]
         publications.kept_any = True
-        run = publications.unacknowledged[-1][0]
+        run = publications.unacknowledged[-1][0]  # the run that `publish` has just appended
         # An SDK client also retransmits what was acknowledged, if the acknowledgement has not reached it.
         settled = publications.acknowledged if publications.is_mqtt else run.settled
         publications.recent_values = publications.recent_values or RecentValues()
@@ -395,13 +400,13 @@ class PublicationIntake:
     def unpublish_key(self, session: Session, connection: int, request: int, key: str) -> None:
         """Withdraw the retained message stored under `key`, if the user is allowed to. Reply to `connection`."""
         permits = _permits(session, [key])
-        used = session.permission.replacing_key(key, is_mqtt=session.publications.is_mqtt)
-        if used != key and permits is not None:
+        scoped_key = session.permission.replacing_key(key, is_mqtt=session.publications.is_mqtt)
+        if scoped_key != key and permits is not None:
             # The user may have published under the unprefixed key with an earlier role. Without a topic, the role
             # cannot show whose publication that is: every gateway may publish such readings.
             self._retained.unpublish_key(NO_CONNECTION, 0, key, lambda one: permits(one) and _may_own(session, one))
         is_mqtt = session.publications.is_mqtt
-        self._retained.unpublish_key(connection, request, used, permits, is_mqtt=is_mqtt, by=session.client_id)
+        self._retained.unpublish_key(connection, request, scoped_key, permits, is_mqtt=is_mqtt, by=session.client_id)
 
     def acknowledge(self, message: Acknowledge) -> None:
         """Process an exit point's acknowledgements of publications.
@@ -419,7 +424,7 @@ class PublicationIntake:
         total = accepted = matched = 0
         for (client, upto, rejected), outcome in entries:
             session = sessions.get(client & SESSION_MASK) or self._durable.get(client & SESSION_MASK)
-            if session is None or (own := session.publications).key != client:
+            if session is None or (publishing := session.publications).key != client:
                 # The publisher has gone. Keep the order with its acknowledgements that still wait for the disk.
                 count_late = partial(self.outcomes.record_orphaned, client, upto, outcome)
                 if is_saved:
@@ -428,16 +433,18 @@ class PublicationIntake:
                     self._retained.in_flight.delivered(client, upto)
                     self._retained.when(self._settled_in, self._claimed_in, count_late)
                 continue
-            assert upto < (own.next_sequence or 0), f"{session.client_id}: {upto} is acknowledged but not published"
-            count = upto - own.acknowledged
+            assert upto < (publishing.next_sequence or 0), (
+                f"{session.client_id}: {upto} is acknowledged but not published"
+            )
+            count = upto - publishing.acknowledged
             if count <= 0:
                 continue  # a duplicate after a recovery
             # Acknowledgements are cumulative. Once a client has retained anything, each of them must therefore wait
             # behind its disk writes. `_defer` calls this method again with `is_saved` set.
-            if own.kept_any and not is_saved:
+            if publishing.kept_any and not is_saved:
                 self._defer(session, ((client, upto, rejected), outcome))
                 continue
-            own.acknowledged = upto
+            publishing.acknowledged = upto
             total += count
             hits, refused, repeated = outcome
             # The usual outcome is summed locally, and recorded once after the loop.
@@ -446,29 +453,29 @@ class PublicationIntake:
             else:
                 accepted += count
                 matched += hits if hits < count else count
-            if refused or own.standing != credit.best or not own.is_mqtt:
+            if refused or publishing.standing != credit.best or not publishing.is_mqtt:
                 credit.acknowledged(session, count, refused)
-            unacknowledged = own.unacknowledged
+            unacknowledged = publishing.unacknowledged
             # A run is resent whole after a recovery, so it stays buffered until its last publication is acknowledged.
             while unacknowledged and (run := unacknowledged[0][0]).first_sequence + run.count <= upto + 1:
-                size = unacknowledged.pop(0)[3]
-                own.flight_bytes -= size
-                own.unreported_bytes += size
+                size = unacknowledged.pop(0)[3]  # the payload size that was charged to the credit
+                publishing.flight_bytes -= size
+                publishing.unreported_bytes += size
                 credit.pool_bytes -= size
-                if own.awaited > own.reported and own.is_mqtt:
+                if publishing.awaited > publishing.reported and publishing.is_mqtt:
                     self.acknowledged_us.append(run.time_us)
             # Failures, and acknowledgements that an application waits for, are reported at once. Any other report only
             # returns credit, and is put off for as long as the module's docstring describes.
-            if rejected or (own.not_kept and own.not_kept[0][0] <= upto) or own.refused.reasons:
+            if rejected or (publishing.not_kept and publishing.not_kept[0][0] <= upto) or publishing.refused.reasons:
                 self._report_failures(session, rejected)
-            elif own.awaited > own.reported:
+            elif publishing.awaited > publishing.reported:
                 self._report(session, [], [])
-            elif own.is_mqtt:
+            elif publishing.is_mqtt:
                 if (
                     # Adding the client's number staggers the reports of devices that publish in step.
                     not (upto + client) % REPORT_EVERY
-                    or 2 * (upto - own.reported) >= own.granted_window
-                    or 2 * (own.unreported_bytes + own.flight_bytes) >= own.granted_window_bytes
+                    or 2 * (upto - publishing.reported) >= publishing.granted_window
+                    or 2 * (publishing.unreported_bytes + publishing.flight_bytes) >= publishing.granted_window_bytes
                 ):
                     self._report(session, [], [])
             elif credit.lasts(session):
@@ -480,7 +487,8 @@ class PublicationIntake:
 
     def _defer(self, session: Session, entry: _Entry) -> None:
         """Apply an acknowledgement once the client's retained messages up to it are on disk."""
-        own, (_, upto, rejected) = session.publications, entry[0]
+        own = session.publications
+        (_, upto, rejected), _ = entry
         self._retained.in_flight.delivered(own.key, upto)
         if own.is_mqtt and upto + 1 == own.next_sequence:
             own.recent_values = None  # an idle device should cost no memory for it
@@ -501,13 +509,13 @@ class PublicationIntake:
 
     def _report_failures(self, session: Session, rejected: list[tuple[int, str]]) -> None:
         """Send an acknowledgement that lists the publications that were rejected or could not be retained."""
-        own = session.publications
-        rejected = own.refused.with_reasons(rejected)
-        own.refused.release(own.acknowledged)
+        publications = session.publications
+        rejected = publications.refused.with_reasons(rejected)
+        publications.refused.release(publications.acknowledged)
         self._counters["rejected"] += len(rejected)
         self._recent.rejected(publisher_of(session.client_id), rejected)
-        not_kept = [one for one in own.not_kept if one[0] <= own.acknowledged]
-        del own.not_kept[: len(not_kept)]
+        not_kept = [one for one in publications.not_kept if one[0] <= publications.acknowledged]
+        del publications.not_kept[: len(not_kept)]
         self._report(session, rejected, not_kept)
 
     def _report(self, session: Session, rejected: list[tuple[int, str]], not_kept: list[tuple[int, str]]) -> None:
@@ -565,9 +573,8 @@ class PublicationIntake:
         publications.acknowledged = publications.settled = publications.awaited = 0
         publications.not_kept.clear()
         publications.flight_bytes = publications.unreported_bytes = 0
-        publications.reported = publications.granted_window = publications.granted_window_bytes = (
-            publications.credit_upto
-        ) = 0
+        publications.reported = publications.credit_upto = 0
+        publications.granted_window = publications.granted_window_bytes = 0
 
     # Recovery -----------------------------------------------------------------------------------------------------
 

@@ -40,16 +40,13 @@ With a smaller one they would split a list of publications into more batches, an
 interleave.
 """
 STANDINGS: Final = 2
-"""The maximum reputation score of a publisher, as a multiple of the full publish window.
+"""The maximum standing of a publisher, as a multiple of the full publish window.
 
-The score caps the publisher's window and falls with each rejection. The headroom makes a few rejections harmless.
+The standing caps the publisher's window and falls with each rejection. The headroom makes a few rejections harmless.
 """
 STANDING_LEAST: Final = 16
 REFUSED_COSTS: Final = 100
-"""The penalty to a publisher's reputation score for each rejected publication.
-
-The score caps the publisher's window.
-"""
+"""By how much each rejected publication lowers its publisher's standing."""
 REFUSED_PER_S: Final = 1000
 """The total rate of rejected publications above which publish windows are restricted.
 
@@ -79,7 +76,7 @@ class PublisherCredit:
         """Sessions, by key, that were granted a window of zero."""
         self._refused = Bucket(REFUSED_PER_S, 1000, 0)
         self.best = STANDINGS * self._flow.publish_window
-        """The highest reputation score that a publisher can have."""
+        """The highest standing that a publisher can have."""
 
     # The window -----------------------------------------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ from collections import Counter
 from cluster.config import ValidSettings
 from cluster.helpers.quota import may_take
 
-RESERVE = 2
+RESERVE = 2  # passed as `times`, which multiplies the limit, to the `shortage` methods below
 
 
 class Usage:

@@ -33,9 +33,9 @@ class _Progress:
     """The connection points, by slot, that have refused the handover because they are departing too."""
     after: Key | None = None
     """The id of the last retained message that the receiver has acknowledged."""
-    query: int = 0
-    chunk: list[tuple[Key, RetainedEntry]] = field(default_factory=list)
-    retry_ms: int | None = None
+    query: int = 0  # the id of the pending request; 0 for none
+    chunk: list[tuple[Key, RetainedEntry]] = field(default_factory=list)  # the batch in that request
+    retry_ms: int | None = None  # when to try again, after all peers have refused
 
 
 class RetainedHandover:
@@ -69,7 +69,7 @@ class RetainedHandover:
         No publications may be added after the first call.
         """
         others = self._peers.others
-        if len(self._replacing):
+        if len(self._replacing):  # replacements that are in progress here must complete first
             return False
         if self._left or not len(self._store) or not others:
             return self._is_written()
@@ -105,7 +105,7 @@ class RetainedHandover:
         size = 0
         for index, (_, entry) in enumerate(handover.chunk):
             size += len(entry.payload)
-            if size > PIECE_BYTES and index:
+            if size > PIECE_BYTES and index:  # a batch has at least one message
                 del handover.chunk[index:]
                 break
         if not handover.chunk:

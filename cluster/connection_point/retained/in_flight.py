@@ -32,7 +32,7 @@ class _Flight:
     origin: Origin
     connection: int
     """The key under which the publisher's acknowledgements arrive."""
-    delivered: int
+    delivered: int  # the sequences above this one, up to `last`, are in flight
     last: int
     waiting: list[tuple[int, Callable[[], None]]] = field(default_factory=list)
     """The callbacks, each with the sequence that it waits for, sorted by it."""

@@ -43,7 +43,7 @@ UNION_MAX = 10_000
 Each page of a search repeats the merge, so for larger lists one scan of the store is cheaper.
 """
 
-_NO_TOPIC, _DEEP = 0, LEVELS_MAX + 1
+_NO_TOPIC, _DEEP = 0, LEVELS_MAX + 1  # the depths that stand for no topic, and for more than LEVELS_MAX levels
 _NONE: Set[Key] = frozenset()
 
 Alternatives = list[Set[Key]]
@@ -100,8 +100,8 @@ class RetainedIndex:
     def __init__(self) -> None:
         self._count = 0
         self._attributes = {TOPIC: AttributeIndex(TOPIC, is_complete=True)}
-        self._levels = [_Postings() for _ in range(LEVELS_MAX)]
-        self._depths: list[set[Key]] = [set() for _ in range(_DEEP + 1)]
+        self._levels = [_Postings() for _ in range(LEVELS_MAX)]  # for each position in a topic, by the level's hash
+        self._depths: list[set[Key]] = [set() for _ in range(_DEEP + 1)]  # by the number of topic levels
         self.building: AttributeIndex | None = None
         """The attribute index to which the store must still add its existing publications."""
 
@@ -193,13 +193,13 @@ class RetainedIndex:
         """Yield the postings for the topic levels, and for the number of levels, that the patterns require."""
         shapes = [_shape(one.operator, one.text) for one in patterns if not one.negated]
         excluded = [_shape(one.operator, one.text) for one in patterns if one.negated]
-        least = max((len(shape.levels) for shape in shapes), default=1)
-        most = min((len(shape.levels) - 1 for shape in excluded if shape.only_counts_levels), default=_DEEP)
-        deep = self._depths[_DEEP] if most >= _DEEP else _NONE
-        yield _occupied([*self._depths[least : min(most, LEVELS_MAX) + 1], deep])
+        depth_min = max((len(shape.levels) for shape in shapes), default=1)
+        depth_max = min((len(shape.levels) - 1 for shape in excluded if shape.only_counts_levels), default=_DEEP)
+        deep = self._depths[_DEEP] if depth_max >= _DEEP else _NONE
+        yield _occupied([*self._depths[depth_min : min(depth_max, LEVELS_MAX) + 1], deep])
         for shape in shapes:
             # Each slash that a `%` matches moves the later levels one position to the right.
-            slack = most - len(shape.levels)
+            slack = depth_max - len(shape.levels)
             for position, level in enumerate(shape.levels):
                 if level is not None:
                     last = position if position < shape.anchored else position + slack
@@ -249,6 +249,7 @@ class _Shape(NamedTuple):
 
 @lru_cache(maxsize=256)
 def _shape(operator: str, text: str) -> _Shape:
+    # The pieces are the literal texts between the wildcards. An empty first or last piece is a wildcard at that end.
     pieces = {"starts_with": [text, ""], "ends_with": ["", text], "contains": ["", text, ""]}.get(operator)
     pieces = pieces or literal_pieces(text)
     only_counts_levels = pieces is not None and pieces == ["", *"/" * (len(pieces) - 2), ""]
@@ -264,7 +265,7 @@ def _shape(operator: str, text: str) -> _Shape:
     levels: list[str | None] = [*pieces[0].split("/")]
     anchored = len(levels) - (len(pieces) > 1)
     for piece in pieces[1:]:
-        levels[-1:] = [None, *piece.split("/")[1:]]
+        levels[-1:] = [None, *piece.split("/")[1:]]  # the level that contains the wildcard has no fixed text
     return _Shape(tuple(levels), anchored, only_counts_levels)
 
 

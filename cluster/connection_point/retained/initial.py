@@ -11,7 +11,7 @@ Nor does an older one arrive live after the newer one was in the results (`in_fl
 
 A publication can be both in the results and matched live. If the live copy arrives first, that publication and the
 publisher's later ones are skipped in the results. If the result is delivered first, `admits` drops the live copy. A
-settled publication has no live copy in flight, so it is not tracked.
+*settled* publication, one that is fully delivered, has no live copy in flight, so it is not tracked.
 
 A durable session persists the merge position and the deduplication state with its queue (`durable/`).
 """
@@ -67,17 +67,17 @@ class Initial:
         self.normal_form = normal_form
         self.upto: Key | None = None
         """All retained messages up to this (publisher, instance, sequence) have been processed."""
-        self.asking = False
+        self.asking = False  # whether the search has started
         self.live_has_gaps = False
         """Whether the subscription may have missed live publications.
 
         If so, no retained message is skipped on the assumption that it also arrives live.
         """
-        self.parts: dict[int, PartialAnswer] = {}
-        self._ended = False
+        self.parts: dict[int, PartialAnswer] = {}  # by the connection point's slot
+        self._ended = False  # whether the delivery is complete, so that the search cannot restart
         self._live_from: dict[Origin, int] = {}
-        self._given: dict[Origin, set[int]] = {}
-        self._floors: dict[int, int] = {}
+        self._given: dict[Origin, set[int]] = {}  # the delivered sequences that may still arrive live
+        self._floors: dict[int, int] = {}  # see `ask`
         self._newest: dict[str, int] = {}  # by replacing key, the highest version delivered
 
     def ask(self, slots: Iterable[int], floors: Mapping[int, int] = MappingProxyType({})) -> None:
@@ -104,14 +104,16 @@ class Initial:
         if part.waited_ms >= WAIT_MS:
             return None
         if (after := part.after) is None:
-            return "", 0, 0
+            return "", 0, 0  # below every id
         # `take` skips the rest of a publisher that already arrives live. Waiting for it would keep the search behind a
         # fast publisher for ever.
-        return (after[0], after[1], 1 << 63) if self._arrives_live(after) else after
+        publisher, instance, _ = after
+        return (publisher, instance, 1 << 63) if self._arrives_live(after) else after  # above every sequence
 
     def _arrives_live(self, key: Key) -> bool:
         """Return whether live delivery from this publisher began at or before this sequence, and has had no gap."""
-        return not self.live_has_gaps and self._live_from.get(key[:2], key[2] + 1) <= key[2]
+        publisher, instance, sequence = key
+        return not self.live_has_gaps and self._live_from.get((publisher, instance), sequence + 1) <= sequence
 
     def queries(self) -> list[int]:
         """Return the ids of the pending requests for pages of retained messages."""
@@ -200,7 +202,7 @@ class Initial:
             if not first.settled:
                 self._given.setdefault(key[:2], set()).update(range(key[2] + 1 - count, key[2] + 1), first.older)
             chosen.append(first)
-            most_bytes -= len(first.payload) + len(first.publisher) + 24
+            most_bytes -= len(first.payload) + len(first.publisher) + 24  # with an estimate of the frame's overhead
         return chosen, skipped
 
     def _separate(self, key: Key, string_bytes: int) -> None:

@@ -2,6 +2,9 @@
 
 The session's outbox is paused until all of them are written, so that they precede live notifications. For a durable
 session they go into its queue, which preserves that order even while the client is offline.
+
+An `Initial` (`initial.py`) is one subscription's progress. The methods' `number` is the session's number, and
+`initial.number` the subscription's.
 """
 
 from __future__ import annotations
@@ -118,6 +121,7 @@ class InitialDelivery:
             self._out.write(session, frame_of(initial.number, batch, last=over))
         if batch:
             self._counters["valid_given"] += len(batch)
+            # as `Chunk.size` counts
             session.outbox.flight.add(len(batch), sum([len(one.payload) + 28 for one in batch]))
         return over
 

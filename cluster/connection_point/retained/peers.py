@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from cluster.messages import (
-    AboutRetained,
-)
+from cluster.messages import AboutRetained
 from cluster.messages.ids import first_number
 
 SendTo = Callable[[int, AboutRetained], None]

@@ -50,8 +50,8 @@ from cluster.messages import AboutRetained, FindKeys, FoundKeys, KeyHolder, Repl
 
 SLOT_BITS = 11
 """A version is a counter, followed by this many bits for the slot of the connection point."""
-CLAIMED_AT_ONCE = 256
-POLL_MS = 1_000
+CLAIMED_AT_ONCE = 256  # keys per claim after a restart
+POLL_MS = 1_000  # the interval at which a paused claim asks its peers again
 RETRIES_MAX = 3
 """The maximum number of retries when a retained message changes while it is being replaced."""
 NOBODY: Key = ("", 0, 0)
@@ -70,7 +70,7 @@ class KeyClaim:
     """An attempt to replace the retained messages under a set of keys, at all connection points."""
 
     number: int
-    keys: dict[str, Key]
+    keys: dict[str, Key]  # by replacing key, the new publication's id: (publisher, instance, sequence)
     source: int | None = None
     """The slot of the connection point that is handing these publications over; None if they are newly published."""
     permits: Permits | None = None
@@ -80,7 +80,7 @@ class KeyClaim:
     query: int = 0
     """The id of the pending request; 0 before the first request and during a disk write."""
     asked_ms: int = 0
-    waiting: set[int] = field(default_factory=set)
+    waiting: set[int] = field(default_factory=set)  # the slots that have yet to answer that request
     found: dict[str, list[tuple[int, KeyHolder]]] = field(default_factory=dict)
     """By key: (slot, publication) of the retained messages that other connection points have reported."""
     decided: dict[str, int] = field(default_factory=dict)
@@ -126,7 +126,7 @@ class Replacing:
         self._others: tuple[int, ...] = ()
         self._count = 0  # the counter of the highest version seen
         self._claims: dict[int, KeyClaim] = {}  # incomplete claims, in ascending order of number
-        self._queries: dict[int, KeyClaim] = {}
+        self._queries: dict[int, KeyClaim] = {}  # by the id of the pending request
         self._restricted: dict[str, set[int]] = {}  # by key, the undecided claims that need a permission check
         # By (key, publisher, instance), the numbers of the incomplete claims, except handovers.
         self._pending: dict[tuple[str, str, int], set[int]] = {}
@@ -176,7 +176,7 @@ class Replacing:
         number = self.last = self._number()
         claim = KeyClaim(number, keys, source, permits, deny, done, fits)
         self._add(claim)
-        self.withdrawals += done is not None
+        self.withdrawals += done is not None  # only withdrawals have `done`
         for key in keys if permits is not None else ():
             self._restricted.setdefault(key, set()).add(number)
         self._find(claim)
@@ -276,7 +276,7 @@ class Replacing:
             if not self._restricted[key]:
                 del self._restricted[key]
         for key, entry_id in claim.keys.items():
-            if entry_id in self._store.followed:
+            if entry_id in self._store.followed:  # a later publication of the same publisher has superseded it
                 self._store.followed.remove(entry_id)
                 continue
             version = self._version(claim, key, entry_id)

@@ -33,10 +33,10 @@ class RetainedSearch:
         self._form = form
         self.cost = cost
         """The cost of evaluating the filter once, relative to a small filter."""
-        self.after = after
+        self.after = after  # the id of the last candidate tested
         self._most = most
         self._bytes_left = most_bytes
-        self._looks_left = most_looked_at
+        self._looks_left = most_looked_at  # a look is one test of the filter on one candidate
         self._sorted: list[Key] | None = None  # the candidates, if they are few
         self._sets: list[Set[Key]] | None = None  # the sets that all contain each candidate
         self.wait_after: Key | None = None
@@ -86,7 +86,7 @@ class RetainedSearch:
                 is_match = normal_matches(self._form, attributes)
             if is_match:
                 self.found.append(outward(key, entry, now_ms))
-                self._bytes_left -= len(entry.payload) + len(key[0]) + 24
+                self._bytes_left -= len(entry.payload) + len(key[0]) + 24  # payload, publisher and estimated overhead
         else:
             self.ended = True
         return max(count, 1) * self.cost + selecting

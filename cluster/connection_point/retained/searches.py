@@ -35,7 +35,7 @@ LOOKS_BYTES = 500
 """A filter's search cost grows by 1 for every this many bytes, so that large filters scan less per step."""
 INDEXED_PER_LOOK = 4
 """Adding this many publications to a new attribute index costs about as much as testing one against a filter."""
-PIECE = 256
+PIECE = 256  # the most retained messages in one page (piece) of results
 PIECE_BYTES = 32 << 10
 """The payload size at which a page of results is full."""
 PIECE_LOOKS = 20_000
@@ -57,9 +57,7 @@ class Searches:
         self._asking: dict[Asker, Initial] = {}
         self._pieces: dict[tuple[int, int], RetainedSearch] = {}  # running searches, by (requester's slot, request id)
         self._held_up: dict[tuple[int, int], RetainedSearch] = {}  # searches blocked at an undecided publication
-        self._unsent: dict[
-            int, list[FindRetained | FoundRetained]
-        ] = {}  # by peer's slot; `step` sends them as one message
+        self._unsent: dict[int, list[FindRetained | FoundRetained]] = {}  # by slot; `step` sends each as one message
         self._direct_looks = LOOKS  # what `ask_more` may still scan in this round
         self._decisions = 0  # `store.decisions` when the blocked searches were last retried
         self._floors: dict[int, int] = {}  # by slot, the highest `FoundRetained.floor` received
@@ -159,17 +157,18 @@ class Searches:
             self._held_up = {}
         if self._store.index.building is not None:
             self._store.build_index(LOOKS * INDEXED_PER_LOOK)
-        left = self._direct_looks = LOOKS
-        while self._pieces and left > 0:
+        looks_left = self._direct_looks = LOOKS
+        while self._pieces and looks_left > 0:
             key = next(iter(self._pieces))
-            piece = self._pieces.pop(key)
-            left -= piece.step(self._store, self.now_ms, max(left // (piece.cost * (1 + len(self._pieces))), 1))
-            if not piece.full:
-                (self._held_up if piece.waits else self._pieces)[key] = piece  # requeue at the back
+            search = self._pieces.pop(key)
+            fair_share = looks_left // (search.cost * (1 + len(self._pieces)))
+            looks_left -= search.step(self._store, self.now_ms, max(fair_share, 1))
+            if not search.full:
+                (self._held_up if search.waits else self._pieces)[key] = search  # requeue at the back
                 continue
             sender, query = key
-            answer = FoundRetained(query, piece.found, piece.after, piece.ended, self._replacing.floor)
-            self._in_flight.when_delivered(piece.awaited, partial(self._answer, sender, answer, self.now_ms))
+            answer = FoundRetained(query, search.found, search.after, search.ended, self._replacing.floor)
+            self._in_flight.when_delivered(search.awaited, partial(self._answer, sender, answer, self.now_ms))
         while self._unsent:
             slot, messages = self._unsent.popitem()
             self._peers.send_all([slot], messages[0] if len(messages) == 1 else RetainedSearches(messages))

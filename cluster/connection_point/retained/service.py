@@ -71,13 +71,13 @@ class Withdrawal:
     to all connection points, because the publication may be in transit between two of them.
     """
 
-    session: int
+    session: int  # the number of the connection that gets the reply
     request: int
     publisher: str
     instances: list[int] | None
     sequence: int
     found: set[int]
-    waiting: set[int]
+    waiting: set[int]  # the slots that have yet to reply
 
 
 class RetainedService:
@@ -188,44 +188,46 @@ class RetainedService:
         # peers, the call comes later, and only `deny` can still report the refusal.
         has_returned = False
 
-        def fits(key: Key, replaced: list[KeyHolder]) -> bool:
-            why_not = self.store.shortage(key, replaced, user_most, login) if self.store.is_undecided(key) else None
+        def fits(entry_id: Key, replaced: list[KeyHolder]) -> bool:
+            why_not = (
+                self.store.shortage(entry_id, replaced, user_most, login) if self.store.is_undecided(entry_id) else None
+            )
             self._count_outcome(publisher, why_not)
             if why_not is not None and not has_returned:
-                not_kept.append((key[2], f"not kept as valid: {why_not}"))
+                not_kept.append((entry_id[2], f"not kept as valid: {why_not}"))
             elif why_not is not None and deny is not None:
-                deny(key[2], why_not)
+                deny(entry_id[2], why_not)
             return why_not is None
 
         claimed: dict[str, Key] = {}
         for index, payload in enumerate(payloads):
-            key = (publisher, instance, first_sequence + index)
+            entry_id = (publisher, instance, first_sequence + index)
             if not (is_mqtt and is_split(payload)) and not well_formed(payload, self._limits):
                 continue  # the matchers will reject it
             entry = RetainedEntry(time_us, until_us, expires_ms, False, payload)
             if keys and keys[index]:
-                entry.key, entry.decided, entry.older = keys[index], False, older.get(key[2], ())
-                if self.store.is_followed(entry.key, key):
+                entry.key, entry.decided, entry.older = keys[index], False, older.get(entry_id[2], ())
+                if self.store.is_followed(entry.key, entry_id):
                     continue  # a retransmission of a publication that has been replaced
-            is_new = key not in self.store
-            why_not = reason or self.store.add(key, entry, user_most, login)
+            is_new = entry_id not in self.store
+            why_not = reason or self.store.add(entry_id, entry, user_most, login)
             # A publication with a key is only admitted provisionally, so `fits` counts its outcome.
             if why_not is not None or not entry.key:
                 self._count_outcome(publisher, why_not)
             if why_not is not None:
-                not_kept.append((key[2], f"not kept as valid: {why_not}"))
+                not_kept.append((entry_id[2], f"not kept as valid: {why_not}"))
             # A retransmission that is already stored has had its claim. Of several new publications with the same key,
             # only the last is claimed.
-            if entry.key and is_new and key in self.store:
+            if entry.key and is_new and entry_id in self.store:
                 if entry.key in claimed:
                     self.store.remove(claimed[entry.key])
-                claimed[entry.key] = key
+                claimed[entry.key] = entry_id
         claims = list(claimed.items())
         # For a permission check, the peers reply with the payloads of their publications. Small claims bound the size
         # of those replies.
-        most = len(claims) if permits is None else AUTHORISED_AT_ONCE
-        for first in range(0, len(claims), most or 1):
-            self.replacing.claim(dict(claims[first : first + most]), permits=permits, deny=deny, fits=fits)
+        claim_size = len(claims) if permits is None else AUTHORISED_AT_ONCE
+        for first in range(0, len(claims), claim_size or 1):
+            self.replacing.claim(dict(claims[first : first + claim_size]), permits=permits, deny=deny, fits=fits)
         has_returned = True
         return sorted(not_kept)
 
@@ -298,7 +300,8 @@ class RetainedService:
         The reply for the client, whose id is `by`, is then added to `withdrawn`.
         """
         answer: Done | Refused = Done(request)
-        report, removed = self.report if by else None, []
+        report = self.report if by else None
+        removed: list[KeyHolder] = []
 
         def check(holder: KeyHolder) -> bool:
             nonlocal answer
@@ -311,6 +314,7 @@ class RetainedService:
             answer = Refused(request, NotPermittedError.code, reason, None, None)
 
         def done() -> None:
+            # Each notice for uplinks wraps `reply`, so the client is answered once those notices are acknowledged.
             reply = partial(self._when_written, partial(self._withdrawn, connection, answer))
             if report is not None and not isinstance(answer, Refused):
                 if self._settings.forwarded and not is_mqtt:  # an empty MQTT message is its own notice
@@ -352,15 +356,22 @@ class RetainedService:
         self._withdrawals[query] = one
         self._peers.send_all(sorted(others), WithdrawRetained(query, publisher, instances, sequence))
 
-    def _answered(self, one: Withdrawal) -> None:
+    def _answered(self, withdrawal: Withdrawal) -> None:
         """Continue an unpublish request after all peers have replied.
 
         If the request named no publisher instance and some were found, repeat it for those. Otherwise finish it.
         """
-        if one.instances is None and one.found:
-            self._begin(one.session, one.request, one.publisher, sorted(one.found), one.sequence, set())
+        if withdrawal.instances is None and withdrawal.found:
+            self._begin(
+                withdrawal.session,
+                withdrawal.request,
+                withdrawal.publisher,
+                sorted(withdrawal.found),
+                withdrawal.sequence,
+                set(),
+            )
         else:
-            self._when_written(partial(self._withdrawn, one.session, Done(one.request)))
+            self._when_written(partial(self._withdrawn, withdrawal.session, Done(withdrawal.request)))
 
     def _withdrawn(self, connection: int, answer: Done | Refused) -> None:
         self.withdrawn.append((connection, answer))

@@ -21,20 +21,20 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
     A chunk owns its bytes, so a slow client does not keep other clients' payloads in memory.
     """
 
-    runs: list[tuple[str, int, int]]
-    run: bytes
-    sequence: bytes
-    lengths: bytes
-    matches: bytes
-    numbers: bytes
-    payload: bytes
+    runs: list[tuple[str, int, int]]  # (publisher, instance, time accepted in µs) of each batch of publications
+    run: bytes  # uint32 per notification: its index in `runs`
+    sequence: bytes  # uint64 per notification: the publisher's sequence number
+    lengths: bytes  # uint32 per notification: its bytes in `payload`
+    matches: bytes  # uint32 per notification: how many items of `numbers` belong to it
+    numbers: bytes  # uint32 per match (or hit): the number of the matching subscription
+    payload: bytes  # the encoded publications, concatenated
     facts: list[Facts] = []
     """The details of each rule result; empty for ordinary notifications. A chunk never mixes the two kinds."""
 
     @property
     def size(self) -> int:
         """The bytes that the chunk counts against the queue's limit."""
-        return len(self.payload) + 6 * len(self.run) + len(self.numbers)
+        return len(self.payload) + 6 * len(self.run) + len(self.numbers)  # 24 bytes of overhead per notification
 
     def __len__(self) -> int:
         return len(self.run) >> 2
@@ -45,14 +45,7 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
 
     def frame(self) -> Notify:
         return Notify(
-            self.runs,
-            self.run,
-            self.sequence,
-            self.lengths,
-            self.matches,
-            self.numbers,
-            self.payload,
-            facts=self.facts,
+            self.runs, self.run, self.sequence, self.lengths, self.matches, self.numbers, self.payload, facts=self.facts
         )
 
     def select(self, chosen: Column) -> Chunk:
@@ -142,13 +135,13 @@ def joined(chunks: list[Chunk]) -> Chunk:
     places: dict[tuple[str, int, int], int] = {}
     run: list[bytes] = []
     for chunk in chunks:
-        own = [places.setdefault(name, len(places)) for name in chunk.runs]
-        if len(own) == 1:
-            run.append(own[0].to_bytes(4, "little") * (len(chunk.run) >> 2))
-        elif len(chunk) < 64:
-            run.append(columns.pack(UINT32, [own[place] for place in columns.unpack(UINT32, chunk.run)]))
+        new_indexes = [places.setdefault(name, len(places)) for name in chunk.runs]
+        if len(new_indexes) == 1:
+            run.append(new_indexes[0].to_bytes(4, "little") * (len(chunk.run) >> 2))
+        elif len(chunk) < 64:  # too few to be worth numpy's overhead
+            run.append(columns.pack(UINT32, [new_indexes[place] for place in columns.unpack(UINT32, chunk.run)]))
         else:
-            run.append(np.array(own, U32).take(columns.u32(chunk.run)).tobytes())
+            run.append(np.array(new_indexes, U32).take(columns.u32(chunk.run)).tobytes())
     return Chunk(
         list(places),
         b"".join(run),

@@ -25,10 +25,7 @@ from cluster.wire.columns import UINT32, pack, unpack
 Key = tuple[str, Any]
 """An attribute name, and its value as normalised by `same_value`."""
 Claims = list[tuple[Key, bytes]]
-"""The conflation keys of a notification.
-
-Each (attribute, value) key comes with the numbers of the subscriptions that conflate by it.
-"""
+"""A notification's keys, each with the column of the numbers of the subscriptions that conflate by it."""
 
 READERS_PER_CLIENT = 4
 """The maximum number of single-attribute decoders per client; further attributes need a full decode.
@@ -71,7 +68,7 @@ class KeyAttributes:
     """The attributes that one client's subscriptions name in latest_per_key(attribute)."""
 
     def __init__(self) -> None:
-        self._of: dict[int, str] = {}
+        self._of: dict[int, str] = {}  # the attribute, by subscription number
         self._readers: dict[str, Callable[[bytes], Any]] = {}
 
     def __bool__(self) -> bool:
@@ -109,7 +106,7 @@ class KeyAttributes:
 
 @dataclass(slots=True)
 class _Claim:
-    numbers: bytes
+    numbers: bytes  # the subscriptions for which `item` is the newest notification
     item: int
 
 

@@ -1,4 +1,4 @@
-"""The interface that the in-memory `Outbox` and the on-disk `DurableSession` have in common."""
+"""The interface that the in-memory `MemoryQueue` and the on-disk `DurableSession` have in common."""
 
 from __future__ import annotations
 
@@ -34,10 +34,7 @@ class SessionQueue(ABC):
     arriving: tuple[int, int] | None = None
     """While the queue is moving here: the connection point that it comes from, and the handover attempt's number."""
     marks: Watermarks | None = None
-    """Each publisher's last received sequence number, used to drop duplicates when the session migrates.
-
-    It is kept for a while after the migration.
-    """
+    """Each publisher's last received sequence number, to drop duplicates during and for a while after a migration."""
 
     @property
     @abstractmethod

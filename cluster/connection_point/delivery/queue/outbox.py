@@ -74,10 +74,7 @@ _PUBLISHED: Final = -1
 """A pseudo subscription number for tracking bursts of results from conditions and shared rules."""
 
 RUN_NAME_BYTES = 160
-"""The maximum encoded size of a publisher header in a frame, in bytes.
-
-The header is (publisher, instance, time), and there is one per run.
-"""
+"""The maximum encoded size of a run's name in a frame, which is (publisher, instance, time)."""
 
 
 @dataclass(slots=True, eq=False)
@@ -114,8 +111,8 @@ class MemoryQueue(SessionQueue):
         self._bursts: dict[int, tuple[int, int]] | None = None  # the allowances (messages, bytes) by subscription
         # Reserve half of each frame for the names of its runs, which is enough for the worst case.
         self._frame_bytes = frame_bytes // 2
-        self._pushed = Position(0)
-        self._numbered = 0
+        self._pushed = Position(0)  # the position of the latest `push`
+        self._numbered = 0  # the `number` of the latest entry of `_queue`
         # Entries to which the policies were applied, in order, and the droppable subset.
         self._queue: OrderedDict[int, _QueuedStretch] = OrderedDict()
         self._droppable: OrderedDict[int, _QueuedStretch] = OrderedDict()
@@ -126,12 +123,12 @@ class MemoryQueue(SessionQueue):
         self._fresh: deque[_QueuedStretch] = deque()  # pushed, but the policies are not applied yet
         self._fresh_messages = self._fresh_bytes = 0
         self.flight = Flight(window, flight_bytes)
-        # Entries up to _sifted_upto must pass the sieve before they are sent. _sifted is the last that did.
+        # Entries up to _sifted_upto must pass the filter that `sift` has set. _sifted is the last that did.
         self._sieve: Callable[[Chunk], Chunk] | None = None
         self._sifted_upto = Position(0)
         self._sifted: _QueuedStretch | None = None
         self._strictness = np.zeros(64, np.int8)  # by subscription number
-        self._only_block = True
+        self._only_block = True  # no subscription has ever had another policy
         self._attributes = KeyAttributes()
         self._newest = Newest()
         self.drops = DropLog()
@@ -285,23 +282,25 @@ class MemoryQueue(SessionQueue):
         if self._only_block:
             return ((_BLOCK, chunk, False),)
         known, mask = len(self._strictness), self._strictness
-        if len(chunk.numbers) == 4:
+        if len(chunk.numbers) == 4:  # one notification with one match
             number = int.from_bytes(chunk.numbers, "little")
-            only = int(mask[number]) if number < known else _BLOCK
-            return ((only, chunk, only == _LATEST),)
+            rank = int(mask[number]) if number < known else _BLOCK
+            return ((rank, chunk, rank == _LATEST),)
         if len(chunk) == 1 and len(chunk.numbers) <= FEW_BYTES:
-            lone = [int(mask[number]) if number < known else _BLOCK for number in columns.unpack(UINT32, chunk.numbers)]
-            return ((max(lone), chunk, min(lone) == _LATEST),)
+            ranks = [
+                int(mask[number]) if number < known else _BLOCK for number in columns.unpack(UINT32, chunk.numbers)
+            ]
+            return ((max(ranks), chunk, min(ranks) == _LATEST),)
         return self._cut(chunk)
 
     def _cut(self, chunk: Chunk) -> Iterator[tuple[int, Chunk, bool]]:
         numbers = columns.u32(chunk.numbers)
         begins = columns.starts(columns.u32(chunk.matches))[:-1]
         clipped = np.minimum(numbers, len(self._strictness) - 1)
-        own = np.where(numbers < len(self._strictness), self._strictness[clipped], _BLOCK).astype(np.int8)
-        strictness = np.maximum.reduceat(own, begins)
-        conflating = np.minimum.reduceat(own, begins) == _LATEST
-        kinds = strictness.astype(np.int16) * 2 + conflating
+        per_match = np.where(numbers < len(self._strictness), self._strictness[clipped], _BLOCK).astype(np.int8)
+        strictness = np.maximum.reduceat(per_match, begins)
+        conflating = np.minimum.reduceat(per_match, begins) == _LATEST
+        kinds = strictness.astype(np.int16) * 2 + conflating  # changes wherever either of the two changes
         cuts = [0, *(np.flatnonzero(np.diff(kinds)) + 1).tolist(), len(chunk)]
         for first, end in pairwise(cuts):
             part = chunk if end - first == len(chunk) else chunk.select(np.arange(first, end))
