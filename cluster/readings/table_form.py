@@ -430,9 +430,7 @@ def _decide(
         ColumnKind.TEXT if name in options.text or place in codes else kind_of(column)
         for place, (name, column) in enumerate(zip(names, evidence, strict=True))
     ]
-    everywhere = {
-        mark for kind, column in zip(kinds, marks, strict=True) if kind is ColumnKind.NUMBER for mark in column
-    }
+    everywhere = {mark for kind, used in zip(kinds, marks, strict=True) if kind is ColumnKind.NUMBER for mark in used}
     as_text = []
     for name, column, own_marks, kind in zip(names, evidence, marks, kinds, strict=True):
         if name is None:
