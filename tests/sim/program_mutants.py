@@ -92,7 +92,7 @@ def promised_before_stored(replace: Replace) -> None:
 # Home connection points
 
 
-@mutant("both homes of a session that moves deliver what both have taken", seeds=10, scenario="moves")
+@mutant("both homes of a session that moves deliver what both have taken", seeds=60, scenario="moves")
 def taken_by_both(replace: Replace) -> None:
     original = moving.take_over
 

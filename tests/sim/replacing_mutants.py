@@ -44,7 +44,7 @@ def acknowledged_before_replaced(replace: Replace) -> None:
 )
 def taken_without_asking(replace: Replace) -> None:
     def take(self: RetainedStore, key: Any, valid: RetainedEntry) -> bool:
-        self.take(key, valid)
+        self.adopt(key, valid)
         return False
 
     replace(RetainedStore, "take_undecided", take)

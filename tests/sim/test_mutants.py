@@ -99,7 +99,7 @@ KNOWN = {
     "swap-on-the-first-marker": 0,
     "switch-overtakes-batch": 18,
     "switch-with-the-first-connection-point": 36,
-    "taken-by-both": 2,
+    "taken-by-both": 10,
     "taken-without-asking": 21,
     "timers-not-made-from-rows": 2,
     "valid-in-context-given-again": 7,
