@@ -1,6 +1,7 @@
 """The source of `../kernels.bc`, in Python for numba.
 
 A broker runs the bitcode, and imports only the constants in `layout`, `entries` and `outcomes` from here.
+Read `layout` first. `m` is always the address of the index's memory, and a `place` is usually an index within a block.
 
 Adding subscriptions:
     packing           parses an encoded normal form

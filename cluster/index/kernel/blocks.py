@@ -1,4 +1,8 @@
-"""Searches one R-tree of filter conjunctions for one publication, and sets a bit for each matching subscription."""
+"""Searches one R-tree of filter conjunctions for one publication, and sets a bit for each matching subscription.
+
+`tiles.py` defines leaves, columns, codes, residues and guards. `slot` numbers the publication within its group, and
+selects its match bitmap. A *section* of that bitmap covers one leaf of 256 subscriptions in `order.py`.
+"""
 
 from __future__ import annotations
 
@@ -120,7 +124,7 @@ def _compare_codes(m: int, leaf: int, words: int, columns: int, mask: int) -> in
     Compares the one-byte codes first, and the exact bounds only where a code is equal.
     """
     ranges = tiles.codes_at(leaf)
-    codes = ranges + 16 * columns
+    codes = ranges + 16 * columns  # after a (start, scale) pair of doubles for each column
     unsure = 0
     for column in range(columns):
         value = load_double(m + S_VALUES + 8 * column)
@@ -159,22 +163,22 @@ def search_leaf(m: int, slot: int, leaf: int, words: int, columns: int, whole: b
     """
     count = load32(leaf + B_COUNT)
     capacity = load32(leaf + B_CAPACITY)
-    mask = -1 if count == FAN else (1 << count) - 1
+    mask = -1 if count == FAN else (1 << count) - 1  # one bit for each entry
     if not whole:
         if capacity == FAN:
             mask = _compare_codes(m, leaf, words, columns, mask)
         else:
-            at = leaf + B_ITEMS + 8 * capacity
+            at = leaf + B_ITEMS + 8 * capacity  # a small leaf has no codes; its bounds follow the ids and guards
             for column in range(columns):
                 value = load_double(m + S_VALUES + 8 * column)
-                if load64(words + 8 * column) & 1:
+                if load64(words + 8 * column) & 1:  # an UPPER column
                     mask &= greater_equal_16(at, value)
                 else:
                     mask &= less_equal_16(at, value)
                 at += 8 * capacity
         if mask == 0:
             return 0
-    residue = mask & load64(leaf + B_RESIDUE)
+    residue = mask & load64(leaf + B_RESIDUE)  # candidates that have further constraints to verify
     mask ^= residue
     hits = count_bits(mask)
     items = leaf + B_ITEMS
@@ -223,10 +227,10 @@ def children(m: int, node: int, words: int, columns: int) -> tuple[int, int]:
     capacity = load32(node + B_CAPACITY)
     some = -1 if count == FAN else (1 << count) - 1
     every = some if columns <= _WHOLE_COLUMNS_MAX else 0
-    at = node + B_ITEMS + 8 * capacity
+    at = node + B_ITEMS + 8 * capacity  # each column has the children's minima, then their maxima
     for column in range(columns):
         value = load_double(m + S_VALUES + 8 * column)
-        if load64(words + 8 * column) & 1:
+        if load64(words + 8 * column) & 1:  # an UPPER column
             some &= _at_least(at + 8 * capacity, count, value)
             if every:
                 every &= _at_least(at, count, value)

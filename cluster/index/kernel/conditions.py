@@ -15,4 +15,5 @@ from __future__ import annotations
 
 RANGE, PIECES = 1, 2
 HAS_LOW, LOW_OPEN, HAS_HIGH, HIGH_OPEN = 1, 2, 4, 8
-ANY_ONE = 256
+RANGE_FLAGS, RANGE_LOW_LENGTH, RANGE_BOUNDS = 1, 8, 16  # field offsets
+ANY_ONE = 256  # the wildcard `_`; no byte has this value

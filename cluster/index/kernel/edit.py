@@ -75,12 +75,13 @@ def _renumber(m: int, old: int, new: int, leaving: int) -> None:
     """
     store32(m + C_POSITION + 4 * new, load32(m + C_POSITION + 4 * old))
     store32(m + C_SIBLING + 4 * new, load32(m + C_SIBLING + 4 * old))
-    word = load64(m + C_LEAF + 8 * old)
+    word = load64(m + C_LEAF + 8 * old)  # leaf << 6 | index in the leaf
     store64(m + C_LEAF + 8 * new, word)
     store32(m + (word >> 6) + B_ITEMS + 4 * (word & 63), new)
     own(m, load64(m + C_RECORD + 8 * old), C_RECORD + 8 * new)
     store32(m + C_HASH + 4 * new, load32(m + C_HASH + 4 * old))
     store32(m + C_NEXT + 4 * new, load32(m + C_NEXT + 4 * old))
+    # One link of a sibling chain still points to `old`: in the chain being removed, or else in its subscription's.
     other = leaving
     before = 0
     while other and other != old:
@@ -91,7 +92,7 @@ def _renumber(m: int, old: int, new: int, leaving: int) -> None:
             store32(m + C_SIBLING + 4 * before, new)
         return
     at = m + O_FIRST + 4 * load32(m + C_POSITION + 4 * new)
-    if load32(at) == old:
+    if load32(at) == old:  # the hash table holds only a subscription's first conjunction
         table.rename(m, H_ID_BUCKETS, C_HEADS, C_NEXT, C_HASH, old, new)
     while load32(at) != old:
         at = m + C_SIBLING + 4 * load32(at)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-ENTRY_BYTES = 32
+ENTRY_NAME, ENTRY_VALUE, ENTRY_DERIVED, ENTRY_BYTES = 8, 16, 24, 32  # words 1 to 3 of a parsed attribute, and its size
 
 # Value kinds. WHOLE is an integer >= 0 and NEGATIVE one below 0, which together cover int64 and uint64.
 NIL, BOOLEAN, WHOLE, NEGATIVE, DOUBLE, TEXT = 0, 1, 2, 3, 4, 5

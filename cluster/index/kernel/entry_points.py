@@ -1,21 +1,13 @@
 """The compiled functions that Python calls. `generate.py` compiles them, and `kernels.py` loads the result.
 
-All arguments and results are 64-bit integers or addresses.
+All arguments and results are 64-bit integers or addresses. The wrapped functions describe them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from cluster.index.kernel import (
-    answering,
-    edit,
-    filing,
-    numbers,
-    packing,
-    predicates,
-    search,
-)
+from cluster.index.kernel import answering, edit, filing, numbers, packing, predicates, search
 from cluster.index.kernel import owned as owning
 from cluster.index.kernel import walk as walking
 from cluster.index.kernel.layout import (
@@ -39,8 +31,8 @@ _SWEPT_PER_ADD = 2
 _SWEPT_PER_MATCH = 32
 
 
-def count_attributes(payload: int, size: int, lengths: int, count: int, names_max: int) -> int:
-    return walking.count_attributes(payload, size, lengths, count, names_max)
+def count_attributes(payload: int, size: int, lengths: int, count: int, attributes_max: int) -> int:
+    return walking.count_attributes(payload, size, lengths, count, attributes_max)
 
 
 def walk(payload: int, size: int, lengths: int, count: int, limits: int, words: int) -> int:
@@ -85,13 +77,4 @@ def owned(found: int, owners: int, slot: int) -> int:
     return owning.owned(found, owners, slot)
 
 
-ENTRY_POINTS: tuple[Callable[..., int], ...] = (
-    count_attributes,
-    walk,
-    add,
-    remove,
-    sweep,
-    match,
-    answer,
-    owned,
-)
+ENTRY_POINTS: tuple[Callable[..., int], ...] = (count_attributes, walk, add, remove, sweep, match, answer, owned)

@@ -9,10 +9,10 @@ An R-tree and its key are called a cluster. The choices are:
 
 The cost constants are nanoseconds per publication, and only need to be right within a factor of two.
 
-A predicate's selectivity is the decayed fraction of publications that made it true. A range's comes from a sample of
-its attribute's values, seeded with filter bounds until publications arrive. An incremental `sweep` re-evaluates all
-conjunctions when the publication or conjunction count has multiplied, or when verifications have become much more
-frequent.
+A predicate's *share* (selectivity) is the decayed fraction of publications that made it true. A range's comes from a
+sample of its attribute's values, seeded with filter bounds until publications arrive. An incremental `sweep`
+re-evaluates all conjunctions when the publication or conjunction count has multiplied, or when verifications have
+become much more frequent.
 """
 
 from __future__ import annotations
@@ -63,12 +63,15 @@ from cluster.index.kernel.pool import acquire
 from cluster.index.kernel.records import ABSENT_BIT, arguments_of
 from cluster.index.kernel.structures import (
     B_CLUSTER,
+    BODY_DATA,
+    BODY_LENGTH,
     BY_ATTRIBUTE,
     BY_ATTRIBUTE_RESIDUE,
     BY_NOTHING,
     BY_PREDICATE,
     KEY_ACCESS,
     KEY_COUNTS,
+    KEY_OTHERS,
     KEY_WORDS,
     KINDS,
     LOWER,
@@ -80,10 +83,10 @@ from cluster.index.kernel.structures import (
     UPPER,
 )
 
-_VISIT_NS = 40.0
-_COMPARE_NS = 0.15
-_VERIFY_NS = 40.0
-_SIBLINGS_MIN = 24
+_VISIT_NS = 40.0  # to visit a cluster
+_COMPARE_NS = 0.15  # to compare one range of one entry
+_VERIFY_NS = 40.0  # to evaluate a record
+_SIBLINGS_MIN = 24  # with fewer siblings, FULL is chosen only for a conjunction with one constraint
 _MOVE_BELOW = 0.6  # a sweep moves a conjunction if the new cost is below this fraction of the old
 _PRIOR = 16.0  # weight of the initial selectivity estimates, in publications
 _COUNTERS = 1 << 18
@@ -92,15 +95,16 @@ _INFINITY = float("inf")
 
 # An attribute's value sample: word 1 is the count, followed by up to 64 sorted doubles.
 SAMPLE = 64
-_SAMPLE_VALUES = 16
-_SAMPLE_FROM_USES = 16
+_SAMPLE_COUNT, _SAMPLE_VALUES = 8, 16
+_SAMPLE_FROM_USES = 16  # an attribute with fewer references has no sample
 
 # Field offsets in S_PLAN, which describes the conjunction being filed.
 _N_PREDICATES, _N_RANGES, _N_OTHERS, _OTHER_ATTRIBUTE, _SIGNATURE = 0, 8, 16, 24, 32
 _BEST, _BEST_INDEX, _BEST_COST = 40, 48, 56
 _PREDICATES = 64  # array of (predicate, selectivity)
-_RANGES = _PREDICATES + 16 * _PLANNED_MAX  # array of (attribute, low, high, selectivity)
-_BYTES_RANGE = 32
+_SHARE, _BYTES_PREDICATE = 8, 16
+_RANGES = _PREDICATES + _BYTES_PREDICATE * _PLANNED_MAX  # array of (attribute, low, high, selectivity)
+_LOW, _HIGH, _RANGE_SHARE, _BYTES_RANGE = 8, 16, 24, 32
 
 FULL, ONE_PREDICATE, ONE_RANGE, REST = 0, 1, 2, 3
 
@@ -120,16 +124,16 @@ def predicate_share(m: int, predicate: int) -> float:
         return (load_double(m + P_SEEN + 8 * predicate) + prior * _PRIOR) / (total + _PRIOR)
     if meta & 0xFF == SET:
         body = m + load64(m + P_BODY + 8 * predicate)
-        members = load64(body + 8) // 4
-        looked = min(members, 16)
+        members = load64(body + BODY_LENGTH) // 4
+        looked = min(members, 16)  # extrapolate from the first members
         share = 0.0
         for index in range(looked):
-            member = load32(body + 16 + 4 * index)
+            member = load32(body + BODY_DATA + 4 * index)
             prior = 1.0 / (load32(m + A_VALUES + 4 * (meta >> 16)) + 8)
             share += (load_double(m + P_SEEN + 8 * member) + prior * _PRIOR) / (total + _PRIOR)
         return min(1.0, share * members / looked)
     if meta & 0xFF == STRING:
-        return 0.05
+        return 0.05  # a guess, because P_SEEN does not count these predicates
     return (load_double(m + P_SEEN + 8 * predicate) + 0.01 * _PRIOR) / (total + _PRIOR)
 
 
@@ -137,18 +141,18 @@ def predicate_share(m: int, predicate: int) -> float:
 def add_to_sample(m: int, attribute: int, value: float) -> None:
     """Insert a value into an attribute's sorted sample, replacing a random value if the sample is full."""
     sample = load64(m + A_SAMPLE + 8 * attribute)
-    count = load64(m + sample + 8)
+    count = load64(m + sample + _SAMPLE_COUNT)
     start = m + sample + _SAMPLE_VALUES
     place = count
     if count == SAMPLE:
         seed = fold_multiply(load64(m + H_RANDOM) + 0x1E3779B97F4A7C15, 0x2D358DCCAA6C78A5)
         store64(m + H_RANDOM, seed)
-        place = shift_right(seed, 58)
+        place = shift_right(seed, 58)  # six random bits select the value to replace
         while place < SAMPLE - 1 and load_double(start + 8 * place + 8) < value:
             store_double(start + 8 * place, load_double(start + 8 * place + 8))
             place += 1
     else:
-        store64(m + sample + 8, count + 1)
+        store64(m + sample + _SAMPLE_COUNT, count + 1)
     while place and load_double(start + 8 * place - 8) > value:
         store_double(start + 8 * place, load_double(start + 8 * place - 8))
         place -= 1
@@ -158,7 +162,7 @@ def add_to_sample(m: int, attribute: int, value: float) -> None:
 @compiled
 def _rank(m: int, sample: int, value: float) -> float:
     """Return the interpolated fraction of a sample's values that are below `value`."""
-    count = load64(m + sample + 8)
+    count = load64(m + sample + _SAMPLE_COUNT)
     start = m + sample + _SAMPLE_VALUES
     low = 0
     high = count
@@ -174,7 +178,7 @@ def _rank(m: int, sample: int, value: float) -> float:
         return 1.0
     before = load_double(start + 8 * low - 8)
     after = load_double(start + 8 * low)
-    inside = (0.5 * value - 0.5 * before) / (0.5 * after - 0.5 * before)
+    inside = (0.5 * value - 0.5 * before) / (0.5 * after - 0.5 * before)  # halved to avoid overflow
     return (low - 0.5 + inside) / count
 
 
@@ -182,7 +186,7 @@ def _rank(m: int, sample: int, value: float) -> float:
 def range_share(m: int, attribute: int, low: float, high: float) -> float:
     """Estimate the fraction of an attribute's published values that fall in a range."""
     sample = load64(m + A_SAMPLE + 8 * attribute)
-    if sample == 0 or load64(m + sample + 8) < 16:
+    if sample == 0 or load64(m + sample + _SAMPLE_COUNT) < 16:
         return 0.1 if low > -_INFINITY and high < _INFINITY else 0.5
     share = _rank(m, sample, high) - _rank(m, sample, low)
     return min(1.0, max(share, 1e-4))
@@ -196,8 +200,8 @@ def _sample_bounds(m: int, attribute: int, low: float, high: float) -> None:
         if load32(m + A_USES + 4 * attribute) < _SAMPLE_FROM_USES:
             return
         sample = acquire(m, _SAMPLE_VALUES + 8 * SAMPLE, A_SAMPLE + 8 * attribute, PLAIN)
-        store64(m + sample + 8, 0)
-    if load64(m + sample + 8) == SAMPLE and load64(m + H_PUBLICATIONS) > SAMPLE:
+        store64(m + sample + _SAMPLE_COUNT, 0)
+    if load64(m + sample + _SAMPLE_COUNT) == SAMPLE and load64(m + H_PUBLICATIONS) > SAMPLE:
         return
     if low > -_INFINITY:
         add_to_sample(m, attribute, low)
@@ -214,8 +218,8 @@ def _plan(m: int, record: int) -> None:
     plan = m + S_PLAN
     predicates = 0
     ranges = 0
-    others = 0
-    other_attribute = 0
+    others = 0  # constraints that cannot be part of a key
+    other_attribute = 0  # an attribute that one of those requires, if any
     signature = 0
     at = m + record + RECORD_WORDS
     for _ in range(load64(m + record + RECORD_COUNT)):
@@ -224,8 +228,8 @@ def _plan(m: int, record: int) -> None:
         attribute = (operation >> 8) & 0xFFFFFF
         extra = (operation >> 32) & 0xFFFFFFFF
         if type_ == TRUE and predicates < _PLANNED_MAX:
-            store64(plan + _PREDICATES + 16 * predicates, extra)
-            store_double(plan + _PREDICATES + 16 * predicates + 8, predicate_share(m, extra))
+            store64(plan + _PREDICATES + _BYTES_PREDICATE * predicates, extra)
+            store_double(plan + _PREDICATES + _BYTES_PREDICATE * predicates + _SHARE, predicate_share(m, extra))
             predicates += 1
             signature = fold_multiply(signature ^ (extra * 4 + 3), 0x4BE98134A5976FD3)
         elif type_ == RANGE and ranges < _PLANNED_MAX:
@@ -233,9 +237,9 @@ def _plan(m: int, record: int) -> None:
             high = load_double(at + 16)
             place = plan + _RANGES + _BYTES_RANGE * ranges
             store64(place, attribute)
-            store_double(place + 8, low)
-            store_double(place + 16, high)
-            store_double(place + 24, range_share(m, attribute, low, high))
+            store_double(place + _LOW, low)
+            store_double(place + _HIGH, high)
+            store_double(place + _RANGE_SHARE, range_share(m, attribute, low, high))
             ranges += 1
             sides = (1 if low > -_INFINITY else 0) + (2 if high < _INFINITY else 0)
             signature = fold_multiply(signature ^ (attribute * 4 + sides) ^ (1 << 40), 0x4BE98134A5976FD3)
@@ -265,8 +269,8 @@ def _best_predicate(m: int) -> int:
     """Return the position of the conjunction's most selective predicate, preferring earlier ones in a near tie."""
     best = 0
     for index in range(1, load64(m + S_PLAN + _N_PREDICATES)):
-        share = load_double(m + S_PLAN + _PREDICATES + 16 * index + 8)
-        if share < 0.8 * load_double(m + S_PLAN + _PREDICATES + 16 * best + 8):
+        share = load_double(m + S_PLAN + _PREDICATES + _BYTES_PREDICATE * index + _SHARE)
+        if share < 0.8 * load_double(m + S_PLAN + _PREDICATES + _BYTES_PREDICATE * best + _SHARE):
             best = index
     return best
 
@@ -281,44 +285,44 @@ def _full_cost(m: int) -> float:
     predicates = load64(plan + _N_PREDICATES)
     ranges = load64(plan + _N_RANGES)
     siblings = max(1, load32(_counter(m)))
-    visited = 1.0
+    visited = 1.0  # the fraction of publications that reach the cluster
     if predicates:
-        visited = load_double(plan + _PREDICATES + 16 * _best_predicate(m) + 8)
+        visited = load_double(plan + _PREDICATES + _BYTES_PREDICATE * _best_predicate(m) + _SHARE)
     elif ranges:
         visited = attribute_share(m, load64(plan + _RANGES))
     two_sided = 0
     for index in range(ranges):
         place = plan + _RANGES + _BYTES_RANGE * index
-        if load_double(place + 8) > -_INFINITY and load_double(place + 16) < _INFINITY:
+        if load_double(place + _LOW) > -_INFINITY and load_double(place + _HIGH) < _INFINITY:
             two_sided += 1
-    touched = 1.0
-    side = 1.0
+    touched = 1.0  # the fraction of those that reach this conjunction's leaf
+    leaf_width = 1.0  # the fraction of each dimension that a leaf of about 48 entries covers
     if two_sided and siblings > 64:
-        side = (48.0 / siblings) ** (1.0 / two_sided)
+        leaf_width = (48.0 / siblings) ** (1.0 / two_sided)
     for index in range(ranges):
         place = plan + _RANGES + _BYTES_RANGE * index
-        share = load_double(place + 24)
-        if load_double(place + 8) > -_INFINITY and load_double(place + 16) < _INFINITY:
-            touched *= min(1.0, side + share)
-    held = 1.0
+        share = load_double(place + _RANGE_SHARE)
+        if load_double(place + _LOW) > -_INFINITY and load_double(place + _HIGH) < _INFINITY:
+            touched *= min(1.0, leaf_width + share)
+    verified = 1.0  # the fraction of visits that evaluate the record
     if load64(plan + _N_OTHERS):
         for index in range(ranges):
-            held *= load_double(plan + _RANGES + _BYTES_RANGE * index + 24)
+            verified *= load_double(plan + _RANGES + _BYTES_RANGE * index + _RANGE_SHARE)
     else:
-        held = 0.0
-    return visited * (_VISIT_NS / siblings + _COMPARE_NS * (ranges + 0.5) * touched + _VERIFY_NS * held)
+        verified = 0.0
+    return visited * (_VISIT_NS / siblings + _COMPARE_NS * (ranges + 0.5) * touched + _VERIFY_NS * verified)
 
 
 @compiled
 def _one_predicate_cost(m: int, index: int) -> float:
-    return _VERIFY_NS * load_double(m + S_PLAN + _PREDICATES + 16 * index + 8)
+    return _VERIFY_NS * load_double(m + S_PLAN + _PREDICATES + _BYTES_PREDICATE * index + _SHARE)
 
 
 @compiled
 def _one_range_cost(m: int, index: int) -> float:
     place = m + S_PLAN + _RANGES + _BYTES_RANGE * index
     attribute = load64(place)
-    share = load_double(place + 24)
+    share = load_double(place + _RANGE_SHARE)
     touched = min(1.0, share + 64.0 / (load32(m + A_USES + 4 * attribute) + 1))
     return attribute_share(m, attribute) * (_VERIFY_NS * share + _COMPARE_NS * touched)
 
@@ -364,16 +368,16 @@ def _put_range(m: int, index: int, columns: int) -> int:
     Each finite bound takes one column. Returns the new number of columns.
     """
     key = m + S_KEY
-    start = key + KEY_WORDS + 8 * load32(key + KEY_COUNTS + 4)
+    start = key + KEY_WORDS + 8 * load32(key + KEY_OTHERS)
     place = m + S_PLAN + _RANGES + _BYTES_RANGE * index
     attribute = load64(place)
-    if load_double(place + 8) > -_INFINITY:
+    if load_double(place + _LOW) > -_INFINITY:
         store64(start + 8 * columns, attribute << 1 | LOWER)
-        store_double(m + S_VALUES + 8 * columns, load_double(place + 8))
+        store_double(m + S_VALUES + 8 * columns, load_double(place + _LOW))
         columns += 1
-    if load_double(place + 16) < _INFINITY:
+    if load_double(place + _HIGH) < _INFINITY:
         store64(start + 8 * columns, attribute << 1 | UPPER)
-        store_double(m + S_VALUES + 8 * columns, load_double(place + 16))
+        store_double(m + S_VALUES + 8 * columns, load_double(place + _HIGH))
         columns += 1
     return columns
 
@@ -403,14 +407,14 @@ def _make_key(m: int) -> int:
         access_predicate = 0
         if predicates:
             access = _best_predicate(m)
-            access_predicate = load64(plan + _PREDICATES + 16 * access)
+            access_predicate = load64(plan + _PREDICATES + _BYTES_PREDICATE * access)
             store64(key + KEY_ACCESS, access_predicate << 8 | BY_PREDICATE)
             count = 0
             for index in range(predicates):
                 if index != access:
-                    store64(key + KEY_WORDS + 8 * count, load64(plan + _PREDICATES + 16 * index))
+                    store64(key + KEY_WORDS + 8 * count, load64(plan + _PREDICATES + _BYTES_PREDICATE * index))
                     count += 1
-            store32(key + KEY_COUNTS + 4, count)
+            store32(key + KEY_OTHERS, count)
         else:
             store64(key + KEY_ACCESS, load64(plan + _RANGES) << 8 | (BY_ATTRIBUTE_RESIDUE if others else BY_ATTRIBUTE))
         for index in range(ranges):
@@ -423,10 +427,10 @@ def _make_key(m: int) -> int:
     if ranges and not (best == ONE_RANGE and ranges == 1):
         other = 1 if best == ONE_RANGE and chosen == 0 else 0
         guard = 2 * load64(plan + _RANGES + _BYTES_RANGE * other)
-    guard_share = 2.0
+    guard_share = 2.0  # above any real share
     for index in range(predicates):
-        predicate = load64(plan + _PREDICATES + 16 * index)
-        share = load_double(plan + _PREDICATES + 16 * index + 8)
+        predicate = load64(plan + _PREDICATES + _BYTES_PREDICATE * index)
+        share = load_double(plan + _PREDICATES + _BYTES_PREDICATE * index + _SHARE)
         # SET and STRING predicates cannot be guards, because LIVE marks them only if a cluster is filed under them.
         if (
             not (best == ONE_PREDICATE and index == chosen)
@@ -436,7 +440,7 @@ def _make_key(m: int) -> int:
             guard = 2 * predicate + 1
             guard_share = share
     if best == ONE_PREDICATE:
-        store64(key + KEY_ACCESS, load64(plan + _PREDICATES + 16 * chosen) << 8 | BY_PREDICATE)
+        store64(key + KEY_ACCESS, load64(plan + _PREDICATES + _BYTES_PREDICATE * chosen) << 8 | BY_PREDICATE)
     elif best == ONE_RANGE:
         attribute = load64(plan + _RANGES + _BYTES_RANGE * chosen)
         residue = others > 0 or predicates + ranges > 1
@@ -457,7 +461,7 @@ def file(m: int, conjunction: int) -> None:
     _plan(m, record)
     for index in range(load64(m + S_PLAN + _N_RANGES)):
         place = m + S_PLAN + _RANGES + _BYTES_RANGE * index
-        _sample_bounds(m, load64(place), load_double(place + 8), load_double(place + 16))
+        _sample_bounds(m, load64(place), load_double(place + _LOW), load_double(place + _HIGH))
     at = _counter(m)
     store32(at, load32(at) + 1)
     _choose(m)
@@ -492,10 +496,11 @@ def _present_cost(m: int, cluster: int) -> float:
     access = load64(m + key + KEY_ACCESS)
     predicates = load64(plan + _N_PREDICATES)
     ranges = load64(plan + _N_RANGES)
+    # The earlier choice is not stored. A key that omits some of the predicates or ranges shows that it was not FULL.
     if access & 0xFF == BY_PREDICATE:
         if tiles.key_others(m, key) + 1 < predicates or (ranges and not columns):
             for index in range(predicates):
-                if load64(plan + _PREDICATES + 16 * index) == access >> 8:
+                if load64(plan + _PREDICATES + _BYTES_PREDICATE * index) == access >> 8:
                     return _one_predicate_cost(m, index)
         return _full_cost(m)
     if columns:

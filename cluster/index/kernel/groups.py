@@ -5,7 +5,7 @@ in the L1 cache. An entry's result is a 16-bit mask of slots, so its subscriptio
 
 With many hits, the masks are stored by subscription position in O_MARKS. Those accesses are scattered, so they are
 prefetched and pipelined: positions are read one leaf later, and marks written two leaves later. Finally `read_marks`
-transposes the marks into the per-slot hit bitmaps.
+transposes the marks into the per-slot hit bitmaps. `tiles.py` defines clusters, blocks, columns and codes.
 """
 
 from __future__ import annotations
@@ -147,7 +147,7 @@ def _search_leaf(m: int, leaf: int, words: int, columns: int, slots: int, whole:
     `slots` is a bitmask of the publications to test. `whole` is a bitmask of those known to match every entry.
     """
     rest = slots | whole
-    if rest & (rest - 1) == 0 or load32(leaf + B_CAPACITY) != FAN:
+    if rest & (rest - 1) == 0 or load32(leaf + B_CAPACITY) != FAN:  # one publication, or a leaf without codes
         while rest:
             slot = lowest_bit(rest)
             rest &= rest - 1
@@ -161,12 +161,12 @@ def _search_leaf(m: int, leaf: int, words: int, columns: int, slots: int, whole:
         _compare(m, leaf, columns, full, slots)
         _decide(m, leaf, columns, slots & nonzero_16(m + _EQUAL))
         rest = whole | (slots & nonzero_16(m + _MASKS))
-    found = 0
+    matching = 0  # bitmask of the entries that match any publication
     hits = 0
-    others = _ALL_SLOTS & ~rest
-    while others:
-        store64(m + _MASKS + 8 * lowest_bit(others), 0)
-        others &= others - 1
+    unmatched = _ALL_SLOTS & ~rest
+    while unmatched:
+        store64(m + _MASKS + 8 * lowest_bit(unmatched), 0)
+        unmatched &= unmatched - 1
     while rest:
         slot = lowest_bit(rest)
         rest &= rest - 1
@@ -175,8 +175,8 @@ def _search_leaf(m: int, leaf: int, words: int, columns: int, slots: int, whole:
         mask = load64(m + _MASKS + 8 * slot)
         hits += count_bits(mask)
         count_hits(m, slot, count_bits(mask))
-        found |= mask
-    if found == 0:
+        matching |= mask
+    if matching == 0:
         return
     turn_16(m + _MASKS, m + _FOUND)
     items = leaf + B_ITEMS
@@ -184,19 +184,19 @@ def _search_leaf(m: int, leaf: int, words: int, columns: int, slots: int, whole:
         store64(m + _MARKED, 1)
         _mark_looked_up(m)
         _look_up(m)
-        store64(m + _FOUND_COUNT, count_bits(found))
+        store64(m + _FOUND_COUNT, count_bits(matching))
         at = m + _FOUND_ENTRIES
-        while found:
-            place = lowest_bit(found)
-            found &= found - 1
+        while matching:
+            place = lowest_bit(matching)
+            matching &= matching - 1
             conjunction = load32(items + 4 * place)
             prefetch(m + C_POSITION + 4 * conjunction)
             store64(at, conjunction << SLOTS | load16(m + _FOUND + 2 * place))
             at += 8
     else:
-        while found:
-            place = lowest_bit(found)
-            found &= found - 1
+        while matching:
+            place = lowest_bit(matching)
+            matching &= matching - 1
             conjunction = load32(items + 4 * place)
             rest = load16(m + _FOUND + 2 * place)
             while rest:
@@ -263,15 +263,16 @@ def _decide(m: int, leaf: int, columns: int, slots: int) -> None:
         mask = load64(m + _MASKS + 8 * slot)
         unsure_here = load64(m + _EQUAL + 8 * slot)
         for column in range(columns):
-            own = m + _CODES + _CODE_BYTES * column + 4 * slot
+            value_codes = m + _CODES + _CODE_BYTES * column + 4 * slot
             at = codes + FAN * column
-            equal = mask & unsure_here & bytes_equal(at, load8(own))
+            equal = mask & unsure_here & bytes_equal(at, load8(value_codes))
             if equal == 0:
                 continue
-            at += FAN * columns
-            step = load8(own + 4 * SLOTS)
-            same = bytes_equal(at, step)
-            mask &= ~equal | same | (bytes_below(at, step) ^ -load64(m + _SIDES + 8 * column))
+            at += FAN * columns  # the fine codes
+            fine_code = load8(value_codes + 4 * SLOTS)
+            same = bytes_equal(at, fine_code)
+            # Keep an entry unless its fine code rules it out. The XOR inverts the comparison for an UPPER column.
+            mask &= ~equal | same | (bytes_below(at, fine_code) ^ -load64(m + _SIDES + 8 * column))
             equal &= same
             while equal:
                 place = lowest_bit(equal)
@@ -301,11 +302,11 @@ def read_marks(m: int, size: int) -> None:
     if load64(m + _MARKED) == 0:
         return
     store64(m + _MARKED, 0)
-    _mark_looked_up(m)
+    _mark_looked_up(m)  # drain both stages of the pipeline
     _look_up(m)
     _mark_looked_up(m)
     for word in range(load64(m + H_LEAVES) * (256 // 64)):
-        at = m + O_MARKS + 128 * word
+        at = m + O_MARKS + 128 * word  # the 16-bit marks of the 64 positions in this word of a bitmap
         if marked_lanes(at, _ALL_SLOTS) == 0:
             continue
         for slot in range(size):

@@ -2,7 +2,7 @@
 
 Only touched pages use memory. Tables therefore grow without being copied, region offsets are compile-time constants,
 and a kernel needs only the mapping's address `m`. Nothing checks bounds, so tests verify all invariants with
-`check.py`.
+`tests/support/cluster/index_check.py`.
 
 Ids of conjunctions, predicates, attributes and clusters start at 1; 0 means none. A `ref` is an offset into the
 mapping. Each region is an array indexed by id, of 64-bit words unless marked u32 or double.
@@ -108,10 +108,10 @@ POOL = _region()  # first of the pools of blocks, by size. See pool.py
     H_CONJUNCTIONS,
     H_SUBSCRIPTIONS,
     H_ID_BUCKETS,
-    H_LEAVES,
+    H_LEAVES,  # number of leaves of the order
     H_PREDICATES,  # highest predicate id in use
     H_PREDICATES_FREE,  # head of the free list of predicate ids
-    H_PREDICATES_LIVE,
+    H_PREDICATES_LIVE,  # number of predicates
     H_PREDICATE_BUCKETS,
     H_ATTRIBUTES,
     H_ATTRIBUTES_FREE,
@@ -122,14 +122,14 @@ POOL = _region()  # first of the pools of blocks, by size. See pool.py
     H_CLUSTERS_LIVE,
     H_CLUSTER_BUCKETS,
     H_ALWAYS,  # first cluster to visit for every publication
-    H_LINKS,
+    H_LINKS,  # highest node id in LINKS
     H_LINKS_FREE,
-    H_STAMP,
+    H_STAMP,  # numbers the current publication; see LIVE
     H_WEIGHT,  # double: the weight of a new publication, which grows so that old ones decay
     H_TOTAL,  # double: weight of all publications
     H_PUBLICATIONS,
-    H_RANDOM,
-    H_EVENTS,  # hit bits set by the current publication, including duplicates
+    H_RANDOM,  # state of the random generator for the samples
+    H_EVENTS,  # unused
     H_CHECKED,  # number of conjunction records verified
     H_WASTED,  # number of verified records that did not match
     H_WORK,  # total maintenance work: words moved, conjunctions examined
@@ -142,7 +142,7 @@ POOL = _region()  # first of the pools of blocks, by size. See pool.py
     H_REFILED,  # conjunctions moved by sweeps
     H_FREED,  # number of attribute ids in S_FREED
     H_CACHE_BYTES,
-    H_CACHE_HAND,
+    H_CACHE_HAND,  # next cache slot to evict
     H_GROUP,  # sequence number of the current publication group
     H_ROWS,  # number of attribute ids in S_ROWS
     H_GROUPING,  # whether publications are currently searched SLOTS at a time instead of singly

@@ -1,7 +1,7 @@
 """LLVM intrinsics that numba lacks: raw loads and stores, bit operations and vector comparisons.
 
 All addresses and words are signed 64-bit integers, because numba converts mixed signed and unsigned arithmetic to
-floats. Nothing here checks bounds.
+floats. Nothing here checks bounds. Each intrinsic returns its signature and a function that emits its LLVM IR.
 """
 
 from __future__ import annotations
@@ -119,6 +119,7 @@ def unsigned_to_double(typingctx: Any, value: Any) -> Any:
 
 @intrinsic
 def shift_right(typingctx: Any, value: Any, bits: Any) -> Any:
+    """Shift right without extending the sign."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return builder.lshr(arguments[0], arguments[1])
@@ -128,6 +129,7 @@ def shift_right(typingctx: Any, value: Any, bits: Any) -> Any:
 
 @intrinsic
 def below(typingctx: Any, left: Any, right: Any) -> Any:
+    """Return whether `left < right` as unsigned integers."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return builder.icmp_unsigned("<", arguments[0], arguments[1])
@@ -381,7 +383,7 @@ def below_16(typingctx: Any, bounds: Any, step: Any, rows: Any, sides: Any, colu
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         bounds, step, rows, sides, columns = arguments
         lanes = ir.VectorType(_I64, 16)
-        cells = [cgutils.alloca_once(builder, lanes) for _ in range(2)]
+        cells = [cgutils.alloca_once(builder, lanes) for _ in range(2)]  # some entry matches; all entries match
         for cell in cells:
             builder.store(ir.Constant(lanes, [-1] * 16), cell)
         with cgutils.for_range(builder, columns) as loop:
@@ -445,7 +447,7 @@ def turn_16(typingctx: Any, words: Any, target: Any) -> Any:
             for bit in range(7, -1, -1):
                 lanes = builder.bitcast(builder.icmp_signed("<", row, zero), _I16)
                 builder.store(lanes, builder.gep(target, [ir.Constant(_I32, 8 * byte + bit)]), align=2)
-                row = builder.add(row, row)
+                row = builder.add(row, row)  # shift each byte's next bit into its sign
         return context.get_dummy_value()
 
     return types.void(types.int64, types.int64), generate

@@ -3,7 +3,8 @@
 These ids never change, because too many references would have to be updated.
 
 Freed ids go on a doubly linked free list and are reused first. Free ids at the top of the range are dropped
-incrementally, so that the tables shrink.
+incrementally, so that the tables shrink. All functions take four offsets from `layout.py`: the header words with the
+`highest` id and the head of the `free` list, and the u32 arrays of that list's links, `nexts` and `befores`.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ from __future__ import annotations
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.machine import load32, load64, store32, store64
 
-_FREE = 1 << 31
-_FORGOTTEN_MAX = 32
+_FREE = 1 << 31  # marks a free id in `nexts`
+_FORGOTTEN_MAX = 32  # ids that one call of `give_back` may drop
 
 
 @compiled

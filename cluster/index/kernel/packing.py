@@ -1,6 +1,6 @@
 """Parses a msgpack-encoded filter into the intermediate format from which the index stores it.
 
-The input is the filter's normal form, and `records.build` reads the output.
+The input is the filter's normal form, and `records.build` reads the output. `records.py` lists its words.
 
 The parser is safe on arbitrary bytes. It accepts what `encode_normal` writes, and nothing that `decode_normal` rejects.
 It changes the index only by interning attribute names, which `predicates.settle` frees again if they stay unused.
@@ -83,11 +83,11 @@ def _array(at: int, end: int) -> tuple[int, int]:
     if at == 0 or at >= end:
         return 0, 0
     lead = load8(at)
-    if lead & 0xF0 == 0x90:
+    if lead & 0xF0 == 0x90:  # fixarray
         return at + 1, lead & 0x0F
-    if lead == 0xDC and at + 3 <= end:
+    if lead == 0xDC and at + 3 <= end:  # array 16
         return at + 3, swap16(load16(at + 1))
-    if lead == 0xDD and at + 5 <= end:
+    if lead == 0xDD and at + 5 <= end:  # array 32
         return at + 5, swap32(load32(at + 1))
     return 0, 0
 
@@ -111,26 +111,26 @@ def _value(at: int, end: int) -> tuple[int, int, int]:
         return 0, _INVALID, 0
     lead = load8(at)
     at += 1
-    if lead < 0x80:
+    if lead < 0x80:  # positive fixint
         return at, WHOLE, lead
-    if lead >= 0xE0:
+    if lead >= 0xE0:  # negative fixint
         return at, NEGATIVE, lead - 256
-    if lead == 0xCB and at + 8 <= end:
+    if lead == 0xCB and at + 8 <= end:  # float 64
         bits = swap64(load64(at))
-        if bits & _EXPONENT == _EXPONENT:
+        if bits & _EXPONENT == _EXPONENT:  # infinite or NaN
             return 0, _INVALID, 0
         return at + 8, DOUBLE, bits
     if lead == 0xC0:
         return at, NIL, 0
     if lead == 0xC2 or lead == 0xC3:
         return at, BOOLEAN, lead & 1
-    width = 1 << (lead & 3)
+    width = 1 << (lead & 3)  # 0xCC to 0xD3 are integers of 1, 2, 4 or 8 bytes
     if lead < 0xCC or lead > 0xD3 or at + width > end:
         return 0, _INVALID, 0
     bits = 0
     for index in range(width):
         bits = bits << 8 | load8(at + index)
-    if lead >= 0xD0:
+    if lead >= 0xD0:  # signed, so extend the sign
         shift = 64 - 8 * width
         bits = (bits << shift) >> shift
         if bits < 0:
@@ -140,7 +140,7 @@ def _value(at: int, end: int) -> tuple[int, int, int]:
 
 @compiled
 def _bool(at: int, end: int) -> tuple[int, int]:
-    if at == 0 or at >= end or load8(at) & 0xFE != 0xC2:
+    if at == 0 or at >= end or load8(at) & 0xFE != 0xC2:  # 0xC2 is false, and 0xC3 is true
         return 0, 0
     return at + 1, load8(at) & 1
 
@@ -241,7 +241,7 @@ def _put_pattern(out: int, operator: int, text: int, length: int) -> int:
     piece = out + 8
     elements = 0
     wild = 0
-    if operator in (SUFFIX, _CONTAINS):
+    if operator in (SUFFIX, _CONTAINS):  # as if the pattern began with `%`
         piece = _end_piece(piece, 0, 0)
         pieces += 1
     at = text
@@ -268,7 +268,7 @@ def _put_pattern(out: int, operator: int, text: int, length: int) -> int:
         store16(piece + 8 + 2 * elements, byte)
         elements += 1
     piece = _end_piece(piece, elements, wild)
-    if operator in (PREFIX, _CONTAINS):
+    if operator in (PREFIX, _CONTAINS):  # as if the pattern ended with `%`
         piece = _end_piece(piece, 0, 0)
         pieces += 1
     store64(out, PIECES | pieces << 32)
@@ -336,7 +336,7 @@ def _member(attribute: int, at: int, end: int, out: int) -> tuple[int, int, int]
         return 0, 0, TOO_LARGE
     start = out
     out += 16
-    kinds = 0
+    kinds = 0  # a bitmask of the members' kinds
     for _ in range(members):
         text, length = _text(at, end)
         if text:
@@ -348,7 +348,7 @@ def _member(attribute: int, at: int, end: int, out: int) -> tuple[int, int, int]
             at = text + length
             continue
         at, kind, bits = _value(at, end)
-        if kind <= NIL:
+        if kind <= NIL:  # nil or invalid
             return 0, 0, NOT_UNDERSTOOD
         kind, bits = predicates.canonical(kind, bits)
         kinds |= BOOL if kind == BOOLEAN else NUMBER
@@ -381,6 +381,7 @@ def _kinds(attribute: int, at: int, end: int, out: int) -> tuple[int, int, int]:
 
 @compiled
 def _operator(at: int, length: int) -> int:
+    # Compare the operator's name as machine words. An unknown name gives 0.
     if length == 11 and load64(at) == _STARTS_W and load32(at + 7) == _WITH:
         return PREFIX
     if length == 9 and load64(at) == _ENDS_WIT and load8(at + 8) == _H:
@@ -416,7 +417,7 @@ def _pattern(attribute: int, at: int, end: int, out: int) -> tuple[int, int, int
 @compiled
 def _string_interval(attribute: int, at: int, end: int, out: int) -> tuple[int, int, int]:
     flags = 0
-    size = 16
+    size = 16  # the header of a RANGE condition; see `conditions.py`
     low_length = 0
     for flag in (HAS_LOW, HAS_HIGH):
         text, length = _text(at, end)
@@ -449,9 +450,9 @@ def _near(m: int, latitude: int, at: int, end: int, out: int) -> tuple[int, int,
     at, longitude = _attribute(m, at, end)
     if longitude < 0:
         return 0, 0, -longitude
-    for index in range(3):
+    for index in range(3):  # the centre's latitude and longitude, and the radius
         at, kind, bits = _value(at, end)
-        if kind < WHOLE:
+        if kind < WHOLE:  # not a number
             return 0, 0, NOT_UNDERSTOOD
         store_double(out + 8 + 8 * index, _double(kind, bits))
     at, negated = _bool(at, end)
@@ -508,7 +509,7 @@ def pack(m: int, encoded: int, size: int) -> int:
             at, out, outcome = _atom(m, at, end, out)
             if outcome != PACKED:
                 return outcome
-            is_exact = load64(before) & 0xFF == IN_RANGE and out > before + 24
+            is_exact = load64(before) & 0xFF == IN_RANGE and out > before + 24  # an IN_EXACT follows the range
             operations += 2 if is_exact else 1
             if operations > OPERATIONS_MAX:
                 return TOO_LARGE

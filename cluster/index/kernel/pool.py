@@ -21,21 +21,18 @@ from cluster.index.kernel.layout import (
     pool_start,
 )
 from cluster.index.kernel.machine import load32, load64, store64
-from cluster.index.kernel.structures import B_COUNT, B_ITEMS, B_PARENT, LEAF, NODE
-
-_KIND_MASK = 7
-
+from cluster.index.kernel.structures import B_COUNT, B_ITEMS, B_PARENT, KIND_MASK, LEAF, NODE
 
 _start = compiled(pool_start)
 
 
 @compiled
 def size_class(m: int, size: int) -> int:
-    if size <= 256:
+    if size <= 256:  # the first 16 classes are 16 bytes apart; see POOL_SIZES
         return (size + 15) // 16 - 1
     index = 16
     width = load64(m + H_POOL_BYTES + 8 * index)
-    while 0 < width < size:
+    while 0 < width < size:  # the width after the last class is 0
         index += 1
         width = load64(m + H_POOL_BYTES + 8 * index)
     return index
@@ -58,7 +55,8 @@ def acquire(m: int, size: int, cell: int, kind: int) -> int:
 
 @compiled
 def own(m: int, ref: int, cell: int) -> None:
-    store64(m + ref, cell | (load64(m + ref) & _KIND_MASK))
+    """Make `cell` the owner of a block."""
+    store64(m + ref, cell | (load64(m + ref) & KIND_MASK))
     store64(m + cell, ref)
 
 
@@ -80,14 +78,14 @@ def release(m: int, ref: int) -> int:
         store64(m + ref + offset, load64(m + last + offset))
     store64(m + H_WORK, load64(m + H_WORK) + width // 8)
     word = load64(m + ref)
-    store64(m + (word & ~_KIND_MASK), ref)
-    kind = word & _KIND_MASK
+    store64(m + (word & ~KIND_MASK), ref)
+    kind = word & KIND_MASK
     if kind == LEAF:
         for place in range(load32(m + ref + B_COUNT)):
             store64(m + C_LEAF + 8 * load32(m + ref + B_ITEMS + 4 * place), ref << 6 | place)
     elif kind == NODE:
         for place in range(load32(m + ref + B_COUNT)):
             child = load64(m + ref + B_ITEMS + 8 * place)
-            store64(m + child, (ref + B_ITEMS + 8 * place) | (load64(m + child) & _KIND_MASK))
+            store64(m + child, (ref + B_ITEMS + 8 * place) | (load64(m + child) & KIND_MASK))
             store64(m + child + B_PARENT, ref)
     return last

@@ -9,7 +9,8 @@
 Numbers are compared exactly after `canonical`: 1 equals 1.0, 2**53 + 1 differs from 2.0**53, and true is not 1.
 
 LIVE marks the predicates that the current publication makes true. SET and STRING predicates are marked eagerly only if
-a cluster is filed under them, and are otherwise evaluated on demand by `is_true`.
+a cluster is filed under them, and are otherwise evaluated on demand by `is_true`. `setting.py` explains the marks.
+A predicate's `meta` is `type | kind << 8 | attribute << 16`. Its *body* holds its string, or its members as u32.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ from cluster.index.kernel.layout import (
 )
 from cluster.index.kernel.machine import double_of, fold_multiply, load32, load64, store32, store64
 from cluster.index.kernel.pool import acquire, release
-from cluster.index.kernel.structures import PLAIN
+from cluster.index.kernel.structures import BODY_DATA, BODY_LENGTH, LINK_NEXT, PLAIN
 from cluster.index.kernel.walk import hash_bytes
 
 # An A_AFFIXES block: bitmasks of the prefix and suffix lengths in use, then a u32 count per length.
@@ -72,6 +73,7 @@ AFFIX_LENGTHS = 8
 _AFFIX_COUNTS = 24
 _AFFIX_BYTES = _AFFIX_COUNTS + 2 * 4 * 64
 _MIX = 0x1E3779B97F4A7C15
+_TYPE_SALT = 16  # keeps a predicate's type apart from the value kinds in its hash
 _TWO_63 = 9223372036854775808.0
 _LOW_32 = 0xFFFFFFFF
 _FREED = 0xFFFFFFFF  # the reference count that marks a freed attribute
@@ -95,17 +97,17 @@ def canonical(kind: int, bits: int) -> tuple[int, int]:
 @compiled
 def same_bytes(m: int, ref: int, address: int, length: int) -> bool:
     """Return whether the length-prefixed bytes stored at offset `ref` equal the bytes at an address."""
-    if load64(m + ref + 8) != length:
+    if load64(m + ref + BODY_LENGTH) != length:
         return False
-    return strings.equal(m + ref + 16, address, length)
+    return strings.equal(m + ref + BODY_DATA, address, length)
 
 
 @compiled
 def store_bytes(m: int, address: int, length: int, cell: int) -> None:
     """Copy bytes into a new length-prefixed memory block, and store the block's offset in the word `cell`."""
-    ref = acquire(m, 16 + (length + 7) // 8 * 8, cell, PLAIN)
-    store64(m + ref + 8, length)
-    strings.copy(address, m + ref + 16, length)
+    ref = acquire(m, BODY_DATA + (length + 7) // 8 * 8, cell, PLAIN)
+    store64(m + ref + BODY_LENGTH, length)
+    strings.copy(address, m + ref + BODY_DATA, length)
 
 
 # ---- attributes ----
@@ -241,7 +243,7 @@ def add_predicate(
     if has_body:
         bits = hash_bytes(address, length, address + length)
     meta = type_ | kind << 8 | attribute << 16
-    salt = kind if type_ == EQUAL else 16 + type_
+    salt = kind if type_ == EQUAL else _TYPE_SALT + type_
     hash32 = predicate_key(attribute, salt, bits) & _LOW_32
     predicate = find_predicate(m, meta, bits, hash32, address, length, has_body)
     if predicate:
@@ -282,7 +284,7 @@ def _count_affix(m: int, attribute: int, type_: int, length: int, change: int) -
         ref = acquire(m, _AFFIX_BYTES, A_AFFIXES + 8 * attribute, PLAIN)
         for offset in range(8, _AFFIX_BYTES, 8):
             store64(m + ref + offset, 0)
-    side = type_ - PREFIX
+    side = type_ - PREFIX  # 0 for prefixes, 1 for suffixes
     count = m + ref + _AFFIX_COUNTS + 256 * side + 4 * length
     store32(count, load32(count) + change)
     lengths = m + ref + AFFIX_LENGTHS + 8 * side
@@ -297,7 +299,7 @@ def _count_affix(m: int, attribute: int, type_: int, length: int, change: int) -
 def find_affix(m: int, attribute: int, type_: int, address: int, length: int) -> int:
     """Return the id of the PREFIX or SUFFIX predicate with these bytes, or 0."""
     key = hash_bytes(address, length, address + length)
-    hash32 = predicate_key(attribute, 16 + type_, key) & _LOW_32
+    hash32 = predicate_key(attribute, _TYPE_SALT + type_, key) & _LOW_32
     return find_predicate(m, type_ | attribute << 16, key, hash32, address, length, True)
 
 
@@ -319,7 +321,7 @@ def _free_predicate(m: int, predicate: int) -> None:
         store32(m + A_VALUES + 4 * attribute, load32(m + A_VALUES + 4 * attribute) - 1)
     body = load64(m + P_BODY + 8 * predicate)
     if body:
-        length = load64(m + body + 8)
+        length = load64(m + body + BODY_LENGTH)
         release(m, body)
         if meta & 0xFF in (PREFIX, SUFFIX):
             _count_affix(m, attribute, meta & 0xFF, length, -1)
@@ -336,11 +338,11 @@ def drop_predicate(m: int, predicate: int) -> None:
     meta = load64(m + P_META + 8 * predicate)
     if meta & 0xFF == SET:
         body = load64(m + P_BODY + 8 * predicate)
-        for index in range(load64(m + body + 8) // 4):
-            member = load32(m + body + 16 + 4 * index)
+        for index in range(load64(m + body + BODY_LENGTH) // 4):
+            member = load32(m + body + BODY_DATA + 4 * index)
             if _drop_one(m, member):
                 _free_predicate(m, member)
-                body = load64(m + P_BODY + 8 * predicate)
+                body = load64(m + P_BODY + 8 * predicate)  # freeing a block may have moved this one
     _free_predicate(m, predicate)
 
 
@@ -351,16 +353,16 @@ def begin_filing(m: int, predicate: int) -> None:
     attribute = meta >> 16
     if meta & 0xFF == SET:
         body = load64(m + P_BODY + 8 * predicate)
-        for index in range(load64(m + body + 8) // 4):
-            member = load32(m + body + 16 + 4 * index)
+        for index in range(load64(m + body + BODY_LENGTH) // 4):
+            member = load32(m + body + BODY_DATA + 4 * index)
             link = load64(m + H_LINKS_FREE)
             if link:
-                store64(m + H_LINKS_FREE, load32(m + LINKS + 8 * link + 4))
+                store64(m + H_LINKS_FREE, load32(m + LINKS + 8 * link + LINK_NEXT))
             else:
                 link = load64(m + H_LINKS) + 1
                 store64(m + H_LINKS, link)
             store32(m + LINKS + 8 * link, predicate)
-            store32(m + LINKS + 8 * link + 4, load32(m + P_OWNERS + 4 * member))
+            store32(m + LINKS + 8 * link + LINK_NEXT, load32(m + P_OWNERS + 4 * member))
             store32(m + P_OWNERS + 4 * member, link)
     elif meta & 0xFF == STRING:
         store32(m + P_LISTED + 4 * predicate, load32(m + A_LISTED + 4 * attribute))
@@ -375,13 +377,13 @@ def end_filing(m: int, predicate: int) -> None:
     attribute = meta >> 16
     if meta & 0xFF == SET:
         body = load64(m + P_BODY + 8 * predicate)
-        for index in range(load64(m + body + 8) // 4):
-            at = m + P_OWNERS + 4 * load32(m + body + 16 + 4 * index)
+        for index in range(load64(m + body + BODY_LENGTH) // 4):
+            at = m + P_OWNERS + 4 * load32(m + body + BODY_DATA + 4 * index)
             while load32(m + LINKS + 8 * load32(at)) != predicate:
-                at = m + LINKS + 8 * load32(at) + 4
+                at = m + LINKS + 8 * load32(at) + LINK_NEXT
             link = load32(at)
-            store32(at, load32(m + LINKS + 8 * link + 4))
-            store32(m + LINKS + 8 * link + 4, load64(m + H_LINKS_FREE))
+            store32(at, load32(m + LINKS + 8 * link + LINK_NEXT))
+            store32(m + LINKS + 8 * link + LINK_NEXT, load64(m + H_LINKS_FREE))
             store64(m + H_LINKS_FREE, link)
     elif meta & 0xFF == STRING:
         at = m + A_LISTED + 4 * attribute
@@ -400,6 +402,7 @@ def is_true(m: int, predicate: int, payload: int) -> bool:
         return True
     meta = load64(m + P_META + 8 * predicate)
     type_ = meta & 0xFF
+    # A negated stamp caches "false". A predicate that is marked eagerly is false too if it has no mark.
     if live == -stamp or (type_ != SET and type_ != STRING) or load32(m + P_CLUSTERS + 4 * predicate):
         return False
     attribute = meta >> 16
@@ -410,17 +413,19 @@ def is_true(m: int, predicate: int, payload: int) -> bool:
             body = load64(m + P_BODY + 8 * predicate)
             if token:
                 low = 0
-                high = load64(m + body + 8) // 4
+                high = load64(m + body + BODY_LENGTH) // 4
                 while low < high:
                     middle = (low + high) // 2
-                    if load32(m + body + 16 + 4 * middle) < token:
+                    if load32(m + body + BODY_DATA + 4 * middle) < token:
                         low = middle + 1
                     else:
                         high = middle
-                holds = low < load64(m + body + 8) // 4 and load32(m + body + 16 + 4 * low) == token
+                holds = low < load64(m + body + BODY_LENGTH) // 4 and load32(m + body + BODY_DATA + 4 * low) == token
         elif load64(m + A_KIND + 8 * attribute) == TEXT:
             bits = load64(m + A_BITS + 8 * attribute)
             body = load64(m + P_BODY + 8 * predicate)
-            holds = strings.holds(m + body + 16, load64(m + body + 8), payload + (bits & _LOW_32), bits >> 32)
+            holds = strings.holds(
+                m + body + BODY_DATA, load64(m + body + BODY_LENGTH), payload + (bits & _LOW_32), bits >> 32
+            )
     store64(m + LIVE + 16 * predicate + 8, stamp if holds else -stamp)
     return holds

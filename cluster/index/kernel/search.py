@@ -6,14 +6,16 @@ It has three phases:
     search  search the clusters filed under those predicates and attributes, and the unkeyed clusters (`blocks.py`)
     read    scan the hit bitmap, which yields the subscriptions in output order
 
-Clusters with only numeric ranges are searched for 16 publications at once when that is faster (`groups.py`).
+Clusters with only numeric ranges are searched for 16 publications at once when that is faster (`groups.py`). `slot`
+numbers a publication within that group. In the read phase, a `leaf` is a section of 256 subscriptions (`order.py`),
+and a `row` is an index into the output's subscription ids.
 """
 
 from __future__ import annotations
 
 from cluster.index.kernel import blocks, groups, predicates, setting
 from cluster.index.kernel.compiled import compiled
-from cluster.index.kernel.entries import ENTRY_BYTES
+from cluster.index.kernel.entries import ACCEPTED, ENTRY_BYTES
 from cluster.index.kernel.layout import (
     A_CLUSTERS,
     A_GROUP,
@@ -63,18 +65,19 @@ from cluster.index.kernel.machine import (
     store64,
     store_double,
 )
-from cluster.index.kernel.structures import BY_ATTRIBUTE, KEY_ACCESS, KEY_COUNTS, KEY_WORDS
+from cluster.index.kernel.structures import BY_ATTRIBUTE, KEY_ACCESS, KEY_COUNTS, KEY_OTHERS, KEY_WORDS
 from cluster.index.kernel.walk import W_COUNT, places_in
 
 _LEAF = 256  # must equal order.LEAF
-_WEIGHT_MAX = 1e200
+_WORD_SPAN = 8 * 64  # bytes of O_SUBSCRIPTION or O_CLIENT that one word of the hit bitmap covers
+_WEIGHT_MAX = 1e200  # the statistics are scaled down above this, before they overflow
 _GROUPED_FROM = 16  # group search starts above this many leaves searched per publication
 _AHEAD = 256  # prefetch distance for writing hits, in bytes
 _SLACK = 8  # rows that `_read_leaf` may write past the last hit
-RUN_BYTES = 24
+RUN_CLIENT, RUN_FIRST_HIT, RUN_BYTES = 8, 16, 24  # a run (see `_add_run`) starts with the index of its publication
 # Field offsets in the result header.
 F_HITS, F_RUNS, F_HITS_AT, F_RUNS_AT, F_STOPPED, F_NEEDED, HITS_BYTES = 0, 8, 16, 24, 32, 40, 48
-_ALL_TOUCHED = 0x0101010101010101
+_ALL_TOUCHED = 0x0101010101010101  # the flags of eight leaves in O_TOUCHED
 
 
 @compiled
@@ -101,7 +104,7 @@ def _visit(m: int, slot: int, first: int, payload: int) -> int:
         if _is_for_groups(key):
             continue
         columns = load32(key + KEY_COUNTS)
-        others = load32(key + KEY_COUNTS + 4)
+        others = load32(key + KEY_OTHERS)
         words = key + KEY_WORDS
         possible = True
         for _ in range(others):
@@ -114,7 +117,7 @@ def _visit(m: int, slot: int, first: int, payload: int) -> int:
         for column in range(columns):
             attribute = load64(words + 8 * column) >> 1
             value = load_double(m + A_NUMBER + 8 * attribute)
-            if load64(m + LIVE + 16 * attribute) != stamp or value != value:
+            if load64(m + LIVE + 16 * attribute) != stamp or value != value:  # absent, or not a number
                 possible = False
                 break
             store_double(m + S_VALUES + 8 * column, value)
@@ -135,7 +138,7 @@ def _search_group(m: int, payload: int) -> int:
     """
     group = load64(m + H_GROUP)
     store64(m + S_LOOKED, 0)
-    alone = 0
+    alone = 0  # searches of single-leaf trees, which S_LOOKED does not count
     for index in range(load64(m + H_ROWS)):
         cluster = load32(m + A_CLUSTERS + 4 * load32(m + S_ROWS + 4 * index))
         while cluster:
@@ -154,7 +157,7 @@ def _search_group(m: int, payload: int) -> int:
             if not possible:
                 continue
             slots = groups.take_columns(m, words, columns)
-            if slots & (slots - 1):
+            if slots & (slots - 1):  # more than one publication
                 groups.search(m, root, height, words, columns, slots, payload)
             elif slots:
                 slot = lowest_bit(slots)
@@ -195,7 +198,7 @@ def _read_leaf(m: int, slot: int, leaf: int, subscriptions: int, row: int) -> in
         for done in range(0, count, 8):
             at = subscriptions + 8 * (row + done)
             for step in range(8):
-                store64(at + 8 * step, load64(base + 512 * index + 8 * lowest_bit(bits)))
+                store64(at + 8 * step, load64(base + _WORD_SPAN * index + 8 * lowest_bit(bits)))
                 bits &= bits - 1
         row += count
     return row
@@ -221,7 +224,7 @@ def _read_last(m: int, slot: int, leaf: int, subscriptions: int, row: int) -> in
         bits = load64(word)
         store64(word, 0)
         while bits:
-            store64(subscriptions + 8 * row, load64(base + 512 * index + 8 * lowest_bit(bits)))
+            store64(subscriptions + 8 * row, load64(base + _WORD_SPAN * index + 8 * lowest_bit(bits)))
             bits &= bits - 1
             row += 1
     return row
@@ -266,8 +269,8 @@ def _add_run(runs: int, count: int, publication: int, client: int, row: int) -> 
     """
     at = runs + RUN_BYTES * count
     store64(at, publication)
-    store64(at + 8, client)
-    store64(at + 16, row)
+    store64(at + RUN_CLIENT, client)
+    store64(at + RUN_FIRST_HIT, row)
     return count + 1
 
 
@@ -285,7 +288,7 @@ def _read_mixed(
     for index in range(_LEAF // 64):
         bits = load64(m + O_BITS + BITS_STEP * slot + 8 * (4 * leaf + index))
         while bits:
-            owner = load64(base + 512 * index + 8 * lowest_bit(bits))
+            owner = load64(base + _WORD_SPAN * index + 8 * lowest_bit(bits))
             bits &= bits - 1
             if owner != client:
                 count = _add_run(runs, count, publication, owner, row)
@@ -314,7 +317,7 @@ def _has_hits(m: int, slot: int, leaf: int) -> bool:
 
 
 @compiled
-def _ask_for_touched(m: int, slot: int, leaves: int) -> None:
+def _prefetch_touched(m: int, slot: int, leaves: int) -> None:
     """Prefetch the subscription ids and the first and last client of each bitmap section that has matches."""
     touches = m + O_TOUCHED + TOUCHED_STEP * slot
     for group in range((leaves + 7) >> 3):
@@ -333,7 +336,7 @@ def _ask_for_touched(m: int, slot: int, leaves: int) -> None:
 
 @compiled
 def _read(
-    m: int, slot: int, publication: int, hits: int, subscriptions: int, runs: int, row: int, count: int, later: bool
+    m: int, slot: int, publication: int, hits: int, subscriptions: int, runs: int, row: int, run_count: int, later: bool
 ) -> tuple[int, int]:
     """Write one publication's matches to the output, grouped by client.
 
@@ -344,16 +347,16 @@ def _read(
         later: Write only the runs, and leave the ids to `_read_together`.
     """
     leaves = load64(m + H_LEAVES)
-    all_ = load64(m + S_READ_ALL + 8 * slot) != 0
+    scan_all = load64(m + S_READ_ALL + 8 * slot) != 0
     store64(m + S_READ_ALL + 8 * slot, 0)
     touches = m + O_TOUCHED + TOUCHED_STEP * slot
-    few = not all_ and hits < leaves
+    few = not scan_all and hits < leaves
     if few:
-        _ask_for_touched(m, slot, leaves)
-    client = -1
+        _prefetch_touched(m, slot, leaves)
+    client = -1  # the client of the previous hit; none yet
     for group in range((leaves + 7) >> 3):
         touched = load64(touches + 8 * group)
-        if all_:
+        if scan_all:
             touched = _ALL_TOUCHED if 8 * group + 8 <= leaves else shift_right(_ALL_TOUCHED, 64 - 8 * (leaves & 7))
         if touched == 0:
             continue
@@ -362,20 +365,21 @@ def _read(
             bit = lowest_bit(touched)
             touched &= touched - 1
             leaf = load32(m + O_LEAVES + 4 * (8 * group + (bit >> 3)))
-            if all_ and not _has_hits(m, slot, leaf):
+            if scan_all and not _has_hits(m, slot, leaf):
                 continue
             owners = m + O_CLIENT + 8 * _LEAF * leaf
             owner = load64(owners)
+            # A leaf is sorted by client, so it has several clients only if its first and last differ.
             if owner != load64(owners + 8 * (load32(m + O_COUNT + 4 * leaf) - 1)):
-                count, client = _read_mixed(m, slot, leaf, publication, runs, count, client, row)
+                run_count, client = _read_mixed(m, slot, leaf, publication, runs, run_count, client, row)
                 row = _take_leaf(m, slot, leaf, subscriptions, row, later, few)
                 continue
             first = row
             row = _take_leaf(m, slot, leaf, subscriptions, row, later, few)
             if owner != client and row != first:
-                count = _add_run(runs, count, publication, owner, first)
+                run_count = _add_run(runs, run_count, publication, owner, first)
                 client = owner
-    return row, count
+    return row, run_count
 
 
 @compiled
@@ -400,14 +404,7 @@ def _search_one(m: int, slot: int, payload: int, entries: int, start: int) -> in
 
 
 @compiled
-def match(
-    m: int,
-    payload: int,
-    words: int,
-    first: int,
-    result: int,
-    capacity: int,
-) -> int:
+def match(m: int, payload: int, words: int, first: int, result: int, capacity: int) -> int:
     """Match a batch's publications from index `first` on, and return the number of hits.
 
     Writes a header (the F_* fields) to `result`, then `capacity` words for subscription ids, then the runs. Stops
@@ -419,9 +416,9 @@ def match(
     subscriptions = result + HITS_BYTES
     runs = subscriptions + 8 * capacity
     row = 0
-    written = 0
-    place = first
-    needed = 0
+    run_count = 0
+    place = first  # the index of the group's first publication
+    needed = 0  # the hits of the first publication that does not fit
     if load_double(m + H_WEIGHT) > _WEIGHT_MAX:
         setting.fade(m)
     while place < count and needed == 0:
@@ -430,13 +427,13 @@ def match(
         store64(m + H_ROWS, 0)
         for slot in range(size):
             hits = 0
-            if load64(reasons + 8 * (place + slot)) == 0:
+            if load64(reasons + 8 * (place + slot)) == ACCEPTED:
                 hits = _search_one(m, slot, payload, entries, starts + 8 * (place + slot))
             store64(m + S_HITS + 8 * slot, hits)
         # With few leaves per publication, separate hit bitmaps cost more than group search saves.
         store64(m + H_GROUPING, 1 if _search_group(m, payload) > _GROUPED_FROM * size else 0)
         groups.read_marks(m, size)
-        together = 0
+        together = 0  # bitmask of the slots whose ids `_read_together` writes
         for slot in range(size):
             hits = load64(m + S_HITS + 8 * slot)
             if hits == 0:
@@ -451,14 +448,14 @@ def match(
                 if later:
                     together |= 1 << slot
                     store64(m + S_NEXT_ROW + 8 * slot, row)
-                row, written = _read(m, slot, place + slot, hits, subscriptions, runs, row, written, later)
+                row, run_count = _read(m, slot, place + slot, hits, subscriptions, runs, row, run_count, later)
                 store64(m + S_END_ROW + 8 * slot, row)
         if together:
             _read_together(m, together, subscriptions)
         if needed == 0:
             place += size
     store64(result + F_HITS, row)
-    store64(result + F_RUNS, written)
+    store64(result + F_RUNS, run_count)
     store64(result + F_HITS_AT, subscriptions)
     store64(result + F_RUNS_AT, runs)
     store64(result + F_STOPPED, place)

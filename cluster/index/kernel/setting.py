@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from cluster.index.kernel import filing, predicates, strings
 from cluster.index.kernel.compiled import compiled
-from cluster.index.kernel.entries import BOOLEAN, ENTRY_BYTES, NIL, TEXT
+from cluster.index.kernel.entries import BOOLEAN, ENTRY_BYTES, ENTRY_DERIVED, ENTRY_NAME, ENTRY_VALUE, NIL, TEXT
 from cluster.index.kernel.inputs import PREFIX
 from cluster.index.kernel.layout import (
     A_AFFIXES,
@@ -67,13 +67,15 @@ from cluster.index.kernel.machine import (
     store_double,
 )
 from cluster.index.kernel.pool import acquire, release
-from cluster.index.kernel.structures import CACHE_SLOTS, PLAIN
+from cluster.index.kernel.structures import BODY_DATA, BODY_LENGTH, CACHE_SLOTS, LINK_NEXT, PLAIN
 
 _NAN = float("nan")
 _LOW_32 = 0xFFFFFFFF
 _GROWTH = 1.0 + 1.0 / 8192.0  # weight growth per publication, which gives the statistics a half-life of 5,700
 
-# Limits of the cache that maps a string value to the filed string conditions it satisfies.
+# Field offsets and limits of the cache that maps a string value to the filed string conditions it satisfies.
+_SLOT_VERSION, _SLOT_ENTRY, _SLOT_BYTES = 8, 16, 24
+_CACHED_LENGTH, _CACHED_COUNT, _CACHED_VALUE = 8, 12, 16
 _CACHE_BYTES_MAX = 16 << 20
 _CACHED_VALUE_MAX = 1024
 _CACHED_TRUE_MAX = 4096
@@ -87,36 +89,36 @@ def _mark_strings(m: int, attribute: int, key: int, text: int, length: int, acti
     """
     stamp = load64(m + H_STAMP)
     version = load64(m + A_VERSION + 8 * attribute) << 24 | attribute
-    slot = m + CACHE + 24 * ((key ^ attribute) & (CACHE_SLOTS - 1))
-    ref = load64(slot + 16)
+    slot = m + CACHE + _SLOT_BYTES * ((key ^ attribute) & (CACHE_SLOTS - 1))
+    ref = load64(slot + _SLOT_ENTRY)
     if not (
         ref
         and load64(slot) == key
-        and load64(slot + 8) == version
-        and load32(m + ref + 8) == length
-        and strings.equal(m + ref + 16, text, length)
+        and load64(slot + _SLOT_VERSION) == version
+        and load32(m + ref + _CACHED_LENGTH) == length
+        and strings.equal(m + ref + _CACHED_VALUE, text, length)
     ):
         # A cache miss: test each of the attribute's string predicates, and collect the true ones in S_TRUE.
-        found = 0
+        true_count = 0
         predicate = load32(m + A_LISTED + 4 * attribute)
         while predicate:
             body = load64(m + P_BODY + 8 * predicate)
-            if strings.holds(m + body + 16, load64(m + body + 8), text, length):
-                store32(m + S_TRUE + 4 * found, predicate)
-                found += 1
+            if strings.holds(m + body + BODY_DATA, load64(m + body + BODY_LENGTH), text, length):
+                store32(m + S_TRUE + 4 * true_count, predicate)
+                true_count += 1
             predicate = load32(m + P_LISTED + 4 * predicate)
         ref = 0
-        if length <= _CACHED_VALUE_MAX and found <= _CACHED_TRUE_MAX:
-            ref = _remember(m, slot, key, version, text, length, found)
+        if length <= _CACHED_VALUE_MAX and true_count <= _CACHED_TRUE_MAX:
+            ref = _remember(m, slot, key, version, text, length, true_count)
         if ref == 0:  # too large to cache
-            for index in range(found):
+            for index in range(true_count):
                 predicate = load32(m + S_TRUE + 4 * index)
                 store32(m + S_ACTIVE + 4 * active, predicate)
                 store64(m + LIVE + 16 * predicate + 8, stamp)
                 active += 1
             return active
-    at = m + ref + 16 + (length + 7) // 8 * 8
-    for index in range(load32(m + ref + 12)):
+    at = m + ref + _CACHED_VALUE + (length + 7) // 8 * 8
+    for index in range(load32(m + ref + _CACHED_COUNT)):
         predicate = load32(at + 4 * index)
         store32(m + S_ACTIVE + 4 * active, predicate)
         store64(m + LIVE + 16 * predicate + 8, stamp)
@@ -127,32 +129,32 @@ def _mark_strings(m: int, attribute: int, key: int, text: int, length: int, acti
 @compiled
 def forget(m: int, slot: int) -> None:
     """Empty a slot of the cache, and free its entry."""
-    ref = load64(slot + 16)
+    ref = load64(slot + _SLOT_ENTRY)
     if ref:
-        size = 16 + (load32(m + ref + 8) + 7) // 8 * 8 + 4 * load32(m + ref + 12)
+        size = _CACHED_VALUE + (load32(m + ref + _CACHED_LENGTH) + 7) // 8 * 8 + 4 * load32(m + ref + _CACHED_COUNT)
         store64(m + H_CACHE_BYTES, load64(m + H_CACHE_BYTES) - size)
-        store64(slot + 16, 0)
+        store64(slot + _SLOT_ENTRY, 0)
         release(m, ref)
 
 
 @compiled
-def _remember(m: int, slot: int, key: int, version: int, text: int, length: int, found: int) -> int:
+def _remember(m: int, slot: int, key: int, version: int, text: int, length: int, true_count: int) -> int:
     """Cache which string predicates a value satisfies, evicting entries as needed. Return the new entry's offset."""
     forget(m, slot)
-    size = 16 + (length + 7) // 8 * 8 + 4 * found
+    size = _CACHED_VALUE + (length + 7) // 8 * 8 + 4 * true_count
     while load64(m + H_CACHE_BYTES) + size > _CACHE_BYTES_MAX:
         hand = load64(m + H_CACHE_HAND)
         store64(m + H_CACHE_HAND, (hand + 1) & (CACHE_SLOTS - 1))
-        forget(m, m + CACHE + 24 * hand)
+        forget(m, m + CACHE + _SLOT_BYTES * hand)
     store64(m + H_CACHE_BYTES, load64(m + H_CACHE_BYTES) + size)
-    ref = acquire(m, size, slot + 16 - m, PLAIN)
+    ref = acquire(m, size, slot + _SLOT_ENTRY - m, PLAIN)
     store64(slot, key)
-    store64(slot + 8, version)
-    store32(m + ref + 8, length)
-    store32(m + ref + 12, found)
-    strings.copy(text, m + ref + 16, length)
-    at = m + ref + 16 + (length + 7) // 8 * 8
-    for index in range(found):
+    store64(slot + _SLOT_VERSION, version)
+    store32(m + ref + _CACHED_LENGTH, length)
+    store32(m + ref + _CACHED_COUNT, true_count)
+    strings.copy(text, m + ref + _CACHED_VALUE, length)
+    at = m + ref + _CACHED_VALUE + (length + 7) // 8 * 8
+    for index in range(true_count):
         store32(at + 4 * index, load32(m + S_TRUE + 4 * index))
     return ref
 
@@ -220,9 +222,9 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
     present = 0
     for index in range(attributes):
         # The parser (`walk.py`) gives each attribute four words: the hash of its name; `place`, which is the name's
-        # offset | length << 32 | kind << 48; the value; and `other`, a string's hash or a number as a double.
+        # offset | length << 32 | kind << 48; the value; and `derived`, a string's hash or a number as a double.
         at = entry + ENTRY_BYTES * index
-        place = load64(at + 8)
+        place = load64(at + ENTRY_NAME)
         attribute = predicates.find_attribute(m, load64(at), payload + (place & _LOW_32), (place >> 32) & 0xFFFF)
         # No filter uses this name.
         if attribute == 0:
@@ -234,12 +236,12 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
         # For a repeated name the last value wins, because predicates are looked up only in the second pass.
         kind = place >> 48
         store64(m + A_KIND + 8 * attribute, kind)
-        store64(m + A_BITS + 8 * attribute, load64(at + 16))
-        other = load64(at + 24)
+        store64(m + A_BITS + 8 * attribute, load64(at + ENTRY_VALUE))
+        derived = load64(at + ENTRY_DERIVED)
         if kind == TEXT:
-            store64(m + A_NUMBER + 8 * attribute, other)  # temporarily holds the string's hash for the second pass
+            store64(m + A_NUMBER + 8 * attribute, derived)  # temporarily holds the string's hash for the second pass
         else:
-            number = double_of(other) if kind > BOOLEAN else _NAN
+            number = double_of(derived) if kind > BOOLEAN else _NAN
             store_double(m + A_NUMBER + 8 * attribute, number)
     active = 0
     # The samples of values fill quickly at the start, and then take one publication in 32.
@@ -277,7 +279,7 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
                     store64(m + LIVE + 16 * owner + 8, stamp)
                     store32(m + S_ACTIVE + 4 * active, owner)
                     active += 1
-                    link = load32(m + LINKS + 8 * link + 4)
+                    link = load32(m + LINKS + 8 * link + LINK_NEXT)
         store32(m + A_TOKEN + 4 * attribute, token)
         if kind == TEXT and load64(m + A_AFFIXES + 8 * attribute):
             active = _mark_affixes(m, attribute, payload + (bits & _LOW_32), bits >> 32, active)

@@ -1,9 +1,13 @@
-"""Comparison and pattern matching of UTF-8 strings. `conditions.py` describes the encoding of conditions."""
+"""Comparison and pattern matching of UTF-8 strings. `conditions.py` describes the encoding of conditions.
+
+A byte with `byte & 0xC0 == 0x80` continues a character, so the wildcard ANY_ONE skips it and never starts on it.
+"""
 
 from __future__ import annotations
 
+from cluster.index.kernel import conditions
 from cluster.index.kernel.compiled import compiled
-from cluster.index.kernel.conditions import ANY_ONE, HAS_HIGH, HAS_LOW, HIGH_OPEN, LOW_OPEN, RANGE
+from cluster.index.kernel.conditions import ANY_ONE, HAS_HIGH, HAS_LOW, HIGH_OPEN, LOW_OPEN, RANGE, RANGE_BOUNDS
 from cluster.index.kernel.machine import load8, load64, store8, store64
 
 
@@ -46,14 +50,14 @@ def compare(left: int, left_length: int, right: int, right_length: int) -> int:
 def holds(condition: int, size: int, text: int, length: int) -> bool:
     """Return whether a string satisfies an encoded condition of `size` bytes."""
     if load8(condition) == RANGE:
-        flags = load8(condition + 1)
-        low_length = load64(condition + 8)
+        flags = load8(condition + conditions.RANGE_FLAGS)
+        low_length = load64(condition + conditions.RANGE_LOW_LENGTH)
         if flags & HAS_LOW:
-            order = compare(text, length, condition + 16, low_length)
+            order = compare(text, length, condition + RANGE_BOUNDS, low_length)
             if order < 0 or (order == 0 and flags & LOW_OPEN):
                 return False
         if flags & HAS_HIGH:
-            order = compare(text, length, condition + 16 + low_length, size - 16 - low_length)
+            order = compare(text, length, condition + RANGE_BOUNDS + low_length, size - RANGE_BOUNDS - low_length)
             if order > 0 or (order == 0 and flags & HIGH_OPEN):
                 return False
         return True
@@ -96,7 +100,7 @@ def _find(piece: int, elements: int, wild: bool, text: int, start: int, end: int
             if found >= 0:
                 return found
         return -1
-    matched = 0
+    matched = 0  # Knuth-Morris-Pratt search; the failure table follows the elements
     for place in range(start, end):
         byte = load8(text + place)
         while matched and _element(piece, matched) != byte:
@@ -117,7 +121,7 @@ def _pieces_hold(condition: int, text: int, length: int) -> bool:
         word = load64(piece)
         elements = word & 0x7FFFFFFF
         wild = (word >> 31) & 1
-        if index == 0:
+        if index == 0:  # the first piece is anchored at the start of the text
             start = _at(piece, elements, text, 0, length)
             if start < 0 or (pieces == 1 and start != length):
                 return False
@@ -140,5 +144,5 @@ def _pieces_hold(condition: int, text: int, length: int) -> bool:
             start = _find(piece, elements, wild != 0, text, start, length)
             if start < 0:
                 return False
-        piece += 8 + 2 * elements * (1 if wild else 2)
+        piece += 8 + 2 * elements * (1 if wild else 2)  # the header, the elements, and the failure table if any
     return True

@@ -18,7 +18,7 @@ def bucket_of(hash32: int, buckets: int) -> int:
     while mask < buckets:
         mask *= 2
     bucket = hash32 & (mask - 1)
-    return bucket if bucket < buckets else bucket & (mask // 2 - 1)
+    return bucket if bucket < buckets else bucket & (mask // 2 - 1)  # otherwise that bucket has not been split off yet
 
 
 @compiled
@@ -47,7 +47,7 @@ def insert(m: int, cell: int, heads: int, nexts: int, hashes: int, item: int, ha
         half = 8
         while half * 2 <= buckets:
             half *= 2
-        source = buckets - half
+        source = buckets - half  # the bucket whose items are divided between itself and the new one
         store64(m + cell, buckets + 1)
         moving = load32(m + heads + 4 * source)
         kept = 0

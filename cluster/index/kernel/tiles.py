@@ -15,6 +15,9 @@ per column finds the matching entries, or the children that match partly or enti
 Searching is memory-bound, so a 64-entry leaf also stores each bound quantised to a one-byte code and a second, finer
 byte. Quantisation is monotonic, so the exact doubles are read only when the codes are equal.
 
+A *block* is a leaf or a node. From B_ITEMS on, a leaf has arrays of conjunctions (u32), guards (u32), codes if any, and
+bounds. A node has its children's refs, then the bounds. Freeing a block moves another into its place (`pool.py`).
+
 An entry is inserted where the bounds widen least. A full block splits at the median of the column with the largest
 spread relative to its interval widths, and an underfull leaf's entries are reinserted. Each change touches only a few
 blocks.
@@ -75,7 +78,9 @@ from cluster.index.kernel.structures import (
     FAN,
     KEY_ACCESS,
     KEY_COUNTS,
+    KEY_OTHERS,
     KEY_WORDS,
+    KIND_MASK,
     LEAF,
     LOWER,
     NODE,
@@ -86,6 +91,7 @@ from cluster.index.kernel.walk import hash_bytes
 
 THIN = 12  # a leaf with at most this many entries is dissolved, and its entries reinserted
 _NARROW = 8  # capacity of a small node
+_MOVED_GUARD, _MOVED_RESIDUE, _MOVED_BOUNDS = 8, 16, 24  # field offsets of an entry in S_MOVED, after its conjunction
 _LEAST = -1.7976931348623157e308
 _GREATEST = 1.7976931348623157e308
 
@@ -104,7 +110,7 @@ def key_others(m: int, key: int) -> int:
 
     All conjunctions in the tree share them. The predicate by which the tree is looked up is not counted.
     """
-    return load32(m + key + KEY_COUNTS + 4)
+    return load32(m + key + KEY_OTHERS)
 
 
 @compiled
@@ -130,7 +136,7 @@ def find_cluster(m: int, make: bool) -> int:
     The key is in the buffer S_KEY. If there is no such tree, it is created if `make` is true; otherwise the result is
     0.
     """
-    size = 16 + 8 * (key_columns(m, S_KEY) + key_others(m, S_KEY))
+    size = 16 + 8 * (key_columns(m, S_KEY) + key_others(m, S_KEY))  # from KEY_COUNTS on
     start = m + S_KEY + KEY_COUNTS
     hash32 = hash_bytes(start, size, start + size) & 0xFFFFFFFF
     cluster = table.first(m, H_CLUSTER_BUCKETS, K_HEADS, hash32)
@@ -244,7 +250,7 @@ def _set_codes(m: int, leaf: int, columns: int, column: int) -> None:
         least = min(least, load_double(at + 8 * place))
         greatest = max(greatest, load_double(at + 8 * place))
     extent = greatest - least
-    scale = min(253.9 / extent, 1e300) if extent <= _GREATEST else 1e-307
+    scale = min(253.9 / extent, 1e300) if extent <= _GREATEST else 1e-307  # spreads the bounds over codes 1 to 254
     ranges = m + codes_at(leaf)
     store_double(ranges + 16 * column, least)
     store_double(ranges + 16 * column + 8, scale)
@@ -296,7 +302,7 @@ def _make_node(m: int, cluster: int, columns: int, capacity: int, cell: int, par
 
 @compiled
 def _place_in_parent(m: int, block: int) -> int:
-    cell = load64(m + block) & ~7
+    cell = load64(m + block) & ~KIND_MASK
     return (cell - load64(m + block + B_PARENT) - B_ITEMS) // 8
 
 
@@ -328,7 +334,7 @@ def _copy_entry(m: int, source: int, place: int, target: int, new: int, columns:
 @compiled
 def _resize(m: int, leaf: int, columns: int, capacity: int) -> int:
     """Reallocate an R-tree leaf with another capacity, and return its new offset."""
-    cell = load64(m + leaf) & ~7
+    cell = load64(m + leaf) & ~KIND_MASK
     cluster = load64(m + leaf + B_CLUSTER)
     new = _make_leaf(m, cluster, columns, capacity, cell, load64(m + leaf + B_PARENT))
     count = load32(m + leaf + B_COUNT)
@@ -350,7 +356,7 @@ def _resize_node(m: int, node: int, columns: int, capacity: int) -> int:
 
     The allocator may move another block into the freed space. Returns that block's old offset, or 0 if none has moved.
     """
-    cell = load64(m + node) & ~7
+    cell = load64(m + node) & ~KIND_MASK
     cluster = load64(m + node + B_CLUSTER)
     new = _make_node(m, cluster, columns, capacity, cell, load64(m + node + B_PARENT))
     count = load32(m + node + B_COUNT)
@@ -375,9 +381,9 @@ def _resize_node(m: int, node: int, columns: int, capacity: int) -> int:
 def _set_bounds(m: int, node: int, place: int, child: int, columns: int) -> bool:
     """Recompute a child's bounds in its parent node, and return whether they changed."""
     count = load32(m + child + B_COUNT)
-    is_leaf = load64(m + child) & 7 == LEAF
+    is_leaf = load64(m + child) & KIND_MASK == LEAF
     capacity = load32(m + child + B_CAPACITY)
-    wide = load32(m + node + B_CAPACITY)
+    node_capacity = load32(m + node + B_CAPACITY)
     changed = False
     for column in range(columns):
         least = _GREATEST
@@ -387,11 +393,11 @@ def _set_bounds(m: int, node: int, place: int, child: int, columns: int) -> bool
         for index in range(count):
             least = min(least, load_double(low + 8 * index))
             greatest = max(greatest, load_double(high + 8 * index))
-        at = m + _bounds(node, wide, column) + 8 * place
-        if load_double(at) != least or load_double(at + 8 * wide) != greatest:
+        at = m + _bounds(node, node_capacity, column) + 8 * place
+        if load_double(at) != least or load_double(at + 8 * node_capacity) != greatest:
             changed = True
             store_double(at, least)
-            store_double(at + 8 * wide, greatest)
+            store_double(at + 8 * node_capacity, greatest)
     store64(m + H_WORK, load64(m + H_WORK) + count * columns)
     return changed
 
@@ -438,7 +444,7 @@ def _column_to_split(m: int, block: int, key: int, columns: int) -> int:
     It is the one whose bounds vary most, relative to the widths of the ranges.
     """
     count = load32(m + block + B_COUNT)
-    is_leaf = load64(m + block) & 7 == LEAF
+    is_leaf = load64(m + block) & KIND_MASK == LEAF
     capacity = load32(m + block + B_CAPACITY)
     words = columns_at(m, key)
     root = load64(m + K_ROOT + 8 * load64(m + block + B_CLUSTER))
@@ -458,7 +464,7 @@ def _column_to_split(m: int, block: int, key: int, columns: int) -> int:
         spread = 0.5 * greatest - 0.5 * least
         word = load64(words + 8 * column)
         # An attribute's LOWER column is followed by its UPPER column if it has both.
-        partner = -1
+        partner = -1  # the attribute's other column, if any
         if word & 1 == LOWER and column + 1 < columns and load64(words + 8 * column + 8) == word | UPPER:
             partner = column + 1
         elif word & 1 == UPPER and column and load64(words + 8 * column - 8) == word ^ UPPER:
@@ -486,7 +492,7 @@ def _column_to_split(m: int, block: int, key: int, columns: int) -> int:
 def _upper_half(m: int, block: int, key: int, columns: int) -> int:
     """Return a bitmask of the 32 items that move to the new node when a full R-tree node or leaf is split."""
     column = _column_to_split(m, block, key, columns)
-    is_leaf = load64(m + block) & 7 == LEAF
+    is_leaf = load64(m + block) & KIND_MASK == LEAF
     low = m + (_column(block, FAN, columns, column) if is_leaf else _bounds(block, FAN, column))
     high = low if is_leaf else low + 8 * FAN
     for place in range(FAN):
@@ -535,7 +541,7 @@ def _make_room(m: int, block: int, key: int, columns: int) -> int:
     """
     cluster = load64(m + block + B_CLUSTER)
     while True:
-        lower = block
+        lower = block  # climbs to the first block whose parent has space, so that splits go from the top down
         while True:
             parent = load64(m + lower + B_PARENT)
             if parent == 0:
@@ -548,7 +554,7 @@ def _make_room(m: int, block: int, key: int, columns: int) -> int:
                 break
             if capacity < FAN:
                 moved = _resize_node(m, parent, columns, FAN)
-                if moved == block:
+                if moved == block:  # the pool has moved it to the parent's former place
                     block = parent
                 if moved == lower:
                     lower = parent
@@ -736,21 +742,21 @@ def _remove_block(m: int, cluster: int, block: int, columns: int) -> None:
                 at = m + _bounds(parent, capacity, column)
                 store_double(at + 8 * place, load_double(at + 8 * last))
                 store_double(at + 8 * capacity + 8 * place, load_double(at + 8 * capacity + 8 * last))
-        if release(m, block) == parent:
+        if release(m, block) == parent:  # the pool has moved the parent into the freed space
             parent = block
         if last:
             break
         block = parent
     if load32(m + parent + B_CAPACITY) == FAN and load32(m + parent + B_COUNT) <= _NARROW // 2:
-        cell = load64(m + parent) & ~7
+        cell = load64(m + parent) & ~KIND_MASK
         grandparent = load64(m + parent + B_PARENT)
         moved = _resize_node(m, parent, columns, _NARROW)
         if moved and moved == grandparent:
-            cell += parent - moved
+            cell += parent - moved  # the cell is in the grandparent, which has moved
         parent = load64(m + cell)
     _set_bounds_upwards(m, parent, columns)
     root = load64(m + K_ROOT + 8 * cluster)
-    while load64(m + root) & 7 == NODE and load32(m + root + B_COUNT) == 1:
+    while load64(m + root) & KIND_MASK == NODE and load32(m + root + B_COUNT) == 1:
         child = load64(m + root + B_ITEMS)
         own(m, child, K_ROOT + 8 * cluster)
         store64(m + child + B_PARENT, 0)
@@ -793,20 +799,20 @@ def remove(m: int, conjunction: int) -> None:
 @compiled
 def _dissolve(m: int, cluster: int, leaf: int, count: int, columns: int) -> None:
     """Remove an underfull R-tree leaf, and reinsert its entries into the tree."""
-    width = 24 + 8 * columns
+    width = _MOVED_BOUNDS + 8 * columns
     capacity = load32(m + leaf + B_CAPACITY)
     residues = load64(m + leaf + B_RESIDUE)
     for place in range(count):
         at = m + S_MOVED + width * place
         store64(at, load32(m + leaf + B_ITEMS + 4 * place))
-        store64(at + 8, load32(m + leaf + B_ITEMS + 4 * capacity + 4 * place))
-        store64(at + 16, (residues >> place) & 1)
+        store64(at + _MOVED_GUARD, load32(m + leaf + B_ITEMS + 4 * capacity + 4 * place))
+        store64(at + _MOVED_RESIDUE, (residues >> place) & 1)
         for column in range(columns):
-            store64(at + 24 + 8 * column, load64(m + _column(leaf, capacity, columns, column) + 8 * place))
+            store64(at + _MOVED_BOUNDS + 8 * column, load64(m + _column(leaf, capacity, columns, column) + 8 * place))
     store32(m + leaf + B_COUNT, 0)
     _remove_block(m, cluster, leaf, columns)
     for place in range(count):
         at = m + S_MOVED + width * place
         for column in range(columns):
-            store64(m + S_VALUES + 8 * column, load64(at + 24 + 8 * column))
-        _insert(m, cluster, load64(at), load64(at + 8), load64(at + 16) != 0)
+            store64(m + S_VALUES + 8 * column, load64(at + _MOVED_BOUNDS + 8 * column))
+        _insert(m, cluster, load64(at), load64(at + _MOVED_GUARD), load64(at + _MOVED_RESIDUE) != 0)

@@ -162,7 +162,7 @@ def test_the_digest_follows_the_code_and_not_its_comments() -> None:
         return generate._without_comments(source) != generate._without_comments(source.replace(old, new))
 
     source = Path(generate.__file__).with_name("walk.py").read_text()
-    assert changed("_FINITE = 0x7FF0000000000000", "_FINITE = 0x7FF0000000000001")
+    assert changed("_EXPONENT = 0x7FF0000000000000", "_EXPONENT = 0x7FF0000000000001")
     assert changed("    while ", "    if ")
     assert not changed('"""Return ', '"""New words: return ')
     assert not changed("\n\n\n", "\n\n\n\n# A comment.\n")
