@@ -145,7 +145,7 @@ class Lines:
         return self._scalar(node, path)
 
     def _scalar(self, node: yaml.Node, path: Path) -> Any:
-        if not isinstance(node, yaml.ScalarNode) or node.style is not None:
+        if not isinstance(node, yaml.ScalarNode) or node.style:  # unquoted is None, or "" with the C parser
             if isinstance(node.value, str) and re.fullmatch(r"-?\d{1,18}", node.value, re.ASCII):
                 self._quoted_numbers[path] = int(node.value)
             return self._loader.construct_object(node)

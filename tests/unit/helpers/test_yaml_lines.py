@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from cluster.errors import ConfigError
-from cluster.helpers.yaml_lines import Lines
+from cluster.helpers.yaml_lines import FILE_BYTES, Lines
 
 
 class Settings(msgspec.Struct, forbid_unknown_fields=True):
@@ -46,8 +46,9 @@ def lines(text: str) -> Lines:
         ("~", None),
     ],
 )
-def test_scalars(text: str, value: object) -> None:
-    found = lines(f"a: {text}").value["a"]
+@pytest.mark.parametrize("padding", [0, FILE_BYTES])
+def test_scalars(text: str, value: object, padding: int) -> None:
+    found = Lines(f"a: {text}\n#{'x' * padding}".encode(), "s.yaml", 2 * FILE_BYTES).value["a"]
     assert found == value
     assert type(found) is type(value)
 
