@@ -116,8 +116,8 @@ class _Batch:
             inner = self.result(tree.operand)
             return Kleene(inner.false, inner.true)
         if isinstance(tree, IsNotTrue):
-            true = self.result(tree.operand).true
-            return Kleene(~true, true)
+            inner = self.result(tree.operand)
+            return Kleene(~inner.true, inner.true)
         if isinstance(tree, GeoPredicate):
             return self._place(tree)
         return self._one(tree, self.attribute(tree.attribute))
