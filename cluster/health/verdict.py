@@ -207,7 +207,7 @@ def sink_flow(name: str, row: Mapping[str, Any]) -> Flow:
         problems.append(f"it cannot subscribe, and misses what is published: {error}")
     losses = []
     if is_certain := bool(row.get("dead_letters") or row.get("dropped") or not row.get("gaps")):
-        losses.append(f"dead letters {row.get('dead_letters', 0):,}, dropped {row.get('dropped', 0):,} in total")
+        losses.append(f"dead letters {row.get('dead_letters', 0):,}, dropped {row.get('dropped', 0):,} since its start")
     if "gap_until_us" in row:
         times = f"{iso_text(row.get('gap_from_us', 0))} to {iso_text(row['gap_until_us'])}"
         losses.append(f"the matched output may lack readings from {times}; the log has the cause")
