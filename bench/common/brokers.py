@@ -142,6 +142,11 @@ async def own_broker(
         yield RunningBroker(port, pids, process.pid, slices, status)
 
 
+def can_share_process(checkout: Path) -> bool:
+    """Return whether the checkout can run several slices in one process. The second name is that before 0.18.0."""
+    return any((checkout / "actors/runtime" / name).is_file() for name in ("local_lanes.py", "handover.py"))
+
+
 def inside(checkout: Path) -> dict[str, Any]:
     """Return the `subprocess` options with which Python imports this checkout's packages."""
     paths = [str(checkout.resolve()), *filter(None, [os.environ.get("PYTHONPATH")])]

@@ -51,7 +51,7 @@ from unittest.mock import patch
 
 from actors.listener.open_files import RESERVED, allow_open_files
 from actors.startup.addresses import member_addresses
-from bench.common.brokers import THIS_CHECKOUT, RunningBroker, command_of, other_broker, own_broker
+from bench.common.brokers import THIS_CHECKOUT, RunningBroker, can_share_process, command_of, other_broker, own_broker
 from bench.common.environment import environment
 from bench.common.printing import show
 from bench.common.process import process_tree, rss_mb
@@ -164,7 +164,7 @@ def start(
         sections["layers"] = {"connection_points": options.connection_points}
         if name == OWN:
             sections["timing"] = {}
-        if (checkout / "actors/runtime/local_lanes.py").exists():  # a version without it always has separate processes
+        if can_share_process(checkout):
             sections["processes"] = {"placement": "separate"}
     return own_broker("edge" if options.edge else "up", directory, None, checkout, **sections)
 

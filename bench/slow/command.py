@@ -9,7 +9,7 @@ Two open-loop loads alternate on one cluster. In both, 11 % of the clients subsc
 
 Latency is measured after the time that the queues need to fill. `p99_ratio` is the other subscribers' median p99
 latency with slow subscribers, divided by that without. It can be below 1, because a stalled client uses no CPU.
-`unreported` counts notifications for slow subscribers that were neither delivered nor reported as dropped. The exit
+`untold` counts notifications for slow subscribers that were neither delivered nor reported as dropped. The exit
 status is 1 if there are any, or if a publication was unacknowledged or delivered incorrectly.
 """
 

@@ -14,7 +14,7 @@ from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from typing import Any
 
-from actors.runtime.local_lanes import LocalLanes
+from actors.runtime import start
 from actors.runtime.start import start_coordinator, start_role
 from actors.supervision.processes import leave
 from bench.common.process import run
@@ -22,8 +22,9 @@ from bench.sweep.clients import SweepError
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.stored_state import StoredState
-from cluster.membership.member import SliceMember
 from cluster.messages import CONNECTION_POINT, Peer, Users
+
+LocalLanes = getattr(start, "LocalLanes", None) or vars(start)["Handover"]  # its name in a baseline before 0.18.0
 
 HOST = "127.0.0.1"
 WORKER = "worker"
@@ -128,7 +129,7 @@ class Processes:
         self.call(len, hosts)  # fails at once if a slice cannot start
         _answer(self._coordinator)
 
-    def call(self, function: Callable[[dict[str, SliceMember]], object], hosts: Iterable[Peer]) -> None:
+    def call(self, function: Callable[[dict[str, Any]], object], hosts: Iterable[Peer]) -> None:
         """Run a function in these processes. It receives a process's slices by layer."""
         pipes = [self._pipes[host] for host in hosts]
         for pipe in pipes:

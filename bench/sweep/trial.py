@@ -11,7 +11,6 @@ from bench.sweep.clients import WINDOW, Clients
 from bench.sweep.devices import CONDITIONS
 from bench.sweep.size import Size
 from cluster.config import Config, config_from
-from cluster.membership.member import SliceMember
 from cluster.messages import MATCHER, SUBSCRIPTION_BITS, client_key
 
 MQTT, PERSISTENT = "mqtt", "mqtt-persistent"
@@ -84,7 +83,7 @@ def subscriber_keys(clients: Clients, size: Size) -> list[int]:
     return [client_key(one % size.connection_points, clients.sessions[one]) for one in clients.subscribers]
 
 
-def fill(forms: Sequence[bytes], keys: Sequence[int], roles: Mapping[str, SliceMember]) -> None:
+def fill(forms: Sequence[bytes], keys: Sequence[int], roles: Mapping[str, Any]) -> None:
     """Insert the subscriptions that are assigned to a process's matcher directly into its index."""
     machine: Any = roles[MATCHER].machine
     holders, slot = machine._view.holders, roles[MATCHER].peer.slot
