@@ -42,7 +42,7 @@ class Limits(msgspec.Struct, frozen=True):
 class AttributePacker:
     """Encodes publications. It is not thread-safe. `limits` may be replaced at any time."""
 
-    def __init__(self, limits: Limits | None = None, *, flatten_lists: bool = True) -> None:
+    def __init__(self, limits: Limits | None = None, *, flatten_lists: bool = False) -> None:
         self.flatten_lists = flatten_lists
         self.limits = limits if limits is not None else Limits()
         self._encode = msgspec.msgpack.Encoder().encode
@@ -173,7 +173,7 @@ class AttributePacker:
             return value
         raise RejectedError(
             f"attribute {_shown(name)} is a {_kind(value)}; values are bool, int, float, str, None, datetime, date, "
-            "Decimal, or a mapping or list of these"
+            "Decimal, or a mapping of these"
         )
 
 

@@ -20,7 +20,7 @@ from cluster.payloads.flattening import flattened
 
 
 def packed(attributes: Any, limits: Limits | None = None) -> Any:
-    packer = AttributePacker(limits)
+    packer = AttributePacker(limits, flatten_lists=True)
     first = packer.pack(attributes)
     assert packer.pack(attributes) == first, "the fast way and the slow way differ"
     return msgspec.msgpack.decode(first)
@@ -164,7 +164,7 @@ LIMITS = Limits(attributes=3, string_bytes=10, publication_bytes=100)
     ],
 )
 def test_refusals_name_the_attribute_and_the_limit(attributes: Any, says: str) -> None:
-    packer = AttributePacker(LIMITS)
+    packer = AttributePacker(LIMITS, flatten_lists=True)
     for _ in range(2):
         with pytest.raises(RejectedError, match=says):
             packer.pack(attributes)
@@ -176,7 +176,7 @@ def test_refusals_name_the_attribute_and_the_limit(attributes: Any, says: str) -
     [float("nan"), float("inf"), 2**64, -(2**63) - 1, "x" * 11, "é" * 6, "\ud800", {1}, b"x", 1j, Decimal("inf")],
 )
 def test_a_known_name_opens_no_short_cut(value: Any) -> None:
-    packer = AttributePacker(LIMITS)
+    packer = AttributePacker(LIMITS, flatten_lists=True)
     packer.pack({"a": 1, "b": 2})
     with pytest.raises(RejectedError, match="'b' "):
         packer.pack({"a": 1, "b": value})

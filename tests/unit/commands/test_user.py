@@ -225,7 +225,7 @@ def test_what_a_user_may_do_is_explained(path: Path) -> None:
     for words in (
         ("--publish", "{"),
         ("--publish", "[1]"),
-        ("--publish", '{"a": {"b": [1e999]}}'),
+        ("--publish", '{"a": {"b": [1]}}'),
         ("--filter", "no2 >"),
     ):
         result = user("check", "roof", *words)

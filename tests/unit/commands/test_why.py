@@ -151,7 +151,7 @@ def test_what_is_no_publication_has_no_answer(data: str | bytes, said: str) -> N
     ("data", "said"),
     [
         ('{"a": NaN}', "only finite numbers"),
-        ('{"a": [NaN]}', "attribute 'a.0' is nan"),
+        ('{"a": [1]}', "attribute 'a' is a list"),
         ('{"": 1}', "name is empty"),
         ('{"a": 18446744073709551616}', "integers go from"),
         ('{"a": "\\ud800"}', "lone surrogate"),
