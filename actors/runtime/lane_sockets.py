@@ -46,7 +46,7 @@ class LaneSockets:
         self._settings = settings or LaneSettings()
         self._loop = asyncio.get_running_loop()
         self._acceptor: Acceptor | None = None
-        self._logged: set[tuple[str, str]] = set()
+        self._logged: set[tuple[str, str]] = set()  # (host, reason) of each logged TLS failure
 
     async def listen(self, make: MakeProtocol, host: str, port: int, *, from_end: bool = False) -> int:
         """Accept connections on `port`, or on a free one of `lanes.ports` if it is 0, and return the port number.
@@ -60,7 +60,7 @@ class LaneSockets:
             ConfigError: The TLS files are unusable.
         """
         if self._settings.tls is not None:
-            lane_context(self._settings.tls, server=True)
+            lane_context(self._settings.tls, server=True)  # unusable files must fail now, not at the first connection
         self._acceptor = Acceptor(make, connect=lambda accepted: self._accept(make, accepted))
         candidates = [port] if port else sorted(self._settings.port_numbers, reverse=from_end)
         for candidate in candidates:
@@ -99,7 +99,7 @@ class LaneSockets:
                     context = self._context(connection, server=False)
                     # The transport closes the socket from here on. It may still use it after a cancellation.
                     on_failure.pop_all()
-                name = None if context is None else ""
+                name = None if context is None else ""  # with TLS, asyncio requires a host name or ""
                 return (await self._loop.create_connection(make, sock=connection, ssl=context, server_hostname=name))[0]
             except ssl.SSLError as error:
                 self._log_failure(host, error)

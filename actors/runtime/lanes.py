@@ -40,8 +40,7 @@ from cluster.wire.lane import Lane
 TURN_NS = 50_000_000
 """Time budget for messages from peer processes per event loop iteration. The message in progress is always finished.
 
-Without it, one iteration would process a full 2 MB socket buffer. If that holds 100,000 unsubscriptions, it takes 0.7
-s.
+Without it, one iteration would process a full 2 MB socket buffer, which takes 0.7 s for 100,000 unsubscriptions.
 """
 REDIAL_S = 0.1
 
@@ -73,7 +72,7 @@ class PeerLink:
         self.member = member
         """The peer process to connect to, or None if that peer connects to this process."""
         self.lane = Lane(ack_every_ms=ack_every_ms)
-        self.protocol: LaneProtocol | None = None
+        self.protocol: LaneProtocol | None = None  # the current TCP connection, after its handshake
         self.dialling: asyncio.Task[None] | None = None
         self.outgoing: DirectLink | None = None
         """With `incoming`, takes the place of `lane` and `protocol` if the peer runs on the same event loop."""
@@ -118,17 +117,14 @@ class Lanes:
         self.links: dict[Peer, PeerLink] = {}
         self._sockets = LaneSockets()
         self._loop = asyncio.get_running_loop()
-        self._owners: dict[LaneProtocol, PeerLink] = {}
-        self._dirty: dict[Peer, PeerLink] = {}
+        self._owners: dict[LaneProtocol, PeerLink] = {}  # the link that each established connection carries
+        self._dirty: dict[Peer, PeerLink] = {}  # the links that may have something to write at the next `flush`
         self._gone: dict[Peer, int] = {}
-        """The restart number that each peer had when it was declared gone.
-
-        The peer may connect again only with a higher one.
-        """
+        """The incarnation in which each peer was declared gone. Only a higher one may connect again."""
         self._muted: dict[Peer, int] = {}  # the highest incarnation of each peer whose messages are discarded
         self.on_refused: Callable[[], None] = lambda: None
         """Called when the coordinator refuses this process, because it is no longer a member of the cluster."""
-        self._flushing = False
+        self._flushing = False  # whether the state machine waits for a Flushed event
         self._tasks: set[asyncio.Task[Any]] = set()
         self._turn_ends_ns: int | None = None  # None until this turn has processed a message
         self._waiting: dict[LaneProtocol, list[bytes]] = {}  # frames read but not yet processed, in order
@@ -166,10 +162,7 @@ class Lanes:
                 self._dirty[peer] = link
 
     def backlogs(self) -> list[Backlog]:
-        """Return each peer's backlog of unacknowledged messages.
-
-        The value is the minimum since the previous call.
-        """
+        """Return each peer's backlog of unacknowledged messages, as its minimum since the previous call."""
         return [(*peer, *link.take_backlog()) for peer, link in self.links.items() if peer.layer != OPERATOR]
 
     def send(self, peer: Peer, message: Message, body: bytes = b"") -> bytes:
@@ -220,10 +213,7 @@ class Lanes:
                     link.protocol.write(pieces)
 
     def connect(self, member: Member) -> None:
-        """Start connecting to a peer process, unless there is already a link to it.
-
-        If the peer has restarted, the old link is dropped first.
-        """
+        """Start connecting to a peer, unless it has a link. A link to another incarnation is dropped first."""
         identity = Identity(member.layer, member.slot, member.incarnation)
         link = self.links.get(member.peer)
         if link is not None and link.identity == identity:
@@ -239,7 +229,7 @@ class Lanes:
             link.outgoing.post(LaneUp(self._own.peer))
             link.incoming.post(LaneUp(member.peer))
         else:
-            link.outgoing.is_read = False
+            link.outgoing.is_read = False  # the peer regards this incarnation as replaced
 
     def _accept_direct(self, other: Identity, outgoing: DirectLink, incoming: DirectLink) -> bool:
         if self._received(other) is None:
@@ -342,6 +332,7 @@ class Lanes:
         )
 
     def _received(self, other: Identity) -> int | None:
+        """Return the last sequence number received from a peer, for the handshake, or None to refuse the peer."""
         if other.incarnation <= self._gone.get(other.peer, 0):
             return None
         link = self.links.get(other.peer)
@@ -350,14 +341,15 @@ class Lanes:
         return link.lane.received if link.identity == other else None  # None rejects an older incarnation
 
     def _up(self, protocol: LaneProtocol, other: Identity, peer_received: int) -> None:
-        if other.layer == COORDINATOR and protocol.listens_at is not None:
+        """Attach a connection that has completed its handshake to the peer's link."""
+        if other.layer == COORDINATOR and protocol.listens_at is not None:  # the call comes from `announce`
             protocol.close()
             self.follow_coordinator(other.incarnation, *protocol.listens_at)
             return
         link = self.links.get(other.peer)
         member = None
         if link is not None and link.identity != other:
-            if link.member is not None and not link.member.incarnation:
+            if link.member is not None and not link.member.incarnation:  # 0 means any, so the address stays valid
                 member = link.member
             self._drop(link, "replaced by another incarnation")
             link = None
@@ -389,7 +381,7 @@ class Lanes:
                     self._wait(protocol, bodies[place:])
                     break
                 message = link.lane.receive(body)
-                if message is None:
+                if message is None:  # an acknowledgement, or a frame out of sequence
                     continue
                 first_ns = first_ns or began_ns
                 if self._turn_ends_ns is None and self.turn_ns is not None:
@@ -407,10 +399,7 @@ class Lanes:
             self.see_flushed()
 
     def end_turn(self) -> None:
-        """Reset the time budget for processing messages from peers.
-
-        The shell calls this with each RoundEnded event.
-        """
+        """Reset the time budget for processing messages from peers. The shell calls this with each RoundEnded event."""
         self._turn_ends_ns = None
 
     def _wait(self, protocol: LaneProtocol, bodies: list[bytes]) -> None:
@@ -423,10 +412,7 @@ class Lanes:
             self._loop.call_soon(self._continue)
 
     def _continue(self) -> None:
-        """Process the received frames that were postponed for lack of time.
-
-        A socket is read again once all of its postponed frames are processed.
-        """
+        """Process the frames that `_wait` has postponed, and resume each socket that has none left."""
         self._is_continuing = False
         self.end_turn()
         while self._waiting:
@@ -448,7 +434,7 @@ class Lanes:
         link.protocol = None
         link.lane.disconnect()
         log.debug("%s: lane to %s is down: %s", self._own.peer, link.peer, reason)
-        if link.identity.layer == OPERATOR:
+        if link.identity.layer == OPERATOR:  # an admin client, whose lane ends with its connection
             self.links.pop(link.peer, None)
             return
         self._dispatch(LaneDown(link.peer))

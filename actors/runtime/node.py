@@ -31,25 +31,27 @@ def busy_cores(path: Path = STAT) -> tuple[int, float] | None:
     cores, charged_us = usable_cores()
     if charged_us is not None:
         return charged_us, cores
-    mine = affinity()
-    if mine is None:
+    allowed_cores = affinity()
+    if allowed_cores is None:
         return None
-    found = busy = total = 0
+    listed = busy = total = 0
     try:
         with path.open("rb") as file:
             for line in file:
                 name, *fields = line.split()
                 if not name.startswith(b"cpu"):
                     break  # the CPU lines come first; skip the long interrupt lines
-                if name == b"cpu" or int(name[3:]) not in mine:
+                if name == b"cpu" or int(name[3:]) not in allowed_cores:
                     continue
                 ticks = [int(field) for field in fields[:COUNTED]]
-                found += 1
+                listed += 1
                 busy += sum(ticks[place] for place in BUSY)
                 total += sum(ticks)
     except (OSError, ValueError, IndexError):
         return None
-    if found != len(mine) or not total:  # in a container, the file may be empty or number the cores differently
+    if (
+        listed != len(allowed_cores) or not total
+    ):  # in a container, the file may be empty or number the cores differently
         return None
     return busy * 1_000_000 // os.sysconf("SC_CLK_TCK"), cores
 

@@ -93,10 +93,7 @@ from cluster.output.errors import FencedError
 
 TICK_S = 0.05
 TICK_OVERDUE_NS = 200_000_000
-"""The time after which a timer tick counts as overdue.
-
-The next client event then triggers the tick, without waiting for the timer.
-"""
+"""How long after the last tick a client event triggers the next one, without waiting for the timer."""
 IDLE_NS = 200_000
 """Minimum gap between finishing one batch of input and receiving the next for the process to count as idle."""
 BRIEF_NS = 1_000_000
@@ -120,8 +117,8 @@ REST_NS_MIN = 1_000_000
 YIELD_NS_MOST = 10_000_000
 """Maximum extra pause between two steps of background work when the CPU is contended."""
 
-DRAINED = RoundEnded()
-RESTING = RoundEnded(rested=False)
+DRAINED = RoundEnded()  # ends a turn, and allows a step of background work
+RESTING = RoundEnded(rested=False)  # ends a turn while background work pauses; see `Shell._rest`
 
 log = logging.getLogger("kittiwake")
 
@@ -185,7 +182,7 @@ class Shell:
         self.persists_to_disk = False
         """Whether the coordinator's writes block until a local disk has synced them."""
         self.store_wait = StoreWait(str(own.peer), lambda cause: self.post(WritesWait(cause)))
-        self._postponed: list[Instruction] = []
+        self._postponed: list[Instruction] = []  # an unfinished Persist, then the instructions that wait for it
         self._filter_worker = FilterWorker(self.post)
         self._loop = asyncio.get_running_loop()
         ack_every_ms = 0 if measures is None else min(ACK_EVERY_MS, measures.interval_ms // ACKS_PER_REPORT)
@@ -193,9 +190,11 @@ class Shell:
         self.lanes = Lanes(own, secret, self, turn_ns=turn_ns, ack_every_ms=ack_every_ms, handover=self._handover)
         self.clients = Clients(self._dispatch_of_client, client_address, certificate_files)
         self.clients.tick_if_overdue = self._tick_if_overdue
-        self._drain_due = False
+        self._drain_due = False  # whether `_drain`, which ends the turn, is scheduled
         self._drain_began_ns = 0
-        self._ticked_ns = self._handled_ns = self._input_ns = perf_counter_ns()
+        self._ticked_ns = perf_counter_ns()  # the time of the last Tick
+        self._handled_ns = self._ticked_ns  # the time of the last event of any kind, to detect stalls
+        self._input_ns = self._ticked_ns  # the time of the last event that was not routine, to detect idleness
         self.idling: Idling | None = None
         """How this process ticks while it is idle, or None if it always ticks every TICK_S."""
         self._idle_ticks = 0  # how many ticks in a row have found the process idle
@@ -204,9 +203,9 @@ class Shell:
         self.active.set()
         self._is_coordinator = own.layer == COORDINATOR
         self._serves_clients = client_address is not None
-        self._resting = False
-        self._waited_ns = 0
-        self.is_stopped = self._is_closed = False
+        self._resting = False  # whether background work is paused
+        self._waited_ns = 0  # the value of `waited_for_core_ns` at the last such pause
+        self.is_stopped = self._is_closed = False  # a failure stops the shell, but only `stop` closes it
         self._ticker: asyncio.TimerHandle | None = None
 
     # Lifecycle ---------------------------------------------------------------------------------------------------
@@ -237,10 +236,7 @@ class Shell:
             self._loop.call_soon_threadsafe(self._fail, error)
 
     def perform(self, instructions: Iterable[Instruction]) -> None:
-        """Execute instructions from the state machine, and flush the output.
-
-        This is for instructions that no event triggered, such as those at startup.
-        """
+        """Execute instructions that no event triggered, such as those at startup, and flush the output."""
         self._execute(instructions)
         self._flush()
         if self._handover.due:
@@ -292,7 +288,7 @@ class Shell:
         if self.is_stopped or self.handler is None:
             return
         idle_ns, self._handled_ns = began_ns - self._handled_ns, began_ns
-        if idle_ns > STALL_NS and self._ticker is not None:
+        if idle_ns > STALL_NS and self._ticker is not None:  # report the stall before the event
             self.handle(Tick(time.monotonic_ns() // 1_000_000, idle_ns // 1_000_000), began_ns)
             if type(event) is not Tick:
                 self.handle(event, began_ns, decoding_ns)
@@ -414,10 +410,10 @@ class Shell:
         self._failed(error)
 
     def _execute(self, instructions: Iterable[Instruction]) -> None:
-        waited = len(self._postponed)
+        postponed_before = len(self._postponed)
         for instruction in instructions:
             # The reply to a request that changed the state follows its Persist, so it must wait too.
-            if self._postponed and (len(self._postponed) > waited or not _needs_no_disk(instruction)):
+            if self._postponed and (len(self._postponed) > postponed_before or not _needs_no_disk(instruction)):
                 self._postponed.append(instruction)
                 if isinstance(instruction, Disconnect):
                     self.lanes.mute(instruction.member)  # the state machine already regards that process as gone
@@ -521,7 +517,7 @@ class Shell:
         if (error := writing.exception()) is None:
             if self.persists_to_disk:
                 self.store_wait.end()
-            postponed, self._postponed = self._postponed[1:], []
+            postponed, self._postponed = self._postponed[1:], []  # the first is the Persist that has just completed
             self.act(lambda: postponed)
         elif must_wait(error, self.directory):
             self.store_wait.begin(error)

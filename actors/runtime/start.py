@@ -76,7 +76,7 @@ if TYPE_CHECKING:
     from cluster.connection_point.machine import ConnectionPoint
     from cluster.coordinator.machine import Coordinator
 
-SLOTS = 2047
+SLOTS = 2047  # the number of slots that a layer can have
 CLOSING_S = 3.0
 
 
@@ -97,11 +97,12 @@ class Clocked:
     def __init__(self, machine: Coordinator, measures: Measures | None = None) -> None:
         self._machine = machine
         self._measures = measures
-        self._now_ms = self._timer_ms = 0
-        self._measured_ms, self._useful_ns = time.monotonic_ns() // 1_000_000, 0
+        self._now_ms = 0  # the time of the last Tick that was inserted before an event
+        self._timer_ms = 0  # the time of the timer's last Tick, or 0 before the first
+        self._measured_ms, self._useful_ns = time.monotonic_ns() // 1_000_000, 0  # at the last load sample
         self._frozen_at_ms = 0
         self._behind_ms = 0  # the total time for which the clock was frozen
-        self.waiting = WritesWait("")
+        self.waiting = WritesWait("")  # an empty cause means that no write waits
 
     def handle(self, event: Event) -> list[Instruction]:
         """Pass the current time and then the event to the coordinator, and return its instructions for both."""
@@ -271,7 +272,7 @@ async def start_role(
     created(shell)
     shell.clients.gathering.wait_ms = config.flow.gather_ms
     shell.clients.gathering.turn_us = TURN_US
-    own = shared = ("", "")
+    own = shared = ("", "")  # the SDK and MQTT addresses of this slice's own ports, and of the shared ports
     metrics_address = ""
     try:
         lane_port = await shell.listen(host, settings=config.lanes)
@@ -281,7 +282,7 @@ async def start_role(
             await shell.clients.configure(config.client_port, secret)
             if shell.clients.is_shared:
                 point.parts.login.is_shared = True
-                known = " ".join(client_address.split(" ")[2:])
+                known = " ".join(client_address.split(" ")[2:])  # the shared addresses follow the slice's own two
                 own = shared = await _bind_ports(shell.clients, config, 0, known, host, tls_of)
             if not shell.clients.is_shared or (peer.slot and not config.client_port.is_shared):
                 own = await _bind_ports(shell.clients, config, peer.slot, client_address, host, tls_of)
@@ -302,7 +303,8 @@ async def start_role(
     except BaseException:  # including cancellation while it waits for the store
         await shell.stop()
         raise
-    join = Join(incarnation, host, lane_port, own[0], os.getpid(), metrics_address, own[1], *shared)
+    sdk_address, mqtt_address = own
+    join = Join(incarnation, host, lane_port, sdk_address, os.getpid(), metrics_address, mqtt_address, *shared)
     role = SliceMember(peer, join, machine, config, measures)
     shell.handler = role
     if may_idle(config):
@@ -367,7 +369,7 @@ def _named_host(bound: str, lane_host: str) -> str:
 def _client_port(slot: int, config: Config, known: str) -> tuple[str, int]:
     """Return the host and port on which a connection point listens for clients.
 
-    `known` holds the addresses used before a restart, so that the port is kept. It is "" at the first start.
+    `known` is "SDK_HOST:PORT MQTT_HOST:PORT ..." from before a restart, so that the port is kept, or "" at first.
     """
     configured = config.client_port
     if known and not configured.is_shared:
@@ -396,7 +398,7 @@ def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
         return MqttPort(*_client_port(slot, config, former), or_any=settings.port is None)
     if settings.port is not None:
         return MqttPort(configured.host, configured.port_of(settings.port, slot), or_any=False)
-    if not is_loopback(configured.host):
+    if not is_loopback(configured.host):  # MQTT is exposed to the network only if `mqtt.port` is set
         return None
     port = configured.port_of(MQTT_PORT, slot)
     if configured.port and configured.port <= port <= configured.port_of(configured.port, SLOTS - 1):
@@ -405,10 +407,7 @@ def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
 
 
 async def _open_files(shell: Shell, peer: Peer, incarnation: int, config: Config, secret: bytes) -> Event | None:
-    """Open this process's session store or output log, if it has one.
-
-    Returns the event that restores the saved state to the state machine.
-    """
+    """Open this process's session store or output log, if any, and return the event that restores its state."""
     if peer.layer == CONNECTION_POINT:
         return await _open_sessions(shell, peer.slot, incarnation, config)
     if peer.layer == EXIT_POINT and config.output.path is not None:

@@ -141,10 +141,10 @@ class LaneProtocol(Pausable, asyncio.Protocol):
         self._down = down
         self._reader = FrameReader(HANDSHAKE_BYTES)
         self._nonce = secrets.token_bytes(NONCE_BYTES)
-        self._other: Identity | None = None
+        self._other: Identity | None = None  # the peer, once its Call or Challenge has arrived
         self._other_nonce = b""
-        self._answered = False
-        self._open = False
+        self._answered = False  # on the listener: whether a valid CallerProof has arrived
+        self._open = False  # whether the handshake is complete, and the connection is still up
         self._deadline: asyncio.TimerHandle | None = None
         self._transport: asyncio.Transport | None = None
         self._reason = "closed by the peer"
@@ -191,11 +191,12 @@ class LaneProtocol(Pausable, asyncio.Protocol):
         self._transport.write(b"".join(pieces))
 
     def _handshake(self, body: bytes) -> None:
-        if self._target is None and self._other is None:
+        is_listener = self._target is None
+        if is_listener and self._other is None:
             self._called(decode(_call, body))
-        elif self._target is None and not self._answered:
+        elif is_listener and not self._answered:
             self._proved(decode(_answer, body))
-        elif self._target is None:
+        elif is_listener:
             raise CodecError(self._reason)  # a refused dialler has sent more
         elif self._other is None:
             self._challenged(decode(_challenge, body))
@@ -216,10 +217,8 @@ class LaneProtocol(Pausable, asyncio.Protocol):
         return proof(self._secret, side, self._own, self._other, (self._nonce, self._other_nonce))
 
     def _called(self, call: Call) -> None:
-        if (call.target_layer, call.target_slot) != self._own[:2] or call.target_incarnation not in (
-            0,
-            self._own.incarnation,
-        ):
+        is_own_slot = (call.target_layer, call.target_slot) == (self._own.layer, self._own.slot)
+        if not is_own_slot or call.target_incarnation not in (0, self._own.incarnation):
             raise CodecError(f"a call for {call.target_layer} {call.target_slot}, this is {self._own}")
         if len(call.nonce) != NONCE_BYTES:
             raise CodecError(f"a nonce of {len(call.nonce)} bytes")

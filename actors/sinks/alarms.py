@@ -18,14 +18,15 @@ from cluster.language.printer import text_of
 from cluster.language.tree import attributes_of
 from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX
 
-STARTS: Final = ("entered", "silent")
+STARTS: Final = ("entered", "silent")  # the values of `Notification.what` that start an alarm
 SEARCH_S = 30.0
 
-_ENDED: Final = {"left": "entered", "back": "silent"}
+_ENDED: Final = {"left": "entered", "back": "silent"}  # the values that end an alarm, each with its start
 
 
 def kind_of(one: Notification) -> str | None:
     """Return `entered` or `silent` for a notification that starts or ends such an alarm, otherwise None."""
+    # The notices `retired` and `full` can end an alarm too. Their attribute `state` then has its kind.
     kind = one.attributes.get("state") if one.what in ("retired", "full") else _ENDED.get(one.what, one.what)
     return str(kind) if kind in STARTS else None
 

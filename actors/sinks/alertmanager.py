@@ -2,7 +2,8 @@
 
 Each start and end is posted at once. Alertmanager keeps alerts only in memory, and only until their `endsAt`, so all
 active alarms are also posted periodically. They come from the conditions' retained results, so the sink stores nothing,
-and a restart on either side or a lost notification is repaired by a later round.
+and a restart on either side or a lost notification is repaired by a later round: one call of `resend`, which searches
+the retained results.
 """
 
 from __future__ import annotations
@@ -40,8 +41,8 @@ class AlertmanagerDestination(WebhookDestination):
     def __init__(self, sink: str, settings: AlertmanagerSink, zone: tzinfo = UTC) -> None:
         super().__init__(sink, msgspec.convert(settings, WebhookSink, from_attributes=True), zone)
         self._url = (self._url / PATH).with_query(self._url.query)
-        self._own = settings
-        self._firing: dict[str, Alert] = {}
+        self._own = settings  # `_settings` has only the part that a webhook shares
+        self._firing: dict[str, Alert] = {}  # the alerts that Alertmanager may have as firing, by `alarm_of`
         self._severities: dict[object, str] = {}
         """The conditions' present severities, which can differ from those in their earlier results."""
         self._written: set[str] = set()

@@ -5,8 +5,9 @@ follows a failure. The consumer keeps the notification meanwhile, because `Notif
 notifications overtake it. Memory is bounded by the client's receive window; everything else waits in the session's
 queue.
 
-Notifications with the same order key wait in one queue, called a lane. If it is unclear whether a failure is due to the
-destination or to the lane's first notification, a later one is written as a probe. Only a probe overtakes. If an
+Notifications with the same order key wait in one queue, called a lane (unrelated to the lanes between slices). Its
+first notification is the head. A notification has *arrived* once the destination has accepted it. If it is unclear
+whether the destination or the head causes a failure, a later one is written as a probe. Only a probe overtakes. If an
 earlier notification arrives after all, the probe is written again in its own place. That does not help a receiver that
 discards duplicates, so `Destination.outdated_by` keeps each alarm in order.
 
@@ -243,10 +244,10 @@ class Consumer:
         """The notifications that are written and not acknowledged yet."""
         self._has_written = asyncio.Event()
         self._tasks = asyncio.TaskGroup()
-        self._writers: dict[int, asyncio.Task[None]] = {}
+        self._writers: dict[int, asyncio.Task[None]] = {}  # the task that drains each lane
         self.retry = Retry()
-        self._failing: set[int] = set()
-        self._dropped = self._gaps = 0
+        self._failing: set[int] = set()  # the lanes that are retrying
+        self._dropped = self._gaps = 0  # the client's counts that `progress` already includes
         self.expects_gap = False
         """Whether a gap before the next write is no loss: after a restore, a new output.path or a new `since`."""
         self.resumed_s = 0.0  # what was queued before this time can precede the expected gap
@@ -318,7 +319,7 @@ class Consumer:
         """Update the fields of `progress` that are computed on demand."""
         progress, counts = self.progress, self._client.dropped
         gaps = counts.get("incomplete", 0)
-        dropped = sum(counts.values()) - counts.get("rejected", 0) - gaps
+        dropped = sum(counts.values()) - counts.get("rejected", 0) - gaps  # rejected ones count as dead letters
         if dropped > self._dropped or (gaps > self._gaps and not self.expects_gap):
             progress.last_loss = time.time()
         progress.dropped += dropped - self._dropped
@@ -332,8 +333,9 @@ class Consumer:
 
     async def catch_up(self, subscription: Subscription, has_backlog: Callable[[], bool]) -> None:
         """Wait until all that a subscription has matched so far is written, from the queue or the stored output."""
-        begun_s, has_passed = time.time(), False
-        idle_periods, needed = 0, 1
+        begun_s = time.time()
+        has_passed = False  # whether a notification of this subscription from after `begun_s` has been written
+        idle_periods, needed = 0, 1  # if no such notification comes, enough periods without old ones end the wait
         while idle_periods < needed:
             await asyncio.sleep(IDLE_S)
             written, self._written_times = self._written_times, {}
@@ -358,6 +360,7 @@ class Consumer:
                 await asyncio.Future()  # wait until cancelled
             batch = list(islice(queue, policy.limit))
             try:
+                # A probe that has become the head is not written again, unless another notification arrived after it.
                 count = 1 if self._arrived_probes.get(lane) is batch[0] else await self._write(batch)
             except DeliveryError as error:
                 await self._handle_failure(lane, policy, batch, error)
@@ -400,7 +403,7 @@ class Consumer:
         if error.arrived or error.has_progress:
             policy.accepted(len(error.arrived) or 1)
             self._arrived_probes.pop(lane, None)
-        if error.arrived:
+        if error.arrived:  # acknowledge that part of the batch, and put the rest back at the front
             for notification in batch:
                 queue.popleft()
                 if notification.position in error.arrived:
@@ -455,7 +458,7 @@ class Consumer:
                 self._arrived_probes[lane] = probe
                 self._outdated.update(one.position for one in outdated if one.position)
                 return self.retry.evidence.record_arrival()
-            del queue[policy.tried]
+            del queue[policy.tried]  # a skipped probe is finished, but proves nothing about the destination
             self.progress.skipped += 1
             self._written.append(probe)
             self._has_written.set()

@@ -21,7 +21,8 @@ async def send_example(config: Config, name: str, settings: Sink, payload: bytes
     from actors.sinks.sink import open_destination
     from cluster.client import Notification
 
-    example = Notification((TEST_PUBLISHER, time.time_ns(), time.time_ns() // 1000), 1, payload, (), 0, None, 1)
+    run = (TEST_PUBLISHER, time.time_ns(), time.time_ns() // 1000)  # publisher, instance, acceptance time
+    example = Notification(run, 1, payload, (), 0, None, 1)
     async with open_destination(name, settings, None) as destination:
         try:
             await destination.write([example])

@@ -67,7 +67,7 @@ class KafkaDestination(Destination):
             raise ConfigError("kafka.options: the delivery timeout must be a number") from None
         # The records wait for `flush`, which ends the lingering at once.
         self._options: dict[str, Any] = {"linger.ms": int(min(1000, self._timeout_s * 500))} | options
-        self._write_bytes = WRITE_BYTES[0]
+        self._write_bytes = WRITE_BYTES[0]  # the size limit of the next write, which adapts to the broker's speed
         if settings.password_file is not None:
             self._options["sasl.password"] = read_setting(settings.password_file)
         self._connection_error = ""
@@ -90,7 +90,7 @@ class KafkaDestination(Destination):
 
     def _produce(self, batch: Sequence[Notification]) -> int:
         producer, settings = self._producer, self._settings
-        errors: dict[int, KafkaError] = {}
+        errors: dict[int, KafkaError] = {}  # by the notification's position, like `arrived`
         arrived: set[int] = set()
 
         def reported(position: int, error: KafkaError | None, _: object) -> None:
@@ -100,12 +100,12 @@ class KafkaDestination(Destination):
                 errors[position] = error
 
         self._connection_error, size = "", 0
-        for count, one in enumerate(batch):
-            key = render(settings.key, self._sink, one, time_of=self.time_of)
-            value = one.content if settings.payload else None
+        for count, notification in enumerate(batch):
+            key = render(settings.key, self._sink, notification, time_of=self.time_of)
+            value = notification.content if settings.payload else None
             if value is None:
-                value = msgspec.json.encode(values_of(one))
-            size += len(value) + len(key) + len(one.publisher) + RECORD_BYTES
+                value = msgspec.json.encode(values_of(notification))
+            size += len(value) + len(key) + len(notification.publisher) + RECORD_BYTES
             if count and size > self._write_bytes:
                 break
             try:
@@ -113,14 +113,16 @@ class KafkaDestination(Destination):
                     settings.topic,
                     value,
                     key or None,
-                    timestamp=int(min(max(self.time_of(one), 0), 1e15) * 1000),
-                    headers={"id": message_id(self._sink, one), "publisher": one.publisher},
-                    on_delivery=partial(reported, one.position),
+                    timestamp=int(min(max(self.time_of(notification), 0), 1e15) * 1000),
+                    headers={"id": message_id(self._sink, notification), "publisher": notification.publisher},
+                    on_delivery=partial(reported, notification.position),
                 )
             except (BufferError, KafkaException) as error:
                 if not count:  # otherwise this record begins the next write
                     is_full = isinstance(error, BufferError)
-                    errors[one.position] = KafkaError(KafkaError.MSG_SIZE_TOO_LARGE) if is_full else error.args[0]
+                    errors[notification.position] = (
+                        KafkaError(KafkaError.MSG_SIZE_TOO_LARGE) if is_full else error.args[0]
+                    )
                 break
         begun_s = time.monotonic()
         try:

@@ -1,4 +1,7 @@
-"""Converts a notification to what sinks send: its id, its values, and text from a template."""
+"""Converts a notification to what sinks send: its id, its values, and text from a template.
+
+A notification with a `number` is a rule's result. For a plain publication, that field is 0.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ NOTICES = {
 
 TimeOf = Callable[[Notification], float]
 
-_PLACEHOLDER = re.compile(r"\{\{|\}\}|\{([^{}]+)\}")
+_PLACEHOLDER = re.compile(r"\{\{|\}\}|\{([^{}]+)\}")  # a doubled brace, which stands for a single one, or {NAME}
 
 
 def message_id(sink: str, notification: Notification) -> str:
@@ -104,11 +107,8 @@ def render(
     if template is None:
         text = f"{sink}: " + escape(", ".join(f"{name} = {_as_text(value)}" for name, value in values.items()))
     else:
-        values = {
-            "sink": sink,
-            "publisher": notification.publisher,
-            "time": _local_time(time_of(notification), zone),
-        } | values
+        time_text = _local_time(time_of(notification), zone)
+        values = {"sink": sink, "publisher": notification.publisher, "time": time_text} | values
         text = _PLACEHOLDER.sub(
             lambda found: escape(_as_text(values.get(found[1]))) if found[1] else found[0][0], template
         )

@@ -45,19 +45,19 @@ class MutingDestination(Destination):
         self, sink: str, inner: Destination, source: AlarmSource, report: Callable[[object], None], ignores_mutes: bool
     ) -> None:
         self.give_up_s = inner.give_up_s
-        self.held: dict[str, HeldAlarm] = {}
+        self.held: dict[str, HeldAlarm] = {}  # the withheld starts, by `alarm_of`
         self._sink = sink
         self._inner = inner
         self._source = source
         self._report = report
         self._ignores_mutes = ignores_mutes
-        self._state, self._fresh_until_s = MuteState(), -math.inf
-        self._unsaved: dict[str, HeldAlarm | None] = {}
+        self._state, self._fresh_until_s = MuteState(), -math.inf  # the coordinator's cached reply, and its expiry
+        self._unsaved: dict[str, HeldAlarm | None] = {}  # the changes to `held` since `flush`; None is a deletion
         self._next_save_s = -math.inf
         self._released: dict[str, Notification] = {}
         """The held starts that are back in the consumer's queue."""
         self._checked: list[Mute] | None = None
-        """The mutes with which all held alarms were last compared."""
+        """The mutes with which all held alarms were last compared. None forces a new comparison."""
         self._asking, self._saving = asyncio.Lock(), asyncio.Lock()
 
     async def load(self) -> None:
@@ -197,6 +197,7 @@ class MutingDestination(Destination):
                 self._report(f"muted alarms cannot be released yet: {error}")
 
     async def _due(self) -> dict[str, HeldAlarm]:
+        """Return the held alarms that no mute covers any longer."""
         await self._refresh()
         if self._checked == (mutes := self._in_force()):
             return {}
@@ -215,7 +216,7 @@ class MutingDestination(Destination):
             if self.held.get(name) is not held or self._mutes_of(start := _start_of(held)):
                 self._checked = None
                 continue
-            if active is None or name in active:
+            if active is None or name in active:  # otherwise the alarm has ended unnoticed, and is discarded
                 starts[name] = self._released[name] = start if active is None else active[name]
             self._set(name, msgspec.structs.replace(held, may_be_sent=True) if name in starts else None)
         await consumer.flush()

@@ -85,6 +85,8 @@ class PostgresDestination(Destination):
         self._parameters = connection_parameters(url_of(settings), "kittiwake-sink")
         self._sink, self._session, self._table_name = sink, session, settings.table
         self._is_trial = is_trial
+        # A row has the built-in columns that `columns` does not redefine, then those that it names, then the other
+        # attributes as JSON, and optionally the payload.
         self._named = {name: _converters(kind) for name, kind in settings.columns.items()}
         self._json_columns = {name for name, kind in settings.columns.items() if kind.lower().startswith("json")}
         self._fills_time = settings.columns.get("time", "").lower().startswith("timestamp")
@@ -94,7 +96,7 @@ class PostgresDestination(Destination):
         self._has_payload = settings.payload
         self._connection: Connection | None = None
         self._table: Table | None = None
-        self._notices: list[str | None] = []
+        self._notices: list[str | None] = []  # the server function behind each notice of this transaction
         self._has_warned = False
         self._committed = 0
         """The highest position that this process has seen committed."""
@@ -133,6 +135,7 @@ class PostgresDestination(Destination):
                 try:
                     await self._insert(connection, table, new)
                 except psycopg.Error as error:
+                    # If the timer has closed the connection, the rows are not to blame.
                     has_broken = connection.broken and asyncio.get_running_loop().time() < timer.when()
                     raise self._error_class(error, table, new, has_broken)(describe_error(error)) from error
                 await ledger.record(connection, new)
@@ -153,7 +156,7 @@ class PostgresDestination(Destination):
         self, error: psycopg.Error, table: Table, batch: Sequence[Notification], has_broken: bool
     ) -> type[DeliveryError]:
         """Classify an error that occurred while rows were sent, on a connection that had just worked."""
-        if error.diag.source_function == "ExecFindPartition":
+        if error.diag.source_function == "ExecFindPartition":  # the table has no partition for a row
             # An operator will add the partition for the present, and all rows need it. Nobody adds one for an old row
             # or a device's wrong value, which must not hold up the others.
             is_by_own_time = table.partition_key == 'RANGE ("time")' and "time" not in self._named

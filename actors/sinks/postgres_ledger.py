@@ -92,7 +92,8 @@ class Ledger:
 
     async def record(self, connection: Connection, batch: Sequence[Notification]) -> None:
         """Add the fingerprints of notifications, which are in the order of their positions."""
-        pages, fingerprints, begin, last = {}, _fingerprints(batch), 0, 0
+        pages, fingerprints = {}, _fingerprints(batch)
+        begin = last = 0  # the index in `batch` at which the next page begins, and the highest position so far
         while begin < len(batch):
             page = batch[begin].position // PAGE
             end = bisect_left(batch, (page + 1) * PAGE, begin, key=attrgetter("position"))

@@ -25,10 +25,10 @@ class Table(NamedTuple):
     """COPY, or the INSERT of one row."""
     needs_insert: bool
     """Whether PostgreSQL refuses COPY, as it does for views and under row-level security."""
-    partition_key: str | None
+    partition_key: str | None  # such as `RANGE ("time")`, or None if the table is not partitioned
     unfilled: list[str]
     """The columns that get neither a value nor a default."""
-    ledger: sql.Identifier
+    ledger: sql.Identifier  # the table of `postgres_ledger.py`, in the same schema
 
 
 async def prepare_table(connection: Connection, name: str, columns: Mapping[str, str]) -> Table:

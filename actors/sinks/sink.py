@@ -181,15 +181,16 @@ class SinkRunner:
         return local_client(config, user=settings.user, password=password, client_id=client_id, **options)
 
     async def _deliver(self, client: Client) -> None:
-        if SESSION_VARIABLE not in client.context:
+        if SESSION_VARIABLE not in client.context:  # a new durable session gets an id, because its positions restart
             await client.set_context({SESSION_VARIABLE: secrets.token_hex(8)})
         session = str(client.context[SESSION_VARIABLE])
         # Subscribe first, so that the queue fills even if the destination's settings are wrong.
-        held = [await client.take_up(number) for number in client.held]
+        held = [await client.take_up(number) for number in client.held]  # the subscriptions of earlier runs
         current = await self._covering_subscription(client, held)
         output, past = zlib.crc32(str(self._config.output.path).encode()), split_past(self._text)[1]
         if is_new_output := client.context.get(OUTPUT_VARIABLE) != output:
             await client.set_context({OUTPUT_VARIABLE: output})
+        # A gap is no loss if a resumed subscription reads another output, or a new one asks for more than is stored.
         expects_gap = is_new_output if current in held else past is not None and past.since != NOW
         self._has_queue, self.has_previous_filter = True, not self._is_configured(current) or len({current, *held}) > 1
         async with open_destination(self._name, self._settings, session) as destination:
@@ -255,12 +256,13 @@ class SinkRunner:
         its notifications for as long as the destination is down.
         """
         policy, (filter, rule, past) = self._settings.policy, _parts(self._text)
+        # Try those with the configured policy and `since` clause first.
         for old in sorted(held, key=lambda old: (old.policy, split_past(old.filter)[1]) != (policy, past)):
             old_filter, old_rule, old_past = _parts(old.filter)
             if old_rule != rule or (old_past is not None and self._config.output.path is None):
                 continue  # without an output, the broker has ended it
             if old_filter == filter or (old_past is not None and old_filter.endswith(f") or ({filter})")):
-                return old
+                return old  # it has this filter, or an earlier run has widened it as below
             if not has_shared_rule(old.filter):
                 with contextlib.suppress(FilterError):  # the two filters together can exceed a limit
                     # The backlog in the stored output is read with the present filter, which must still match it.

@@ -48,7 +48,7 @@ QUIET_S = 5.0
 class ReloadedSinks(msgspec.Struct):
     run: str
     """A hash of the secret of the cluster's run."""
-    revision: str
+    revision: str  # a random id of the reload, or "" for the sinks of the configuration file
     sinks: dict[str, Sink]
 
 
@@ -135,8 +135,8 @@ async def supervise_sinks(
     The queues of removed sinks are only logged, because one start with the wrong file must not delete them.
     """
     admin, run_id = admin_of(run, config=config), _run_id(run)
-    revision: str | None = None
-    has_logged = False
+    revision: str | None = None  # the revision that is running
+    has_logged = False  # whether the removed sinks of that revision have been logged
     async with contextlib.AsyncExitStack() as process:
         while True:
             with contextlib.suppress(KittiwakeError, OSError):  # the store or the coordinator is unavailable
@@ -157,13 +157,13 @@ async def supervise_sinks(
 
 async def _log_removed(admin: Admin, sinks: dict[str, Sink], log: Callable[[str], None]) -> bool:
     """Log the queues of removed sinks that had no user. Return False if a connection point has not replied."""
-    found = await admin.clients(f"{INTERNAL_USER}/{SESSION_PREFIX}")
-    if found["missing"]:
+    listing = await admin.clients(f"{INTERNAL_USER}/{SESSION_PREFIX}")
+    if listing["missing"]:
         return False
     configured = {client_id_of(*one) for one in sinks.items()}
     if push := (await admin.sinks())["sinks"].get(PUSH_SINK):
         configured.add(push["client_id"])
-    for one in found["clients"]:
+    for one in listing["clients"]:
         if one["client_id"] not in configured:
             queued = f"{one['client_id']}, a removed sink, has {one['waiting']:,} queued notifications"
             log(f"{queued}; `kittiwake sink prune` deletes them")

@@ -74,7 +74,7 @@ class AllowedUrls:
     """
 
     def __init__(self, entries: Iterable[str]) -> None:
-        self._entries: list[tuple[URL, bool]] = []
+        self._entries: list[tuple[URL, bool]] = []  # each URL, and whether any port is allowed
         for entry in entries:
             scheme, _, rest = entry.partition("://")
             authority, slash, path = rest.partition("/")

@@ -20,8 +20,8 @@ def member_addresses(status: Mapping[str, Any], key: str, *, per_slice: bool = F
     Args:
         per_slice: Add the own addresses of each machine's further connection points.
     """
-    found: dict[str, None] = {}
+    addresses: dict[str, None] = {}  # an ordered set
     for row in status.get("members", []):
         if address := row.get(f"shared_{key}") or row.get(key):
-            found[row[key] if per_slice and address in found else address] = None
-    return list(found)
+            addresses[row[key] if per_slice and address in addresses else address] = None
+    return list(addresses)

@@ -93,7 +93,7 @@ class LocalRay:
 
     def __init__(self, ray: Any) -> None:
         self._ray = ray
-        self._nodes: list[Any] = []
+        self._nodes: list[Any] = []  # the Node objects that `ray.init` has created
 
     def start(self, **options: Any) -> None:
         """Start Ray and connect to it, passing `options` to `ray.init`. On any error, all Ray processes are killed.
@@ -103,10 +103,10 @@ class LocalRay:
             UnsuitableRay: Ray listens on an address other than loopback.
         """
         _have_token()
-        own = set(listeners([os.getpid()]))
+        earlier_listeners = set(listeners([os.getpid()]))
         try:
             interrupting.call(lambda: self._patched_init(options))
-            self._check_loopback(own)
+            self._check_loopback(earlier_listeners)
         except BaseException:
             self._end_processes()
             raise

@@ -33,10 +33,7 @@ DYING_S, ENDING_S = 15.0, 2.0
 WORKER, RAYLET = "ray::", "raylet"
 """The process name prefix of Ray's workers, and the name of their parent process."""
 UNKNOWN_S = 0.3
-"""How long to wait for a port that is in use by an unknown process.
-
-A port's owner cannot be found while that process is exiting.
-"""
+"""How long to wait for a port that is in use by an unknown process, which may be one that is exiting."""
 POLL_S = 0.05
 ANY_HOST = {"0.0.0.0", "::", ""}
 SHOWN = 60  # characters of a command line shown in errors
@@ -54,7 +51,7 @@ async def check_start(config: Config) -> None:
         trouble, timeout_s = _in_use(config) or (None if config.ray.address else _taken(config)) or ("", 0.0)
         if not trouble:
             return
-        if trouble != seen:
+        if trouble != seen:  # each obstacle gets its own timeout
             seen, since = trouble, loop.time()
         if loop.time() - since >= timeout_s:
             raise KittiwakeError(trouble)
@@ -123,15 +120,9 @@ def _check_ports(config: Config) -> None:
     _check_mqtt_port(config)
     clients, metrics = config.client_port, config.metrics
     slot = metrics.port - clients.port
-    same = clients.host == metrics.host or not ANY_HOST.isdisjoint((clients.host, metrics.host))
-    if (
-        metrics.enabled
-        and metrics.port
-        and clients.port
-        and same
-        and 0 <= slot < _ports_each(config)
-        and config.ray.address is None
-    ):
+    hosts_overlap = clients.host == metrics.host or not ANY_HOST.isdisjoint((clients.host, metrics.host))
+    has_fixed_ports = metrics.enabled and metrics.port and clients.port
+    if has_fixed_ports and hosts_overlap and 0 <= slot < _ports_each(config) and config.ray.address is None:
         raise ConfigError(
             f"metrics.port: {metrics.port} is where clients connect to connection point {slot}; "
             "choose another one there, or another `--port`"
@@ -205,22 +196,22 @@ def _taken(config: Config) -> tuple[str, float] | None:
     """
     clients = config.client_port
     slots = range(_ports_each(config))
-    for host, first, setting, section in (
+    for host, first_port, setting, section in (
         (clients.host, clients.port, "`--port`", "client_port"),
         (clients.host, _mqtt_port(config), "mqtt.port", "client_port"),
         (clients.host, clients.ready_port or 0, "client_port.ready_port", "client_port"),
         *((one.host, one.port, f"{key}.port", key) for key, one in config.mqtt_listeners.items()),
     ):
-        for number in [first + slot for slot in slots if first]:
+        for number in [first_port + slot for slot in slots if first_port]:
             error = _is_free(host, number)
             if error is None:
                 continue
             if error.errno == errno.EADDRINUSE:
                 holder = _holder_of(number)
-                said = f"port {number}: address already in use by {_named(holder)}; {setting} chooses another one"
+                message = f"port {number}: address already in use by {_named(holder)}; {setting} chooses another one"
                 if holder is None:
-                    return said, UNKNOWN_S
-                return said, DYING_S if _is_left_over(holder) else 0.0
+                    return message, UNKNOWN_S
+                return message, DYING_S if _is_left_over(holder) else 0.0
             return f"clients can't connect to {host}:{number}: {error.strerror or error}; see {section}", 0.0
     return None
 
@@ -248,10 +239,10 @@ def _named(pid: int | None) -> str:
     """Describe a process as `cluster 'lab'` if it belongs to one, otherwise as `process 12 (python -m http.server)`."""
     if pid is None:
         return "a process of another user"
-    line = set(_pid_and_ancestors(pid))
-    for one in running():
-        if one.run.pid in line:
-            return f"cluster {one.run.name!r}"
+    ancestry = set(_pid_and_ancestors(pid))
+    for cluster in running():
+        if cluster.run.pid in ancestry:
+            return f"cluster {cluster.run.name!r}"
     command = command_of(pid)
     return f"process {pid}" + (f" ({command[:SHOWN]})" if command else "")
 

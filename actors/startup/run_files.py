@@ -58,10 +58,7 @@ class RunFile(msgspec.Struct):
     settings: dict[str, Any] | None = None
     """The active configuration."""
     ending: bool = False
-    """Whether the cluster is already shutting down.
-
-    Sending it another signal would then skip the clean shutdown.
-    """
+    """Whether the cluster is already shutting down, so that another signal would skip the clean shutdown."""
     policy: dict[str, Any] | None = None
     """The scaling policy of a detached cluster."""
     file: ConfigFile | None = None

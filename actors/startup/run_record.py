@@ -121,12 +121,12 @@ async def has_coordinator(store: SharedStore, timeout_s: float) -> bool:
 @contextlib.asynccontextmanager
 async def launch_lock(store: SharedStore) -> AsyncIterator[None]:
     """Exclude the other commands that start this cluster or clean up after it. Raises StoreError."""
-    mine, seen, seen_s = secrets.token_bytes(16), None, time.monotonic()
+    token, seen, seen_s = secrets.token_bytes(16), None, time.monotonic()
     while True:
         holder = await asyncio.to_thread(store.documents.get, LAUNCH)
         if holder != seen:
             seen, seen_s = holder, time.monotonic()
-        if (holder is None or time.monotonic() - seen_s > ABANDONED_S) and store.replace(LAUNCH, holder, mine):
+        if (holder is None or time.monotonic() - seen_s > ABANDONED_S) and store.replace(LAUNCH, holder, token):
             break
         await asyncio.sleep(POLL_S)
     is_done = threading.Event()
@@ -136,8 +136,8 @@ async def launch_lock(store: SharedStore) -> AsyncIterator[None]:
             is_last = is_done.wait(RENEW_S)
             with contextlib.suppress(StoreError):
                 held = store.documents.get(LAUNCH)
-                if held is not None and held.startswith(mine):
-                    store.replace(LAUNCH, held, None if is_last else mine + secrets.token_bytes(8))
+                if held is not None and held.startswith(token):  # a new suffix shows the others that this command lives
+                    store.replace(LAUNCH, held, None if is_last else token + secrets.token_bytes(8))
             if is_last:
                 return
 

@@ -37,7 +37,7 @@ class _Output:
         self.descriptor = os.open(path, os.O_RDWR)
         self._path = path
         self._offset = 0
-        self._partial = b""
+        self._partial = b""  # the unfinished last line
         self.may_be_rotated = False
 
     def lines(self, *, is_last: bool) -> list[str]:
@@ -80,8 +80,8 @@ class WorkerLogs:
         self._folder = folder
         self._show = show
         self._outputs: dict[str, _Output] = {}
-        self._dead: deque[tuple[str, int]] = deque()
-        self._changed_ns = 0
+        self._dead: deque[tuple[str, int]] = deque()  # (worker id, pid) of those whose files are kept, oldest first
+        self._changed_ns = 0  # the folder's modification time when it was last listed
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._follow, name="worker-logs", daemon=True)
 

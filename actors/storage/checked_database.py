@@ -3,6 +3,12 @@
 The sound rows go to a draft, which is renamed to `NAME.rebuilt` when it is complete. The damaged file is then moved
 aside, and the rebuilt one takes its name. After a crash, the next start repeats or finishes these steps.
 A file is *sealed* if its rows have checksums (`checksums.py`). Its *record* counts its commits (`commit_records.py`).
+
+A thread calls `watch`, which rebuilds the file if another program damages it. That has one of three outcomes:
+
+    nothing is lost                     transactions continue on the rebuilt file
+    the disk is full (`_awaits_space`)  transactions fail as on a full disk, until a later attempt succeeds
+    rows are lost, or the repair fails  `is_outdated` is set, and all further transactions fail
 """
 
 from __future__ import annotations
@@ -25,9 +31,11 @@ from actors.storage.full_disk import is_disk_full
 from cluster.health.verdict import RECOVERED
 from cluster.helpers.files import stamp_of, sync_folder
 
-WATCH_S, RETRY_S = 1.0, 30.0
+WATCH_S, RETRY_S = 1.0, 30.0  # the interval of `watch`, and the longest delay after a failed repair
 RECORD_NS = 10_000_000
 """Commits that follow a recorded one this closely are left to the next record, which `watch` writes at the latest."""
+_WRITE_VERSION_AT, _WRITE_VERSION_MAX = 18, 2
+"""A byte of SQLite's header that its integrity check ignores. A higher value makes the file read-only."""
 
 
 class CheckedDatabase:
@@ -44,7 +52,8 @@ class CheckedDatabase:
         self._rebuilt = Path(f"{path}.rebuilt")
         self.lock = threading.RLock()
         self.damage, self.is_outdated = "", False
-        self._retry_s, self._awaits_space = 0.0, False
+        self._retry_s = 0.0  # the monotonic time before which `watch` does not repeat a failed repair
+        self._awaits_space = False
         self._closed = threading.Event()
         with store_errors(path):
             if self._rebuilt.exists():
@@ -56,6 +65,7 @@ class CheckedDatabase:
         """Repair the file if it is damaged, and return whether it is sealed."""
         path, layout = self._path, self._layout
         record = read_record(path)
+        # Without a usable record, start with a random identity. It is never 0, which stands for an unknown one.
         self._record = record if record and record.position else CommitRecord(1 + secrets.randbits(62), 0)
         size = path.stat().st_size if path.exists() else 0
         if size < HEADER_BYTES and (size or record):  # even an unreadable record was created after its database
@@ -65,27 +75,28 @@ class CheckedDatabase:
         is_writable = True
         if size:
             with path.open("rb") as file:
-                is_writable = file.read(HEADER_BYTES)[18] <= 2  # the "write version", which no check of SQLite covers
+                is_writable = file.read(HEADER_BYTES)[_WRITE_VERSION_AT] <= _WRITE_VERSION_MAX
         with contextlib.closing(connect(path, layout.format, timeout_s=self._timeout_s)) as database:
-            found = examine(database, layout, record)
-            found.reason = found.reason or ("" if is_writable else "its header is altered")
-            if found.reason:
+            findings = examine(database, layout, record)
+            findings.reason = findings.reason or ("" if is_writable else "its header is altered")
+            if findings.reason:
                 try:
-                    self._rebuild(database, record, found.reason)
+                    self._rebuild(database, record, findings.reason)
                 except sqlite3.Error as error:
                     if not is_disk_full(error, path.parent):
                         raise
                     # There is no space for a copy. The file is usable only if its owner skips all the bad rows itself.
-                    others = (one for one in layout.tables if one not in layout.checked_on_read)
-                    if found.seal is None or not found.has_loss or found.incomplete or any(map(found.affects, others)):
+                    unchecked = (one for one in layout.tables if one not in layout.checked_on_read)
+                    has_only_altered_rows = findings.has_loss and not findings.incomplete
+                    if findings.seal is None or not has_only_altered_rows or any(map(findings.affects, unchecked)):
                         needed_mib = (size >> 20) + 1
                         advice = f"free {needed_mib} MiB for its sound rows, or move it away to start without them"
-                        raise StoreError(f"{path} is damaged ({found.reason}); {advice}") from error
-                    self._record = found.seal
+                        raise StoreError(f"{path} is damaged ({findings.reason}); {advice}") from error
+                    self._record = findings.seal
                     report_damage(path.parent, path.name, "has altered rows; their readings are lost")
                 return True
-            self._record = found.seal or self._record
-            return found.seal is not None and database.execute("PRAGMA user_version").fetchone() == (layout.format,)
+            self._record = findings.seal or self._record
+            return findings.seal is not None and database.execute("PRAGMA user_version").fetchone() == (layout.format,)
 
     def _open(self, is_sealed: bool) -> None:
         layout = self._layout
@@ -103,7 +114,7 @@ class CheckedDatabase:
             self.connection.close()
             raise
         self._write_record()
-        self._stamps = self._stat()
+        self._stamps = self._stat()  # `_outside_change` compares with these
 
     def _next_record(self) -> CommitRecord:
         return CommitRecord(self._record.identity, self._record.position + 1)
@@ -166,8 +177,8 @@ class CheckedDatabase:
 
     def _stat(self) -> list[tuple[int, int, int]]:
         """Return the time, size and inode of the file and its log. Any error but a missing file is raised."""
-        found = (one.stat() if one.exists() else None for one in (self._path, Path(f"{self._path}-wal")))
-        return [(one.st_mtime_ns, one.st_size, one.st_ino) if one else (0, 0, 0) for one in found]
+        stats = (one.stat() if one.exists() else None for one in (self._path, Path(f"{self._path}-wal")))
+        return [(one.st_mtime_ns, one.st_size, one.st_ino) if one else (0, 0, 0) for one in stats]
 
     def watch(self) -> None:
         """Repair the file if another program has changed it, and sync the commit record."""
@@ -177,20 +188,20 @@ class CheckedDatabase:
                 if self._closed.is_set() or time.monotonic() < self._retry_s:
                     return
                 if not self._record_file.closed and (reason := self._outside_change()):
-                    stamp = stamp_of(record_path(self._path))
-                    if stamp and stamp[2] != os.fstat(self._record_file.fileno()).st_ino:
+                    _, _, record_inode = stamp_of(record_path(self._path)) or (None, None, None)
+                    if record_inode not in (None, os.fstat(self._record_file.fileno()).st_ino):
                         self.is_outdated = True  # the directory was moved, and this path is another broker's
                         return
                     # The open connection still reads a deleted file, and has recent pages in its cache.
                     self.is_outdated |= self._rebuild(self.connection, self._record, reason).has_loss
                     self._record_file.close()
-                if self._record_file.closed:
+                if self._record_file.closed:  # this call or an earlier one has rebuilt the file, which is not open yet
                     reason = reason or "its copy cannot be opened"
-                    self._open(True)
+                    self._open(is_sealed=True)
                 if self._awaits_space:
                     self._awaits_space = False
                     withdraw_reports(self._path.parent, self._rebuilt.name)
-                if read_record(self._path) != self._record:
+                if read_record(self._path) != self._record:  # it is behind (see RECORD_NS), deleted or altered
                     former, self._record_file = self._record_file, open(open_record(self._path), "wb", buffering=0)  # noqa: SIM115
                     former.close()
                     self._write_record()
@@ -214,7 +225,8 @@ class CheckedDatabase:
         if stamps == self._stamps:
             return ""
         # Our own writes are hardly later than the record, whose time is from the same coarse clock as the file's.
-        own_ns, is_suspect = os.fstat(self._record_file.fileno()).st_mtime_ns + 5 * RECORD_NS, False
+        own_ns = os.fstat(self._record_file.fileno()).st_mtime_ns + 5 * RECORD_NS
+        is_suspect = False  # whether a file has changed after our last write, or has shrunk although ours never do
         for (time_ns, size, inode), (_, former_size, former_inode) in zip(stamps, self._stamps, strict=True):
             if inode != former_inode or (former_size and not size):
                 return "it was deleted, emptied or replaced while in use"
@@ -241,4 +253,4 @@ class CheckedDatabase:
 def _watch(reference: weakref.ref[CheckedDatabase], closed: threading.Event) -> None:
     while not closed.wait(WATCH_S) and (database := reference()) is not None:
         database.watch()
-        del database
+        del database  # so that an abandoned database can be collected during the wait

@@ -29,7 +29,7 @@ ROWS_PER_STATEMENT = 64
 """Maximum number of rows in one INSERT statement."""
 SEALED_ROWS = 2000
 """Rows per transaction of `seal`, whose log would otherwise need as much space as the database."""
-_EDITED_BY_RESTORE = ("sessions", "fold_records", "memory")
+_EDITED_BY_RESTORE = ("sessions", "fold_records", "memory")  # tables whose checksums are stale after a restore
 
 Row = tuple[Any, ...]
 _encode = msgspec.msgpack.encode
@@ -73,6 +73,7 @@ class Table:
         return f"{self.name} LEFT JOIN {self.holder} USING ({self.key[0]})" if self.has_side_table else self.name
 
     def summand(self, row: str = "") -> str:
+        """Return the SQL for a row's term in its table's sum. In a trigger, `row` is "NEW." or "OLD."."""
         # With the first key column in the sum, a correct sum shows that an altered row still names its true owner.
         return f"ifnull({row}{self.checksum} + CAST({row}{self.key[0]} AS INTEGER) % 2147483647, 0)"
 
@@ -248,6 +249,7 @@ def examine(
     schema = dict(rows_of(_SCHEMA, *layout.tables))
     totals = dict(rows_of("SELECT name, total FROM totals")) if "totals" in schema else {}
     is_sealed = record is not None and layout.marker not in schema and bool(record.position or "totals" in schema)
+    # The identity and the number of commits according to the file itself, with 0 for a missing or altered value.
     in_file = CommitRecord(*(one if type(one) is int else 0 for one in map(totals.get, CommitRecord._fields)))
     findings.seal = in_file if is_sealed else None
     if is_sealed and totals.get("schema") != checksum((in_file.identity, schema)):
@@ -274,7 +276,8 @@ def examine(
             row, crc, total = stored[:-2], stored[-2], total + stored[-1]
             if table.is_part and crc is None and not row[-1]:
                 continue  # never written
-            if not (checksum(row) == crc if is_sealed or crc is not None else _decodes(decode, row)):
+            is_sound = checksum(row) == crc if is_sealed or crc is not None else _decodes(decode, row)
+            if not is_sound:
                 note(f"a row of the table {table.name} is altered")
                 findings.altered[table].append(row[: len(table.key)])
             elif copy is not None:

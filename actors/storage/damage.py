@@ -97,7 +97,8 @@ def read_checked(path: Path, *, is_owner: bool = True) -> bytes | None:
             return read_checked(path, is_owner=is_owner)
         effect = next((text for pattern, text in _PLAIN_FILES.items() if path.match(pattern)), "its data are lost")
         text = f"was damaged (it is {'missing' if content is None else 'altered or cut short'}); {effect}"
-        if not (path.suffix in (".key", ".salt") and len((content or b"").strip(b"\0")) >= record.position):
+        is_whole_key = path.suffix in (".key", ".salt") and len((content or b"").strip(b"\0")) >= record.position
+        if not is_whole_key:
             content = None
         if is_owner and content is None:
             set_aside(path, f"{path.name} {text}")
@@ -121,6 +122,7 @@ def damaged_files(directory: Path) -> list[Path]:
 
 @functools.lru_cache
 def _check_once(path: Path, *_stamps: object) -> None:
+    """Check a file once for each of its versions. The stamps (time, size, inode) serve only as the cache's key."""
     with contextlib.suppress(OSError):
         read_checked(path, is_owner=False)
 

@@ -128,18 +128,18 @@ def stored_format(path: Path) -> int:
     This works while another process has locked the file, but it releases the calling process's own lock. The layouts
     are in https://www.sqlite.org/fileformat2.html.
     """
-    found = 0
+    version = 0
     with contextlib.suppress(OSError), path.open("rb") as file:
         if not (header := file.read(HEADER_BYTES)).startswith(b"SQLite format 3"):
             return 0
-        found = int.from_bytes(header[60:64])
+        version = int.from_bytes(header[60:64])  # user_version
         with open(f"{path}-wal", "rb") as wal:  # until a checkpoint, the latest first page is only in the log
-            header = wal.read(32)
+            header = wal.read(32)  # the log's header; each frame then has a header of 24 bytes, and one page
             page_bytes, salt = min(int.from_bytes(header[8:12]), 1 << 16), header[16:24]
-            while (frame := wal.read(24 + page_bytes)) and frame[8:16] == salt:
-                if int.from_bytes(frame[:4]) == 1:
-                    found = max(found, int.from_bytes(frame[24:][60:64]))
-    return found
+            while (frame := wal.read(24 + page_bytes)) and frame[8:16] == salt:  # another salt marks a stale frame
+                if int.from_bytes(frame[:4]) == 1:  # the page number
+                    version = max(version, int.from_bytes(frame[24:][60:64]))
+    return version
 
 
 def lock_left_at(path: Path) -> str:
@@ -152,14 +152,14 @@ def lock_left_at(path: Path) -> str:
 
 def file_system_of(path: Path, mounts: Path = Path("/proc/self/mounts")) -> str:
     """Return the type of the file system that holds a path, such as `ext4`, or "" if it is unknown."""
-    best, kind = -1, ""
+    deepest, kind = -1, ""
     with contextlib.suppress(OSError):
         for line in mounts.read_text().splitlines():
-            _, place, found, *_ = line.split()
-            root = Path(re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), place))
+            _, mount_point, mount_kind, *_ = line.split()
+            root = Path(re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), mount_point))
             # If two file systems share a mount point, the later one hides the earlier.
-            if path.resolve().is_relative_to(root) and len(root.parts) >= best:
-                best, kind = len(root.parts), found
+            if path.resolve().is_relative_to(root) and len(root.parts) >= deepest:
+                deepest, kind = len(root.parts), mount_kind
     return kind
 
 

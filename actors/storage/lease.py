@@ -135,7 +135,8 @@ class LeaseTable:
 
     def take(self, seen: Lease, run: str, holder: str) -> Lease:
         """Take the lease for the next term if it has not changed since it was `seen`, and return it in either case."""
-        wanted = Lease(seen.term + 1, 0, run, False, holder, self._own.actor, self._own.host, 0, self._own.node)
+        actor, node, host, _ = self._own
+        wanted = Lease(term=seen.term + 1, run=run, released=False, holder=holder, actor=actor, host=host, node=node)
         take = (
             f"INSERT INTO lease ({_COLUMNS}) VALUES ({', '.join(['%s'] * len(wanted))}) ON CONFLICT (id) DO UPDATE"
             f" SET ({_COLUMNS}) = ({', '.join(f'excluded.{name}' for name in Lease._fields)})"

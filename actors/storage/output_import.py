@@ -49,7 +49,7 @@ def import_output(config: Config, folder: Path | None = None) -> list[str]:
         for path, data in id_files(source).items():
             _copy(disk, path, data)
         files: dict[str, bytes] = {}
-        rows = waiting = 0
+        rows = waiting = 0  # the rows in Parquet segments, and those that are only in write-ahead files
         for slot in slots:
             _copy_committed(source, disk, slot)
             manifest = read_newest(disk, slot)

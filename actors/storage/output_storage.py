@@ -136,6 +136,7 @@ class LocalOutput:
                 if probe_space(self.write_ahead.root):  # a writer needs space to start; it then commits this expiry
                     manifest = read_newest(self.disk, slot)
                     newest_s = max((one.time_last_us / 1e6 for one in manifest.segments.values()), default=0)
+                    # The newest row's time caps the clock, so that a clock that is ahead does not expire everything.
                     for one in settings.expired(manifest, min(time.time(), newest_s), lambda *_: False):
                         self.disk.remove(one.path)
             writer = SlotWriter(self.disk, self.write_ahead, slot, claim, settings)

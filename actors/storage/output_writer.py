@@ -5,6 +5,9 @@
     seal   several times a second, rotates the write-ahead file if due, seals, compacts, applies retention and
            adopts the output of removed slots; a cut makes it rotate at once
 
+To *seal* is to convert a closed write-ahead file to a Parquet segment. A *cut* (`CutOutput`) asks to seal all rows so
+far, and to report the offset at which they end. To *scrub* is to check a local folder's segments for damage.
+
 On a full disk, an append fails with a NotStored event, and sealing retries later. Each flush retries the rows that are
 owed (`cluster/exit_point/written.py`). Any other disk error terminates the process, and the next incarnation recovers
 from the files.
@@ -167,25 +170,29 @@ class OutputWriter:
         encode_segment([table_of(slot, [Row(0, 0, "", 0, 0, None, 0, 0, {"": 0}, [0], [""])])])
         self._wake_sync = threading.Event()
         self._wake_seal = threading.Event()
-        self._is_resting = False
-        self._wanted = 0
-        self._number = 0
-        self._gathered: list[AppendOutput] = []
+        self._is_resting = False  # whether the sealing thread sleeps for REST_S, so that an append must wake it
+        self._wanted = 0  # the number of the last append that asked for a sync
+        self._number = 0  # the number of the last append that was written
+        self._gathered: list[AppendOutput] = []  # the appends that wait for `flush`
         self._owed: deque[AppendOutput] = deque()  # bounded by the publishers' windows
-        self._refused: list[NotStored] = []
-        self._space = StoreWait(f"matched output {slot}")
+        self._refused: list[NotStored] = []  # the failures that the next `flush` returns
+        self._space = StoreWait(f"matched output {slot}")  # logs that owed rows wait for disk space
         self._errors = 0
-        self._full = self._is_sealing = self._holds_space = False
+        self._full = False  # whether the last append or sealing has found the disk full
+        self._is_sealing = False  # stays set if sealing raises, so that `_free_space` knows what has failed
+        self._holds_space = False  # whether appends are refused, to leave the freed space to sealing
         self._state = OutputState(0, 0, 0, 0, False, 0)
         newest_s = max(
             (one.time_last_us / 1e6 for one in self._writer.log.manifest.segments.values()), default=math.inf
         )
         self._clock, self._read_s = SteadyClock(min(time.time(), newest_s)), time.monotonic()
         self._rotated_s = self._tidied_s = time.monotonic()
-        self._seal_asked = self._is_leaving = self._is_adopted = False
-        self._is_unreachable = False  # object storage
+        self._seal_asked = False  # whether a SealOutput awaits its OutputSealed
+        self._is_leaving = False  # whether a SealOutput has ever arrived
+        self._is_adopted = False  # whether another process has taken over the log since then
+        self._is_unreachable = False  # whether object storage is unavailable
         self._marks_request: ReadOutput | None = None
-        self._adopt: tuple[int, ...] | None = None
+        self._adopt: tuple[int, ...] | None = None  # the active slots, while the logs of the others await adoption
         self._cuts: deque[CutOutput] = deque(maxlen=CUTS_MAX)
         self._threads = [
             threading.Thread(target=self._guarded, args=(work,), name=f"output {name}", daemon=True)
@@ -198,7 +205,7 @@ class OutputWriter:
         """Report a local folder that does not continue the log which this data directory wrote to this output.path."""
         log, prefix = self._writer.log, f"output-{zlib.crc32(str(self._config.path).encode()):08x}-"
         self._record = self._directory / f"{prefix}{log.slot}"
-        identity, end = read_record(self._record) or (0, 0)
+        identity, end = read_record(self._record) or (0, 0)  # the CRC of the log's ID, and its last known end
         is_other = log.term == 1 or (ids and identity not in [zlib.crc32(one.encode()) for one in ids])
         if is_lost := self._scrubber and identity and (is_other or log.manifest.next < end):
             text = "was removed, emptied or replaced: its earlier rows are missing; check that its volume is mounted"
@@ -221,9 +228,7 @@ class OutputWriter:
     # On the event loop -------------------------------------------------------------------------------------------
 
     def perform(self, instruction: Instruction) -> None:
-        """Execute an output instruction. Appends are buffered until `flush` or another instruction. Errors are
-        fatal.
-        """
+        """Execute an instruction. Appends are buffered until `flush` or another instruction. Errors are fatal."""
         if isinstance(instruction, AppendOutput):
             self._gathered.append(instruction)
             return
@@ -383,6 +388,7 @@ class OutputWriter:
     def _free_space(self) -> None:
         """Let sinks read what is sealed, and apply retention. If sealing has failed, it gets the freed space first."""
         self._answer(list(self._cuts), is_partial=True)
+        # Appends stop before space is freed. They stay stopped only if this call or an earlier one has freed some.
         held, self._holds_space = self._holds_space, self._is_sealing
         try:
             self._holds_space &= self._writer.tidying.free(self._time_s()) or held
@@ -408,24 +414,24 @@ class OutputWriter:
             self._answer(cuts, is_partial=True)
             cuts = []
         size = self._writer.open_bytes
-        old = now_s - self._rotated_s >= self._config.commit_age_s
-        old &= not self._is_unreachable or size >= WAITING_FILE_BYTES
+        is_old = now_s - self._rotated_s >= self._config.commit_age_s
+        is_old &= not self._is_unreachable or size >= WAITING_FILE_BYTES
         # While object storage is unreachable, no write-ahead file can be converted to Parquet. Starting a new file for
         # each cut would then only create many small files.
-        due = asked or stopping or old or (cuts and not self._is_unreachable) or size >= self._config.segment_bytes
+        due = asked or stopping or is_old or (cuts and not self._is_unreachable) or size >= self._config.segment_bytes
         is_scrub_due = self._scrubber is not None and now_s - self._scrubbed_s >= TIDY_S
         self._is_sealing = True
         if self._scrubber is not None and (due or is_scrub_due):
             self._writer.log.repair()
-        full = self._rotate() if due else None
-        if due and full is None:
+        disk_full = self._rotate() if due else None
+        if due and disk_full is None:
             self._rotated_s = now_s
         if self._is_unreachable:
             self._storage.disk.size(STORE_MARKER)  # fails before any time is spent on encoding a segment
         # Seal even on a full disk: it frees the write-ahead file, and segments may be on another disk.
         sealed = self._writer.seal_all(self._yield_and_rotate)
-        if full is not None:
-            raise full
+        if disk_full is not None:
+            raise disk_full
         self._is_sealing = self._holds_space = False
         if sealed:
             self._full = False
@@ -507,10 +513,7 @@ class OutputWriter:
             self._rotate()
 
     def _time_s(self) -> float:
-        """Return the current time for deciding which log segments have expired.
-
-        Recent jumps of the system clock are ignored, so that a wrong clock does not delete data.
-        """
+        """Return the time for retention. It ignores recent jumps, so that a wrong clock does not delete data."""
         before_s, self._read_s = self._read_s, time.monotonic()
         return self._clock.read(time.time(), self._read_s - before_s)
 

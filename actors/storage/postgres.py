@@ -52,7 +52,7 @@ SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off;
 SET search_path = "{schema}";
 """
 
-_FENCED, _REPEATED, _BEHIND = "KW001", "KW002", "KW003"
+_FENCED, _REPEATED, _BEHIND = "KW001", "KW002", "KW003"  # the SQLSTATE codes that `begin_batch` raises
 _BASE = f"""
 CREATE TABLE IF NOT EXISTS format (id boolean PRIMARY KEY DEFAULT true CHECK (id), version integer NOT NULL);
 CREATE TABLE IF NOT EXISTS documents (name text PRIMARY KEY, content bytea NOT NULL);
@@ -158,7 +158,7 @@ class Postgres:
                         self._send_timeout_ms = min(4 * self._send_timeout_ms, _LONGEST_SEND_TIMEOUT_MS)
                     self._disconnect()  # the primary may have changed
                 raise failure from error
-            if self._send_timeout_ms != SEND_TIMEOUT_MS:
+            if self._send_timeout_ms != SEND_TIMEOUT_MS:  # reconnect, to return to the short timeout
                 self._send_timeout_ms = SEND_TIMEOUT_MS
                 self._disconnect()
             return rows
@@ -232,7 +232,7 @@ class Ownership:
         self._resource = resource
         self._rank = rank
         self._holder = secrets.token_hex(8)
-        self._committed = 0
+        self._committed = 0  # the number of this owner's last confirmed batch
 
     def acquire(self) -> None:
         """Become the owner, so that no earlier owner can commit any more. Call this before reading the resource.

@@ -135,7 +135,7 @@ class PostgresSessions:
         self._slot = slot
         self._letters_limit = config.durable.dead_letter_bytes
         self._letters_upto = 0
-        self._used: dict[Table, int] = {}
+        self._used: dict[Table, int] = {}  # see `TableChanges`
 
     def read(self) -> Recovered:
         self._postgres.create(SCHEMA)
@@ -156,7 +156,7 @@ class PostgresSessions:
             statements += self._statements(_delete(table, condition), table, [column for column, _ in condition], rows)
         for table, rows in changes.rows.items():
             statements += self._statements(_put(table), table, table.columns, rows)
-        if changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:
+        if changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:  # once per TOOK_KEPT updates
             statements.append(self._delete_old_publishers(changes.used[TOOK]))
         upto = self._letters_upto
         if letters := changes.dead_letters:

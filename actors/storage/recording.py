@@ -42,7 +42,7 @@ class Recorder:
         self._rotate_s = rotate_s
         self._bytes_max = bytes_max
         self._rows: list[Row] = []
-        self._first_s: float | None = None
+        self._first_s: float | None = None  # the time of the first buffered sample
         self._last_s = float("-inf")
         self._clock: SteadyClock | None = None
 
@@ -53,7 +53,7 @@ class Recorder:
         """
         if self._clock is None:
             self._clock = SteadyClock(at_s - signals.interval_s)
-        if self._clock.read(at_s, signals.interval_s) != at_s:
+        if self._clock.read(at_s, signals.interval_s) != at_s:  # the system clock has jumped
             self.flush()
             return
         if 0 <= self._last_s - at_s <= SLACK_S:

@@ -31,7 +31,7 @@ from cluster.wire.results import PUBLISHER_PREFIX
 
 NAMED = 10
 """How many sessions a report names."""
-_EMITTED: Final = SavedRuleState.__struct_fields__.index("told")
+_EMITTED: Final = SavedRuleState.__struct_fields__.index("told")  # the field that counts a rule's results
 _CONTENTS = {
     SESSIONS: "whole durable sessions",
     FOLD_RECORDS: "rule state",
@@ -46,7 +46,7 @@ def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
     for table in (MARKS, SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS):
         database.execute(f"DELETE FROM {table.name} WHERE session NOT IN (SELECT session FROM sessions)")
     # The other parts of a rule's record would give wrong results.
-    parts = [key[:3] for key in found.altered[FOLD_RECORDS]]
+    parts = [key[:3] for key in found.altered[FOLD_RECORDS]]  # (session, number, key)
     database.executemany("DELETE FROM fold_records WHERE (session, number, key) = (?, ?, ?)", parts)
     keyed = set(found.altered[REPLACING])
     cursor = database.executemany("DELETE FROM valid WHERE (publisher, instance, sequence) = (?, ?, ?)", keyed)
@@ -54,10 +54,11 @@ def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
         # Nothing could ever replace a value that has lost its key, and it looks like one that never had a key.
         publication = ", ".join(VALID.key)
         keyless = f"({publication}) NOT IN (SELECT {publication} FROM replacing)"
-        database.execute(f"DELETE FROM valid WHERE sequence >= 0 AND {keyless}")  # the other rows are notes
+        database.execute(f"DELETE FROM valid WHERE sequence >= 0 AND {keyless}")  # others are notes (`notes.py`)
     needed = SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS
     affects_all = found.is_behind or not found.incomplete.isdisjoint(needed)
-    affected, names = {key[0] for table in needed for key in found.altered[table]}, []
+    affected = {key[0] for table in needed for key in found.altered[table]}  # each key begins with its session
+    names = []
     affects_all |= any(type(one) is not int for one in affected)  # the sums do not cover a key's type
     for session, encoded in database.execute("SELECT session, state FROM sessions").fetchall():
         if not affects_all and session not in affected:
@@ -65,7 +66,7 @@ def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
         state = decode_state(encoded)
         names.append(repr(state.client_id))
         numbers = database.execute("SELECT number FROM subscriptions WHERE session = ?", (session,))
-        state.unreported[DAMAGED] = 1, {number: 1 for (number,) in numbers}
+        state.unreported[DAMAGED] = 1, {number: 1 for (number,) in numbers}  # one loss in all, and one per subscription
         # As after a restore, positions may be issued again, so the client must discard what it knows about them.
         state.name = 1 + secrets.randbelow(SESSION_MASK)
         skip_result_numbers(database, session, state.client_id, int(time.time()) * 1_000_000)

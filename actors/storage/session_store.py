@@ -78,13 +78,13 @@ CREATE TABLE IF NOT EXISTS withdrawals (
 CREATE TABLE IF NOT EXISTS births (key BLOB NOT NULL PRIMARY KEY, record BLOB NOT NULL);
 """
 LAYOUT = Layout(
-    FORMAT,
-    _OPEN,
-    TABLES,
-    "segments_last",
-    ("DROP INDEX segments_last", "CREATE UNIQUE INDEX IF NOT EXISTS segments_key ON segments (session, last)"),
-    repair_sessions,
-    {
+    format=FORMAT,
+    script=_OPEN,
+    tables=TABLES,
+    marker="segments_last",
+    renaming=("DROP INDEX segments_last", "CREATE UNIQUE INDEX IF NOT EXISTS segments_key ON segments (session, last)"),
+    repair=repair_sessions,
+    decoders={
         SESSIONS: lambda row: decode_state(row[-1]),
         DELIVERIES: lambda row: decode_deliveries(row[-1]),
         SEGMENTS: lambda row: decode_entries(row[-1]),
@@ -103,7 +103,6 @@ def sessions_path(directory: Path, slot: int) -> Path:
 
 
 def dead_letters_path(directory: Path, slot: int) -> Path:
-    """Return the path of the dead-letter file of the connection point with this number (slot)."""
     return directory / f"dead-letters-{slot}.jsonl"
 
 
@@ -129,9 +128,7 @@ def delete_sessions(directory: Path) -> None:
     """Delete the session databases of all connection points, which must be stopped. Dead letters are kept."""
     delete_records(*session_files(directory))
     for path in directory.glob("sessions-*.db*"):
-        if re.fullmatch(
-            r"sessions-\d+\.db(-wal|-shm|-journal|\.rebuilt)?", path.name
-        ):  # not a copy, or a file set aside
+        if re.fullmatch(r"sessions-\d+\.db(-wal|-shm|-journal|\.rebuilt)?", path.name):  # no copy or damage report
             path.unlink(missing_ok=True)
 
 
@@ -180,7 +177,7 @@ class DeadLetters:
         else:
             replace_file(older, kept)
             self._path.unlink()
-        read_checked(older)
+        read_checked(older)  # writes its commit record
 
 
 class SessionStore:
@@ -235,7 +232,7 @@ class SessionStore:
                     database.executemany(_delete(table, condition), rows)
                 for table, rows in changes.rows.items():
                     put(database, table, rows)
-                if changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:
+                if changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:  # once per TOOK_KEPT updates
                     self._delete_old_publishers(changes.used[TOOK])
             self._added, self._used = [], changes.used
         except (OSError, sqlite3.Error) as error:

@@ -3,6 +3,13 @@
 `TableChanges` reduces the writes of one transaction to their net effect: rows to delete, and then rows to insert or
 replace. A store therefore needs one statement for each table and kind of change, however many writes there are.
 `recover` turns the rows of all tables back into the state that the connection point loads.
+
+The writes and their fields are described in `cluster/connection_point/journal.py`. Some table names differ from theirs:
+
+    segments       runs of a session's queued notifications (Append)
+    fold_records   rule state (SaveRule)
+    took           each publisher's last sequence number (SaveWatermark)
+    valid          retained messages (SaveRetained); `replacing` has their replacing keys
 """
 
 from __future__ import annotations
@@ -86,8 +93,8 @@ class TableChanges:
         self._rows: defaultdict[Table, dict[Row, Row]] = defaultdict(dict)
         self._deleted: defaultdict[Table, defaultdict[int, set[Row]]] = defaultdict(lambda: defaultdict(set))
         """The deleted key prefixes of each table, by their length."""
-        self._settled: dict[int, int] = {}
-        self._settled_aside: dict[int, int] = {}
+        self._settled: dict[int, int] = {}  # by session: the position up to which a Discard deletes segments
+        self._settled_aside: dict[int, int] = {}  # the same for paused subscriptions, whose positions start at ASIDE
         self.dead_letters: list[bytes] = []
         for write in reversed(writes):
             self._add(write)
@@ -103,17 +110,17 @@ class TableChanges:
 
     def deletions(self) -> list[tuple[Table, Condition, list[Row]]]:
         """Return each condition for deleting rows, with its table and all the values that it is applied to."""
-        found = [
+        deletions = [
             (table, tuple((column, "=") for column in table.key[:length]), list(prefixes))
             for table, by_length in self._deleted.items()
             for length, prefixes in by_length.items()
             if table is not DELIVERIES
         ]
         if self._settled:
-            found.append((SEGMENTS, _SETTLED, list(self._settled.items())))
+            deletions.append((SEGMENTS, _SETTLED, list(self._settled.items())))
         if self._settled_aside:
-            found.append((SEGMENTS, _SETTLED_ASIDE, [(*pair, ASIDE) for pair in self._settled_aside.items()]))
-        return found
+            deletions.append((SEGMENTS, _SETTLED_ASIDE, [(*pair, ASIDE) for pair in self._settled_aside.items()]))
+        return deletions
 
     def _add(self, write: Write) -> None:
         # These four come with every message, and a class pattern is slower than this test.
@@ -212,11 +219,11 @@ def recover(read: Callable[[Table], Iterable[Row]]) -> Recovered:
     for session, number, key, part, record in sorted(read(FOLD_RECORDS)):
         sessions[session].rule_states.setdefault(number, []).append((key, part, record))
     took, withdrawals = (sorted(read(table), key=itemgetter(-1)) for table in ORDERED)
-    keys = {row[:3]: row[3:] for row in read(REPLACING)}
-    retained = [
-        SaveRetained(row[0], _instance(row[1]), row[2], row[3], row[4], bool(row[5]), row[6], *keys.get(row[:3], ()))
-        for row in read(VALID)
-    ]
+    keys = {(publisher, blob, sequence): (key, version) for publisher, blob, sequence, key, version in read(REPLACING)}
+    retained = []
+    for publisher, blob, sequence, time_us, until_us, settled, payload in read(VALID):
+        fields = publisher, _instance(blob), sequence, time_us, until_us, bool(settled), payload
+        retained.append(SaveRetained(*fields, *keys.get((publisher, blob, sequence), ())))
     retained.sort(key=lambda one: (one.version, one[:3]))  # of publications with the same key, the last one is restored
     return Recovered(
         list(sessions.values()),

@@ -102,7 +102,8 @@ class _CachedDocument:
         if age_s > FRESH_S and (reading is None or not reading.is_alive()):
             self._reading = threading.Thread(target=self._read, name="store-cache", daemon=True)
             self._reading.start()
-            self._reading.join(None if reading is None else STALE_S if age_s > STALE_S else REFRESH_S)
+            timeout_s = STALE_S if age_s > STALE_S else REFRESH_S
+            self._reading.join(None if reading is None else timeout_s)  # the first read has nothing to fall back on
         if isinstance(self._content, StoreError):
             raise StoreError(str(self._content))
         return self._content

@@ -49,7 +49,7 @@ def replace_damaged_state(directory: Path) -> None:
 def _allow_for_earlier_release(directory: Path) -> None:
     """Delete the commit records that an earlier release, which does not keep them, may have made untrue."""
     coordinator = _names_in(store_path(directory))
-    if store.LAYOUT.marker in coordinator and recorded_files(directory):
+    if store.LAYOUT.marker in coordinator and recorded_files(directory):  # an earlier release ran last (`checksums.py`)
         delete_records(*(one for one in plain_files(directory) if ".json" in one.name))
         sessions = session_store.session_files(directory)
         if "totals" not in coordinator and not any("totals" in _names_in(one) for one in sessions):

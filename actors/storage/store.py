@@ -43,10 +43,10 @@ CREATE TABLE IF NOT EXISTS history (number INTEGER PRIMARY KEY, document TEXT NO
 CREATE TABLE IF NOT EXISTS names (process TEXT PRIMARY KEY, actor TEXT NOT NULL);
 CREATE TABLE IF NOT EXISTS lives (number INTEGER PRIMARY KEY, port INTEGER NOT NULL);
 """
-_MEMORY = Table("memory", ("id",), ("data",), has_side_table=True)
+_MEMORY = Table("memory", ("id",), ("data",), has_side_table=True)  # the encoded StoredState, in the row with id 0
 _HISTORY = Table("history", ("number",), ("document",), has_side_table=True)
-_LIVES = Table("lives", ("number",), ("port",), has_side_table=True)
-_ACTORS = Table("actors", ("process",), ("actor",))
+_LIVES = Table("lives", ("number",), ("port",), has_side_table=True)  # the coordinator's incarnations
+_ACTORS = Table("actors", ("process",), ("actor",))  # see `record_actor`; earlier releases call it `names`
 
 AUTOSCALER_FILE = "autoscaler.json"
 
@@ -57,14 +57,14 @@ def _losses(_: sqlite3.Connection, found: Findings) -> str:
 
 
 LAYOUT = Layout(
-    FORMAT,
-    _OPEN + "CREATE TABLE IF NOT EXISTS actors (process TEXT PRIMARY KEY, actor TEXT NOT NULL);"
+    format=FORMAT,
+    script=_OPEN + "CREATE TABLE IF NOT EXISTS actors (process TEXT PRIMARY KEY, actor TEXT NOT NULL);"
     "REPLACE INTO actors (process, actor) SELECT * FROM names;",
-    (_MEMORY, _HISTORY, _LIVES, _ACTORS),
-    "names",
-    ("DROP TABLE names",),
-    _losses,
-    {_MEMORY: lambda row: decode_state(row[1]), _HISTORY: lambda row: decode_operation(row[1])},
+    tables=(_MEMORY, _HISTORY, _LIVES, _ACTORS),
+    marker="names",
+    renaming=("DROP TABLE names",),
+    repair=_losses,
+    decoders={_MEMORY: lambda row: decode_state(row[1]), _HISTORY: lambda row: decode_operation(row[1])},
 )
 
 

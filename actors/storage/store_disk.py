@@ -122,7 +122,7 @@ class StoreDisk:
         self._buffering = threading.Lock()
         self._committing = threading.Lock()
         self._buffer: list[Statement | _Appended] = []
-        self._appending: dict[str, _Appended] = {}
+        self._appending: dict[str, _Appended] = {}  # by path: the entry of `_buffer` that further appends may join
         self._in_doubt: list[Statement] = []  # the transaction whose commit is not confirmed yet
         self._heartbeat_s = time.monotonic()
         self._is_released = False

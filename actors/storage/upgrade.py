@@ -75,10 +75,10 @@ def _due_copy(directory: Path, outbox_format: int | None = None) -> CopyRecord |
     first = next(filter(stored_format, paths), None)  # a damaged file may have no format
     if first is None or (first.name in OUTBOXES and outbox_format is None):
         return None
-    found, is_coordinator = stored_format(first), first == store.store_path(directory)
+    stored, is_coordinator = stored_format(first), first == store.store_path(directory)
     current = outbox_format or (store.FORMAT if is_coordinator else session_store.FORMAT)
     names = [path.name for path in dict.fromkeys((first, *paths))]
-    return CopyRecord(found, release_of(found if is_coordinator else 0), names) if found < current else None
+    return CopyRecord(stored, release_of(stored if is_coordinator else 0), names) if stored < current else None
 
 
 def _files_to_copy(directory: Path, record: CopyRecord) -> list[Path]:
@@ -149,7 +149,7 @@ def format_report(config: Config) -> list[str]:
     outcome = "it first keeps a copy for `kittiwake store rollback`"
     if config.store.url is None:
         directory = config.directory
-        place, found, current = str(directory), stored_format(store.store_path(directory)), store.FORMAT
+        place, stored, current = str(directory), stored_format(store.store_path(directory)), store.FORMAT
         try:
             record = _due_copy(directory)
             if (directory / WAIVER).exists():
@@ -162,13 +162,13 @@ def format_report(config: Config) -> list[str]:
         with contextlib.closing(SharedStore(config)) as shared:
             from actors.storage.postgres import FORMAT
 
-            place, found, current = shared.postgres.name, shared.postgres.stored_format(), FORMAT
-    if found > current:
-        raise StoreError(f"{place}: {newer_format(found, current)}")
-    if found in (0, current):
-        return [f"{place}: a start leaves the format unchanged"] if found else []
-    release = release_of(found + store.FORMAT - current)  # the two numbers are always raised together
-    lines = [f"{place}: a start raises the format from {found} to {current}, which {release} cannot open; {outcome}"]
+            place, stored, current = shared.postgres.name, shared.postgres.stored_format(), FORMAT
+    if stored > current:
+        raise StoreError(f"{place}: {newer_format(stored, current)}")
+    if stored in (0, current):
+        return [f"{place}: a start leaves the format unchanged"] if stored else []
+    release = release_of(stored + store.FORMAT - current)  # the two numbers are always raised together
+    lines = [f"{place}: a start raises the format from {stored} to {current}, which {release} cannot open; {outcome}"]
     if config.pipeline is not None:
         lines.append("the pipeline's tables are not copied, and may get a new format too; copy them to have a way back")
     return lines

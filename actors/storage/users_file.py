@@ -40,10 +40,7 @@ AGAIN_S = 0.1
 
 
 class UsersReader:
-    """Reads the users file and the files that it refers to.
-
-    If a referenced file is damaged, its last valid content is used instead.
-    """
+    """Reads the users file and the files that it refers to. For a damaged one of those, it uses the last valid text."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -84,10 +81,7 @@ class UsersReader:
         return document
 
     def save(self) -> None:
-        """Back up the last valid content of each file that the users file refers to.
-
-        The caller must hold the lock on the users file.
-        """
+        """Back up the last valid content of each referenced file. The caller must hold the lock on the users file."""
         try:
             if self._last_good != self.saved_files():
                 replace_file(self._copy, msgspec.json.encode(self._last_good), keeps_owner=True)
@@ -112,10 +106,10 @@ class UsersFile:
         self._path = config.users_file
         self._say = say
         self._reader = UsersReader(self._path)
-        self._version: int | None = None
-        self._failed = ""
-        self._is_refused = False
-        self._is_due = False
+        self._version: int | None = None  # the coordinator's version of the users after the last send
+        self._failed = ""  # the current error in the file or in those that it references
+        self._is_refused = False  # whether that error kept the file from being sent
+        self._is_due = False  # whether a poll has failed, so that the next one must send the file
         self._warnings: list[str] = []
 
     def check(self) -> UsersDocument | None:
@@ -161,8 +155,8 @@ class UsersFile:
         if not self._version and stamp_of(self._path) is None:
             return  # there are no users
         state = await admin.users()
-        known = state["version"] == self._version and state["failed"] == self._failed
-        if not known or self._is_due or self._reader.has_changed:
+        is_in_sync = state["version"] == self._version and state["failed"] == self._failed
+        if not is_in_sync or self._is_due or self._reader.has_changed:
             await self._send(admin)
 
     async def _send(self, admin: Admin) -> None:

@@ -125,7 +125,7 @@ class ActiveCoordinator:
             if settings.metrics.enabled:
                 await wait_for_port(settings.metrics.host, settings.metrics.port, METRICS_PORT_S)
         anywhere = settings.ray.spares if self._own else 0  # on an existing Ray cluster, each node has its own
-        is_replacement = bool(first) and not self._own
+        is_replacement = bool(first) and not self._own  # `kittiwake up --replace`
         spares_at_s = time.monotonic() + (RECONNECT_S if is_replacement else 0)
 
         def is_calm() -> bool:
@@ -251,7 +251,7 @@ class ActiveCoordinator:
     def _stands_by(self, standbys: Sequence[Candidate]) -> None:
         known = {key: value for key, value in (self._machine.process or {}).items() if not key.startswith("standby_")}
         if standbys:
-            first = min(standbys, key=lambda one: one.host == self.process.host)
+            first = min(standbys, key=lambda one: one.host == self.process.host)  # prefer one on another machine
             hosts = [one.host for one in standbys]
             known |= {"standby_pid": first.pid, "standby_host": first.host, "standby_hosts": hosts}
         self._machine.process = known
@@ -277,10 +277,7 @@ class ActiveCoordinator:
         return cores
 
     def status(self) -> dict[str, Any]:
-        """Return the cluster's status document.
-
-        Its `loaded` counter increases whenever a starting process makes progress.
-        """
+        """Return the status document. Its `loaded` counter increases whenever a starting process makes progress."""
         return {**self._machine.status(), "loaded": self._supervisor.loaded}
 
     @property

@@ -51,7 +51,7 @@ QUOTAS_VALID_S = 5.0
 """How long connection points go on referring subscribers to partners after the autoscaler has missed an interval."""
 SIGNALS = "signals"
 """The folder, in the data directory, where the load metrics that the autoscaler sees are recorded."""
-SHOWN = 1
+SHOWN = 1  # the default number of decisions in an explanation
 
 log = logging.getLogger("kittiwake")
 
@@ -87,14 +87,14 @@ class Autoscaling:
         self._record = record
         self._growth = growth
         self._observer = Observer(round(policy.metrics_interval_s * 1000))
-        self._memory = read_memory(self._store)
+        self._memory = read_memory(self._store)  # the controller's state as last saved
         self._decision_metrics = DecisionMetrics()
-        self._trouble = ""
+        self._trouble = ""  # the autoscaler's last exception, for explanations
         self._files = ThreadPoolExecutor(1, "kittiwake-autoscaler")
         self._recorder: Recorder | None = None
         self._shell: Shell | None = None
         self._task: asyncio.Task[None] | None = None
-        self._operation: int | None = None
+        self._operation: int | None = None  # the number of the requested scaling operation, until it ends
         self._closed = False
         self._controller = Controller(self._decider(), self._memory)
         machine.autoscaler = self.answer

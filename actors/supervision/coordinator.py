@@ -105,10 +105,10 @@ class CoordinatorActor:
         self._process = Candidate(name, node_id(), host or node_address(), os.getpid())
         self._succession = _succession_for(self._settings, secret, self._process)
         self._active: ActiveCoordinator | None = None
-        self._is_first = False
+        self._is_first = False  # whether the launcher has called `start` on this process
         self._resuming: asyncio.Task[None] | None = None
-        self._waits = asyncio.Event()
-        self._useless = False
+        self._waits = asyncio.Event()  # set when this standby is ready, or has found that it cannot take over
+        self._useless = False  # whether it cannot take over
         self._ended = asyncio.Event()
         actor = ray.get_runtime_context().current_actor
         threading.Thread(target=_have_resumed, args=(actor, self._succession), daemon=True).start()
@@ -160,7 +160,8 @@ class CoordinatorActor:
 
     async def _prepare(self) -> None:
         """Load everything that a takeover needs."""
-        for module in ("active_coordinator", *(["autoscaling"] if self._arguments[4] else [])):
+        *_, policy = self._arguments
+        for module in ("active_coordinator", *(["autoscaling"] if policy else [])):
             await asyncio.to_thread(importlib.import_module, f"actors.supervision.{module}")
         prepare_process(carries_data=False)
         self._waits.set()
@@ -197,16 +198,14 @@ class CoordinatorActor:
     def _make_standby(self, name: str, node: str, reserves_cpu: bool) -> Any:
         # Ray ignores the preferred node of an actor that reserves nothing, so such a standby is bound to its node.
         only = "" if reserves_cpu else node
-        options = actor_options(name, self._settings, self._arguments[3], max_restarts=-1, near=node, on=only)
+        _, _, _, is_private_ray, _ = self._arguments
+        options = actor_options(name, self._settings, is_private_ray, max_restarts=-1, near=node, on=only)
         if not reserves_cpu:
             options["num_cpus"] = 0
         return actor_class(CoordinatorActor).options(**options).remote(*self._arguments, RELEASE)
 
     async def stands_by(self) -> int:
-        """Wait until this standby coordinator is ready to take over, and return its pid.
-
-        Returns 0 if it runs on a node from which it cannot take over.
-        """
+        """Wait until this standby is ready, and return its pid, or 0 if it cannot take over from its node."""
         await self._waits.wait()
         return 0 if self._useless else os.getpid()
 
@@ -224,10 +223,7 @@ class CoordinatorActor:
         return self._active.failures
 
     async def end(self) -> bool:
-        """Stop the cluster and return True if this is the active coordinator.
-
-        A standby coordinator only stops waiting to take over, and returns False.
-        """
+        """Stop the cluster and return True. A standby only stops waiting to take over, and returns False."""
         if self._resuming is not None and self._active is None:
             self._resuming.cancel()
         elif self._resuming is not None:

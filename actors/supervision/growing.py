@@ -58,7 +58,7 @@ class Growth:
         self._cpus = config.ray.cpus_per_role
         self._request = request
         has_store = self._has_store = config.store.url is not None
-        self._coordinators = 2 if has_store or config.ray.spares else 1
+        self._coordinators = 2 if has_store or config.ray.spares else 1  # with or without a standby
         self.planner = NodePlanner(reserve=has_store, window_s=0, settle_s=0)
         self.use(policy)
         self._samples = math.ceil(FOREIGN_S / policy.metrics_interval_s)
@@ -82,7 +82,7 @@ class Growth:
             if one.is_silent:
                 continue
             capacity, progress = self._capacity(one), drains.progress(one.id)
-            ours = len(progress["slices"]) + one.node.is_local
+            ours = len(progress["slices"]) + one.node.is_local  # the coordinator counts as one process
             node = FleetNode(
                 id=one.id,
                 name=progress["name"],

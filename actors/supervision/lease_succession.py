@@ -61,8 +61,8 @@ class LeaseSuccession:
         self._calls = StoreCalls(self._outage)
         self._postgres = Postgres(config)
         self._table = LeaseTable(self._postgres, own)
-        self._held = Lease()
-        self._renewed_s = 0.0
+        self._held = Lease()  # what the next renewal writes, once this process holds the lease
+        self._renewed_s = 0.0  # when the last successful renewal was sent
         self._renewing: asyncio.Task[None] | None = None
         self._renew_now = asyncio.Event()
         self._store: BackgroundStore | None = None
@@ -95,12 +95,13 @@ class LeaseSuccession:
             await self._calls.submit(lambda: Documents(self._postgres).put(STOP, predecessor.encode()))
         deadline = time.monotonic() + PREDECESSOR_S
         first = await self._calls.submit(read)
+        # A lease that changes, and whose cluster is not stopping, shows that another cluster is alive.
         if not await self._compete(read, LeaseWatch(FIRST_EXPIRY_MS), lambda one: one == first or is_ending(one)):
             raise KittiwakeError(f"another cluster named {self._config.name!r} is running on this store")
 
     async def follow(self, prepare: Callable[[], Awaitable[None]]) -> bool:
         watch = LeaseWatch(EXPIRY_MS)
-        probes: dict[int, asyncio.Task[None]] = {}
+        probes: dict[int, asyncio.Task[None]] = {}  # by term: the task that waits for the holder's exit
 
         async def probe(lease: Lease) -> None:
             await self._wait_for_exit(lease)

@@ -37,7 +37,7 @@ log = logging.getLogger("kittiwake")
 class _Starting(NamedTuple):
     actor: str
     node: str
-    renewal: int
+    renewal: int  # the value of `RemoteStandby._renewal` when the actor was created
 
 
 class RemoteStandby:
@@ -52,13 +52,13 @@ class RemoteStandby:
         self._term = term
         self._actors = actors
         self._is_confirmed = is_confirmed
-        self._renewal = 0
+        self._renewal = 0  # the number of renewals so far, which serves as the clock
         self._counters: Mapping[Candidate, int] = {}
         self._raised: dict[str, tuple[Candidate, int]] = {}  # by actor: the renewal that last saw its counter change
         self._failed: dict[str, int] = {}  # by node: the renewal at which a standby last failed there
         self._starting: _Starting | None = None
         self._created = 0
-        self._is_tidy = False
+        self._is_tidy = False  # whether the surplus actors have been killed since the standbys last changed
         self.ready: list[Candidate] = []
         """The standbys that can take over now, oldest first."""
 
@@ -75,7 +75,7 @@ class RemoteStandby:
         for lost in self.ready:
             if lost.actor not in alive or alive[lost.actor].node != lost.node:
                 self._failed[lost.node] = self._renewal
-        by_node: dict[str, Candidate] = {}
+        by_node: dict[str, Candidate] = {}  # one standby per node; those that were ready keep their places
         for name in (*(one.actor for one in self.ready), *alive):
             if name in alive:
                 by_node.setdefault(alive[name].node, alive[name])
@@ -106,7 +106,7 @@ class RemoteStandby:
     async def step(self) -> None:
         """Create a standby if one is missing, or else kill the surplus coordinator actors."""
         is_settled = self._renewal >= ADOPT_RENEWALS
-        may_adopt = not is_settled and (self._counters or not self._renewal)
+        may_adopt = not is_settled and (self._counters or not self._renewal)  # earlier standbys may yet prove alive
         if may_adopt or not self._is_confirmed():
             return
         nodes = self._vacant_nodes()
@@ -124,7 +124,7 @@ class RemoteStandby:
         self._created += 1
         name = f"{COORDINATOR}-{self._term}-{self._created}"
         self._is_tidy = False  # a call that fails may still create the actor
-        await in_own_thread(self._actors.make, name, node, not self.ready)
+        await in_own_thread(self._actors.make, name, node, not self.ready)  # only the first standby reserves CPU
         self._starting = _Starting(name, node, self._renewal)
 
     async def _kill_others(self) -> None:

@@ -20,10 +20,7 @@ from concurrent.futures import Future
 from typing import Any, TypeVar
 
 REFILL_S = 0.5
-"""Interval between checks whether the pool of spare processes may be refilled.
-
-Refilling waits until the current recovery or scaling operation has ended.
-"""
+"""Interval between checks whether the current recovery or scaling has ended, so that the pool may be refilled."""
 CALM_S = 30.0
 """Maximum delay before replacing a used spare process, even if the recovery or scaling is still running."""
 RETRY_S = 30.0
@@ -99,8 +96,7 @@ class Spares:
     def begin(self, found: Iterable[tuple[str, Any]] = ()) -> None:
         """Fill the pool of spare processes for the first time.
 
-        Spares left over from startup or from the previous coordinator (`found`) are reused, and surplus ones are
-        killed.
+        Spares left over from startup or from the previous coordinator (`found`) are reused, or killed if surplus.
         """
         found = [*self._first, *found]
         self._first.clear()

@@ -60,10 +60,7 @@ class Standby:
                 log.debug("no coordinator stands by: %s", error)
 
     async def _one(self) -> None:
-        """Find or create a standby coordinator, and wait until it ends.
-
-        A standby that cannot take over is killed.
-        """
+        """Find or create a standby coordinator, and wait until it ends. One that cannot take over is killed."""
         try:
             actor = await asyncio.to_thread(self._find, self._name)
         except ValueError:  # the actor does not exist, or Ray no longer restarts it

@@ -52,16 +52,16 @@ class _Process:
     """A Ray actor and its slices, each with its incarnation."""
 
     name: str
-    actor: asyncio.Task[Any]
+    actor: asyncio.Task[Any]  # returns the actor's handle, once Ray has created or found it
     shared_name: str = ""
     """The `Spawn.process` by which more slices can join it."""
     wanted: set[tuple[Peer, int]] = field(default_factory=set)
     """The slices that have not been asked to stop."""
     running: set[tuple[Peer, int]] = field(default_factory=set)
     """The slices that have started, and have not confirmed a stop."""
-    stopping: int = 0
-    watching: asyncio.Task[None] | None = None
-    is_ending: bool = False
+    stopping: int = 0  # the number of stops in progress
+    watching: asyncio.Task[None] | None = None  # waits for the actor's death
+    is_ending: bool = False  # whether the actor is being killed, so that no slice may join it
     is_death_logged: bool = False
 
 
@@ -103,14 +103,14 @@ class RaySupervisor:
             return
         name = actor_name(peer, incarnation)
         named = (one for one in self._processes.values() if process and one.shared_name == process)
-        if (home := next((one for one in named if not one.is_ending), None)) is None:
-            home = self._new_process(name, node)
-            home.shared_name = process or Spawn.own_process(incarnation)
-        elif trouble := self._record(name, home.name):
+        if (target := next((one for one in named if not one.is_ending), None)) is None:
+            target = self._new_process(name, node)
+            target.shared_name = process or Spawn.own_process(incarnation)
+        elif trouble := self._record(name, target.name):
             self._shell.post(SpawnFailed(peer, incarnation, trouble))
             return
-        home.wanted.add((peer, incarnation))
-        self._run(self._begin(peer, incarnation, client_address, home, process))
+        target.wanted.add((peer, incarnation))
+        self._run(self._begin(peer, incarnation, client_address, target, process))
 
     def _new_process(self, name: str, node: str) -> _Process:
         """Take a spare for the slice `name`. If there is none, or it cannot be recorded, create an actor."""
@@ -163,16 +163,13 @@ class RaySupervisor:
 
     def watch(self, peer: Peer, incarnation: int, process: str = "") -> None:
         """Monitor a slice that an earlier coordinator started, and report its death. `process` is `Spawn.process`."""
-        home = self._process_of(peer, incarnation)
-        home.shared_name = process or Spawn.own_process(incarnation)
-        home.wanted.add((peer, incarnation))
-        self._started(peer, incarnation, home)
+        target = self._process_of(peer, incarnation)
+        target.shared_name = process or Spawn.own_process(incarnation)
+        target.wanted.add((peer, incarnation))
+        self._started(peer, incarnation, target)
 
     async def spares(self, processes: Iterable[tuple[Peer, int]]) -> list[tuple[str, Any]]:
-        """Return the unused spare processes that the previous coordinator left behind.
-
-        Former spares that now run one of `processes` are excluded.
-        """
+        """Return the unused spares that the previous coordinator left: those that run none of `processes`."""
         used = {self._store.actor_of(actor_name(peer, incarnation)) for peer, incarnation in processes}
         return await until_answered(lambda: in_own_thread(_unused, used))
 

@@ -110,8 +110,8 @@ class EndConnection:
     ) -> None:
         self._end, self._dialer, self._post, self._disconnected = end, dialer, post, disconnected
         self._transport: asyncio.Transport | None = None
-        self._opened_s: float | None = None
-        self._logged: str | None = None
+        self._opened_s: float | None = None  # when the end became open on the current connection
+        self._logged: str | None = None  # the last logged reason for a disconnection, until the next success
 
     def tick(self) -> None:
         if self._transport is not None:
@@ -134,25 +134,25 @@ class EndConnection:
     async def run(self) -> None:
         """Connect again and again, until cancelled."""
         backoff, connectors = Backoff(*RETRY_S, random.Random()), self._dialer.connectors
-        learnt: list[Connector] = []
-        attempts = hurried = 0
+        redirected: list[Connector] = []  # the address of the latest redirect, which is tried first
+        attempts = hurried = 0  # the failed attempts, which select the address, and the reconnects without a delay
         while True:
-            candidates = [*learnt, *connectors]
-            lost = await self._connection(candidates[attempts % len(candidates)])
+            candidates = [*redirected, *connectors]
+            socket_reason = await self._connection(candidates[attempts % len(candidates)])
             ended: asyncio.Future[tuple[str, str]] = asyncio.get_running_loop().create_future()
-            self._post(partial(self._ended, lost, ended))
+            self._post(partial(self._ended, socket_reason, ended))
             reason, redirect = await ended
             opened_s, self._opened_s = self._opened_s, None
             if opened_s is not None:
                 # A line that has worked is tried again at once. A broker that soon ends the connection itself is not.
                 lasted_s = time.monotonic() - opened_s
-                has_worked = reason == lost and (lasted_s >= WORKING_S or self._end.has_carried)
+                has_worked = reason == socket_reason and (lasted_s >= WORKING_S or self._end.has_carried)
                 backoff.connection_lost(time.monotonic(), STEADY_S if has_worked else lasted_s)
             least_s, self._end.retry_delay_s, self._end.has_carried = self._end.retry_delay_s, 0.0, False
             attempts += opened_s is None
             if redirect:
-                learnt, attempts = [self._dialer.resolve(redirect)], 0
-            if (redirect or not reason) and hurried < REDIRECTS_MAX:
+                redirected, attempts = [self._dialer.resolve(redirect)], 0
+            if (redirect or not reason) and hurried < REDIRECTS_MAX:  # no reason: the end has asked to reconnect
                 hurried += 1
                 continue
             if reason != self._logged:

@@ -89,16 +89,16 @@ def _repair(database: sqlite3.Connection, _: Findings) -> str:
 
 
 LAYOUT = Layout(
-    FORMAT,
-    SCHEMA,
-    (_STATE, _WAITING, _NUMBERED, _RETAINED, _REFUSED),
-    "retained_by_end",
-    (
+    format=FORMAT,
+    script=SCHEMA,
+    tables=(_STATE, _WAITING, _NUMBERED, _RETAINED, _REFUSED),
+    marker="retained_by_end",
+    renaming=(
         "DROP INDEX retained_by_end",
         "CREATE INDEX IF NOT EXISTS retained_until ON retained (until_us) WHERE until_us IS NOT NULL",
     ),
-    _repair,
-    {
+    repair=_repair,
+    decoders={
         _NUMBERED: lambda row: _decode_numbered(row[1]),
         _STATE: lambda row: msgspec.msgpack.decode(
             row[1], type={"state": OutboxState, "times": Times}.get(row[0], Any)
@@ -153,7 +153,7 @@ class OutboxFile:
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[None]:
-        self._has_grown = False
+        self._has_grown = False  # whether this transaction has added readings
         try:
             with self._errors(), self._file.transaction():
                 yield
@@ -195,23 +195,22 @@ class OutboxFile:
 
     def append(self, readings: Sequence[Waiting]) -> None:
         self._has_grown |= bool(readings)
-        newest = {one.key: one.place for one in readings if one.key is not None}
+        newest = {one.key: one.place for one in readings if one.key is not None}  # only these rows keep their key
         older = [row for key in newest for row, is_sound in self._checked(_WAITING, "WHERE key = ?", key) if is_sound]
         rows = [(place, key if newest.get(key) == place else None, entry) for place, key, entry in (*older, *readings)]
         put(self._database, _WAITING, rows)
 
     def waiting(self, after: int, count: int, limit_bytes: int) -> list[Waiting]:
-        found = []
-        with contextlib.closing(
-            self._checked(_WAITING, "WHERE place > ? ORDER BY place LIMIT ?", after, count)
-        ) as rows:
-            for row, is_sound in rows:
+        readings = []
+        rows = self._checked(_WAITING, "WHERE place > ? ORDER BY place LIMIT ?", after, count)
+        with contextlib.closing(rows):
+            for (place, key, entry), is_sound in rows:
                 # Zeros cannot be decoded, so the uplink counts the reading as damaged.
-                found.append(Waiting(*row) if is_sound else Waiting(row[0], None, bytes(len(row[2]))))
-                limit_bytes -= len(row[2])
+                readings.append(Waiting(place, key, entry) if is_sound else Waiting(place, None, bytes(len(entry))))
+                limit_bytes -= len(entry)
                 if limit_bytes <= 0:
                     break
-        return found
+        return readings
 
     def delete(self, places: Iterable[int]) -> None:
         ranges: list[list[int]] = []
@@ -237,9 +236,8 @@ class OutboxFile:
         put(self._database, _RETAINED, [(key, sent_key, until)])
 
     def retained(self, key: str) -> str | None:
-        return next(
-            (row[1] for row, is_sound in list(self._checked(_RETAINED, "WHERE key = ?", key)) if is_sound), None
-        )
+        rows = list(self._checked(_RETAINED, "WHERE key = ?", key))
+        return next((sent_key for (_, sent_key, _), is_sound in rows if is_sound), None)
 
     def delete_fingerprints(self, kept: Collection[str]) -> None:
         waiting = "SELECT ?1 || key FROM waiting WHERE key IS NOT NULL"

@@ -143,11 +143,8 @@ class RunningUplink:
         for problem in status.problems:
             if problem not in former.problems and status.source_connected:
                 log.warning("%s", problem)
-        is_new_loss = (status.dropped, status.refused, status.last_loss) != (
-            former.dropped,
-            former.refused,
-            former.last_loss,
-        )
+        former_losses = former.dropped, former.refused, former.last_loss
+        is_new_loss = (status.dropped, status.refused, status.last_loss) != former_losses
         if is_new_loss and (self._loss_logged_s is None or time.monotonic() - self._loss_logged_s > LOSS_LOG_S):
             self._loss_logged_s = time.monotonic()
             log.warning("%s", status.last_loss)

@@ -39,7 +39,7 @@ ENDED_MAX = 100
 RENEW_S = 60.0
 RENEW_MIN_S = 1.0
 """Minimum time between two renewals. A result that discards state causes an early one."""
-IDLE_S = 300.0
+IDLE_S = 300.0  # how long after the last request the subscription closes
 RETRY_S = 5.0
 WAIT_LIMIT_S = 2.0
 """How long the first request waits for the retained results."""
@@ -60,16 +60,16 @@ class ConditionAlarms:
         self._visitor = visitor
         self._quantities = quantities
         self._columns = ReadingColumns(**msgspec.structs.asdict(site.config.web.readings))
-        self._wanted = asyncio.Event()
-        self._wanted_s = -math.inf
-        self._answered = asyncio.Event()
+        self._wanted = asyncio.Event()  # set by each request, to wake `_follow`
+        self._wanted_s = -math.inf  # the time of the last request
+        self._answered = asyncio.Event()  # set once the active alarms are loaded, or loading has failed
         self._warning = ""
         self._opened_s = time.monotonic()
         self._clear()
 
     def _clear(self) -> None:
         self._active, self._log = ActiveAlarms(), AlarmLog()
-        self._state, self._past = "loading", "loading"
+        self._state, self._past = "loading", "loading"  # see `active`; the past becomes "partial" or "complete"
         self._body, self._body_s = b"", -math.inf
         self._answered.clear()
 
@@ -152,7 +152,7 @@ class ConditionAlarms:
         text = results_filter(names)
         async with self._site.connect() as client, asyncio.TaskGroup() as tasks:
             readers: list[asyncio.Task[None]] = []
-            past, reconnections = None, 0
+            past, reconnections = None, 0  # the task that loads the past, which is repeated after a reconnection
             while not self._is_idle():
                 # The new subscription opens before the old one closes, so that no result falls between them.
                 outdated = asyncio.Event()

@@ -120,10 +120,10 @@ class Publishing:
         async def publish(client: Client) -> dict[int, str]:
             nonlocal warning
             keys = [retained_key(topic)] if content.retain else []
-            if keys and not content.payload:
+            if keys and not content.payload:  # as in MQTT, an empty payload deletes the retained message
                 await client.unpublish(key=keys.pop())
             string_bytes, losses = client.limits.string_bytes, reader.losses
-            carried = {} if preset else content_attributes(content, string_bytes)
+            carried = {} if preset else content_attributes(content, string_bytes)  # the attributes with the raw payload
             reader.user, reader.client_id = caller.permission.user, client.client_id
             unread, losses.latest = losses.unread, ""
             try:

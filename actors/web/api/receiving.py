@@ -60,8 +60,8 @@ _encode = msgspec.json.Encoder().encode
 @dataclass(slots=True)
 class _IssuedTicket:
     caller: Caller
-    ends_s: float
-    streams: int = 0
+    ends_s: float  # when it expires on the monotonic clock, unless a stream uses it
+    streams: int = 0  # the number of open streams that use it
 
 
 class Receiving:
@@ -103,13 +103,13 @@ class Receiving:
         def add(found: list[Notification]) -> None:
             for one in found:
                 value = None if given.per is None else one.attributes.get(given.per)
+                # True and 1 must be different keys.
                 key = one if given.per is None else (value, isinstance(value, bool))
                 if (given.per is None or value is not None) and one.time >= newest.get(key, one).time:
                     newest[key] = one
             if len(newest) > given.limit:
-                raise HttpError(
-                    422, "limit", f"more than {given.limit:,} readings match; narrow the filter or raise limit"
-                )
+                reason = f"more than {given.limit:,} readings match; narrow the filter or raise limit"
+                raise HttpError(422, "limit", reason)
 
         try:
             async with self._client_of(caller) as client, asyncio.timeout(LATEST_S):
@@ -167,7 +167,8 @@ class Receiving:
 
         async def report_gaps() -> None:
             nonlocal gaps
-            if gaps < (gaps := stream.dropped.get("incomplete", 0)):
+            reported, gaps = gaps, stream.dropped.get("incomplete", 0)
+            if gaps > reported:
                 await _write(response, _event("gap", Problem("a part of the past is not stored", "incomplete")))
 
         while True:
@@ -199,9 +200,8 @@ class Receiving:
         self._open[address] += 1
         ticket.streams += 1
         try:
-            async with self._connect(
-                **caller.client_options(f"http-{secrets.token_hex(4)}"), reconnect="migrate"
-            ) as client:
+            options = caller.client_options(f"http-{secrets.token_hex(4)}")
+            async with self._connect(**options, reconnect="migrate") as client:
                 yield client
         finally:
             self._viewers.release(user)
@@ -268,7 +268,7 @@ def _notification_event(one: Notification) -> bytes:
 
 def _reading(one: Notification) -> Reading:
     reading = Reading(one.publisher, one.sequence, one.time, one.attributes, one.initial)
-    if one.number:
+    if one.number:  # a rule's result
         reading.what, reading.at, reading.since, reading.rank = one.what, one.at, one.since, one.rank
         reading.per = list(one.per) if isinstance(one.per, tuple) else one.per
     return reading

@@ -210,9 +210,8 @@ async def _as_problem(request: web.Request, handler: Handler) -> web.StreamRespo
 
 def _json(status: int, document: object) -> web.Response:
     headers = {"Cache-Control": "no-store", **_HEADERS.get(status, {})}
-    return web.Response(
-        status=status, body=msgspec.json.encode(document), content_type="application/json", headers=headers
-    )
+    body = msgspec.json.encode(document)
+    return web.Response(status=status, body=body, content_type="application/json", headers=headers)
 
 
 async def _preflight(method: str, _: web.Request) -> web.Response:

@@ -33,10 +33,7 @@ LOSSES: Final = {
     "abandoned": "Unacknowledged publications abandoned in a crash",
     "output_lost": "Rows of the matched output not written, as the disk was full",
 }
-"""Display labels for the counters that indicate data loss.
-
-Drops by the `latest_per_key` policy are not included, because the subscriber asked for them.
-"""
+"""Labels for the counters of lost data. Drops by `latest_per_key` are no loss, because the subscriber chose them."""
 FAILING: Final = ("retrying", "paused", "failed", "down")
 """The states of a sink that does not deliver."""
 RECENT_S: Final = 60
@@ -55,9 +52,9 @@ class LoadSample(NamedTuple):
     use: dict[str, float | None]
     """Utilisation of the busiest process in each layer."""
     losses: Counter[tuple[str, int, int]]
-    """The data loss counters, keyed by counter name, connection point number and restart number."""
+    """The data loss counters, keyed by counter name, slot and incarnation."""
     incarnations: dict[int, int | None]
-    """Maps each connection point's number to its restart number, or to None while it is starting."""
+    """Maps each connection point's slot to its incarnation, or to None while it is starting."""
     grid: MatcherGrid | None = None
     """The matchers' layout: how many partitions of the subscriptions, and how many copies of each."""
     totals: Totals | None = None

@@ -17,7 +17,7 @@ from cluster.messages.documents import ClusterStatus, Document, MemberStatus
 WINDOW_S: Final = 30
 
 Totals = dict[tuple[str, int, int], Document]
-"""The `totals` of each member of a status document, by layer, slot and restart number."""
+"""The `totals` of each member of a status document, by layer, slot and incarnation."""
 
 
 class Rates(NamedTuple):

@@ -29,12 +29,9 @@ _CAUSES: Final = {
 
 
 class Way(NamedTuple):
-    """The delivery status of one publication for one client.
+    """The delivery status of one publication for one client."""
 
-    `stop` is the last known delivery stage. The publication has passed all earlier stages.
-    """
-
-    stop: str
+    stop: str  # the last known stage, one of STOPS; the publication has passed all earlier ones
     state: Literal["passed", "waiting", "ended", "unknown"]
     text: str
 

@@ -92,10 +92,7 @@ async def tried(text: str, config: Config, sample: Callable[[], Awaitable[Sequen
 async def listen(
     client: Client, parsed: Filter, rule: ParsedRule | None, send: Callable[[Document], Awaitable[None]]
 ) -> None:
-    """Subscribe to a filter, and stream its live matches to the browser.
-
-    The match count and the newest matches are sent every LIVE_FRAME_S. The subscription ends after LIVE_MAX matches.
-    """
+    """Subscribe to a filter, and send its match count and newest matches every LIVE_FRAME_S, up to LIVE_MAX matches."""
     newest: deque[Notification] = deque(maxlen=SHOWN)
     count = 0
     # A shared rule would define a condition in the cluster, but trying must change nothing.

@@ -50,7 +50,7 @@ class RecordedAlarm(NamedTuple):
     """Whether `first` has all its attributes."""
     latest: tuple[float, int]
     """The acceptance time and the sequence number of the last result in this record."""
-    ended_s: float | None = None
+    ended_s: float | None = None  # None while the alarm is active
     note: str = ""
 
     @property
@@ -63,11 +63,11 @@ class AlarmLedger:
 
     def __init__(self, stored: Iterable[RecordedAlarm], capacity: int) -> None:
         self._capacity = capacity
-        self.changes: dict[object, RecordedAlarm | None] = {}
-        self._active: dict[tuple[str, str, str], RecordedAlarm] = {}
-        self._ended: defaultdict[str, deque[RecordedAlarm]] = defaultdict(deque)
+        self.changes: dict[object, RecordedAlarm | None] = {}  # by `store_key`; None deletes a record
+        self._active: dict[tuple[str, str, str], RecordedAlarm] = {}  # by (condition, key, kind), oldest first
+        self._ended: defaultdict[str, deque[RecordedAlarm]] = defaultdict(deque)  # by condition, oldest first
         self._ended_count = 0
-        self._stored_upto: dict[tuple[str, str, str], tuple[float, int]] = {}
+        self._stored_upto: dict[tuple[str, str, str], tuple[float, int]] = {}  # each alarm's `latest` at loading
         for one in sorted(stored, key=lambda one: (one.latest, one.ended_s is None)):
             self._stored_upto[one.first.alarm] = one.latest
             self._keep(one)
@@ -87,7 +87,7 @@ class AlarmLedger:
         if what in STARTS and active is not None and active.first.occurrence == result.occurrence:
             return  # an edit of the condition has kept the alarm
         new = RecordedAlarm(_shortened(result), len(result.payload) <= PAYLOAD_BYTES, latest)
-        if active is not None or what in ENDS:
+        if active is not None or what in ENDS:  # any other result ends the active alarm, even a new start
             self._active.pop(alarm, None)
             note = "" if what in ENDS else "the device was retired" if what == "retired" else "its end is unknown"
             # Pages are requested by this time, so alarms that end together must differ by a few microseconds.

@@ -16,12 +16,14 @@ from cluster.wire.results import NAME_ATTRIBUTE, PER_ATTRIBUTE, SCOPE_ATTRIBUTE,
 
 
 class MuteRights:
+    """One user's right to mute. An alarm is *public*, and not the user's own, if other tenants may receive it too."""
+
     def __init__(self, permission: Permission) -> None:
         self._permission = permission
         common = permission.common_form()
         if common == permission.receive_form and _names_one_tenant(common):
             common = ()
-        self._public = ResultGrants(common, "").form
+        self._public = ResultGrants(common, "").form  # matches the results that all users of the role receive
 
     def targets(self, conditions: Iterable[Definition], device: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
         """Return the conditions that the user may mute for a device, each with the `device` of its mute."""
@@ -37,17 +39,19 @@ class MuteRights:
             return dict(device)
         if condition.receives not in (UNRESTRICTED, permission.receives):
             return None
+        # Try each alternative of the user's `receive` filter. One that fixes an attribute of the condition's key, as
+        # `customer == "a"` does, confines the mute to that value. A made-up result then tests who receives such alarms.
         for atoms in permission.receive_form:
             listed = [one for one in atoms if isinstance(one, OneOf) and not one.negated and one.attribute in per]
-            own = {one.attribute: one.values[0] for one in listed if len(one.values) == 1} | dict(device)
+            confined = {one.attribute: one.values[0] for one in listed if len(one.values) == 1} | dict(device)
             # Only the key proves whose alarm it is. Other attributes are those of whichever reading came last.
-            key = {name: value for name, value in own.items() if name in per}
+            key = {name: value for name, value in confined.items() if name in per}
             keyless = {NAME_ATTRIBUTE: condition.name, SCOPE_ATTRIBUTE: UNRESTRICTED}
             result, granted = keyless | key | {PER_ATTRIBUTE: per_text(*key)}, permission.results.form
             is_public = normal_matches(self._public, result) or normal_matches(granted, keyless)
-            is_own = normal_matches(granted, result) and not is_public and own.keys() <= per | {"key"}
+            is_own = normal_matches(granted, result) and not is_public and confined.keys() <= per | {"key"}
             if is_own and _may_select(condition, key):  # a mute would reveal the name of a condition about others
-                return own
+                return confined
         return None
 
 

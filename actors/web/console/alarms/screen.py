@@ -71,7 +71,7 @@ STATE_NOTES: Final = {
 
 T = TypeVar("T")
 Note = Annotated[str, msgspec.Meta(max_length=500)]
-Activation = tuple[Name, int, float]
+Activation = tuple[Name, int, float]  # identifies an alarm's start; see `AlarmResult.activation`
 
 
 class _Search(Body):
@@ -198,7 +198,7 @@ class AlarmsScreen:
                 definitions, mutes = await asyncio.gather(self._definitions(), self._mutes())
         except (KittiwakeError, TimeoutError):
             definitions, mutes, note = {}, [], note or "The mutes and the rules cannot be read, so they are not shown."
-        active = unacknowledged = critical = found = 0
+        active = unacknowledged = critical = matching = 0  # only `matching` depends on the search
         top: list[tuple[bool, int, float, int, AlarmResult]] = []  # a min-heap of the alarms to show, by rank
         async for one in in_turns(list(starts)):
             is_new = not records or visible(records, one, scope) is None
@@ -206,9 +206,9 @@ class AlarmsScreen:
             severity = _severity(one, definitions)
             critical += severity == "critical"
             if _matches_search(one, body.search, device, definitions):
-                found += 1
+                matching += 1
                 push = heapq.heappush if len(top) < self._shown else heapq.heappushpop
-                push(top, (is_new, SEVERITIES.index(severity), one.at_s, -found, one))
+                push(top, (is_new, SEVERITIES.index(severity), one.at_s, -matching, one))
         listed, rights = [one for *_, one in sorted(top, reverse=True)], MuteRights(permission)
         rows = await self._rows(caller, listed, definitions, records)
         async for one, row in in_turns(zip(listed, rows, strict=True)):
@@ -217,20 +217,21 @@ class AlarmsScreen:
             row["muted_until_s"] = muted_until(mutes, attributes, time.time())
             row["may_mute"] = bool(condition and rights.targets([condition], device_in(attributes)))
         latest = (await self._devices.devices_of(caller, [device]))[0] if self._devices and device else None
+        last_values = latest[1] if latest else {}  # `latest` is the device's name and its last values
         if body.device:
-            mutes = [one for one in mutes if latest and _has_values(latest[1], one.device)]
-        known = (one for one in definitions.values() if rule_text(one, permission))
+            mutes = [one for one in mutes if latest and _has_values(last_values, one.device)]
+        readable = (one for one in definitions.values() if rule_text(one, permission))
         return {
             "active": active,
             "unacknowledged": unacknowledged,
             "critical": critical,
-            "found": found,
+            "found": matching,
             "alarms": rows,
             "note": note,
             "may_acknowledge": permission.acknowledges,
             "may_mute": device is not None and bool(rights.targets(definitions.values(), device)),
             "mutes": [_shown_mute(one) for one in mutes if _is_own(one, caller)],
-            "thresholds": [each for one in known for each in thresholds_of(one, latest[1])] if latest else [],
+            "thresholds": [each for one in readable for each in thresholds_of(one, last_values)] if latest else [],
         }
 
     async def _past(self, caller: Caller, body: _Past) -> Document:
@@ -250,16 +251,16 @@ class AlarmsScreen:
         ended = [(one.ended_s, one) for one in await self._history.alarms() if one.ended_s is not None]
         records, definitions = await self._acknowledgements.records(), await self._definitions()
         oldest_s, before_s = time.time() - permission.past_us / 1e6, body.before_s or math.inf
-        found: list[history.RecordedAlarm] = []
+        page: list[history.RecordedAlarm] = []
         async for ended_s, one in in_turns(sorted(ended, key=lambda pair: -pair[0])):
             is_in_period = ended_s < before_s and one.latest[0] >= oldest_s
             is_wanted = is_in_period and _matches_search(one.first, body.search, device, {})
             if is_wanted and (permission.unrestricted_receive or is_permitted(one)):
-                found.append(one)
-                if len(found) > self._shown:
+                page.append(one)
+                if len(page) > self._shown:
                     break
-        rows = await self._rows(caller, [one.first for one in found], definitions, records)
-        rows = [row | {"ended_s": one.ended_s, "note": one.note} for one, row in zip(found, rows, strict=True)]
+        rows = await self._rows(caller, [one.first for one in page], definitions, records)
+        rows = [row | {"ended_s": one.ended_s, "note": one.note} for one, row in zip(page, rows, strict=True)]
         note = ""
         if self._history.failure:
             note = "The newest alarms are missing, because they cannot be recorded. The broker's log has the reason."
@@ -303,18 +304,18 @@ class AlarmsScreen:
 
     async def _acknowledge(self, caller: Caller, body: _Acknowledged) -> Document:
         _check_right(caller)
-        own, wanted = await self._active(caller), {body.activation, *body.activations} - {None}
-        chosen = [one async for one in in_turns(own) if one.activation in wanted]
-        ended = len(wanted) - len(chosen)  # another tenant's alarm gets the same answer
+        active, requested = await self._active(caller), {body.activation, *body.activations} - {None}
+        chosen = [one async for one in in_turns(active) if one.activation in requested]
+        ended = len(requested) - len(chosen)  # another tenant's alarm gets the same answer
         if body.search is not None:
             definitions = await self._definitions()
-            chosen += [one async for one in in_turns(own) if _matches_search(one, body.search, {}, definitions)]
+            chosen += [one async for one in in_turns(active) if _matches_search(one, body.search, {}, definitions)]
         elif not chosen and not body.activations:
-            raise RejectedError("this alarm is no longer active" if wanted else "the request names no alarm")
+            raise RejectedError("this alarm is no longer active" if requested else "the request names no alarm")
         known = None
         with contextlib.suppress(KittiwakeError):  # the next request deletes the outdated acknowledgements
             past = await self._history.alarms()
-            known = await self._active(replace(caller, session=None)) + [one.first for one in past]
+            known = await self._active(replace(caller, session=None)) + [one.first for one in past]  # of all users
         scope = scope_of(caller.permission.receives)
         async with self._changing():
             count = await self._acknowledgements.add(chosen, caller.name, scope, body.note, known)
@@ -405,14 +406,12 @@ class AlarmsScreen:
         """Validate a draft, and return the warnings about it, its sinks, and its entry for the configuration file."""
         definition = msgspec.structs.replace(self._definition(draft), severity=draft.severity or "", place=draft.place)
         check_place(definition)
-        options = {
-            name: value for name, value in (("of", list(definition.of)), ("severity", definition.severity)) if value
-        }
+        optional = ("of", list(definition.of)), ("severity", definition.severity)
+        options = {name: value for name, value in optional if value}
         options |= {"place": definition.place} if definition.is_placed else {}
         entry = options | {"filter": definition.text} if options else definition.text
-        text = yaml.safe_dump(
-            {"conditions": {definition.name: entry}}, allow_unicode=True, sort_keys=False, width=math.inf
-        )
+        section = {"conditions": {definition.name: entry}}
+        text = yaml.safe_dump(section, allow_unicode=True, sort_keys=False, width=math.inf)
         async with self._hinting:  # the hints of a large rule take over 100 ms, too long for the event loop
             hints = await asyncio.to_thread(subscription_hints, draft.text)
         try:

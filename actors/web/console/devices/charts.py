@@ -72,8 +72,8 @@ class _Point:
     high: float
     accepted_s: float
     """When the first of them was accepted."""
-    last_s: float
-    is_misdated: bool
+    last_s: float  # the time at which the latest of them is drawn
+    is_misdated: bool  # whether any is drawn at its arrival; see SKEW_S
 
     def merge(self, other: _Point) -> None:
         self.last_s, self.is_misdated = max(self.last_s, other.last_s), self.is_misdated or other.is_misdated

@@ -89,7 +89,7 @@ class Directory:
         self.groupings: Groupings = {}
         self._config, self._writer = config, writer
         self._path = _path_of(config, FORMAT, permission.receives, config.device_keys)
-        self._former_path = _path_of(config, 1, permission.receives, config.web.readings.station)
+        self._former_path = _path_of(config, 1, permission.receives, config.web.readings.station)  # in format 1
         self._retired = retired
         self._applied: set[str] = set()
         """The retirements that were applied after the index had all earlier readings."""
@@ -165,7 +165,7 @@ class Directory:
         config, oldest_s = self._config, kept_since_s(self._config)
         lag_s = config.output.commit_age_s
         clock_s, has_more, positions = time.time() - 2 * lag_s, False, index.positions()
-        if not positions and self._former_path.exists() and not any(index.devices(1)):
+        if not positions and self._former_path.exists() and not any(index.devices(1)):  # a new index inherits
             with contextlib.suppress(sqlite3.DatabaseError), transaction(self._former_path) as former:
                 index.add(_real_devices(former, config))
                 index.add_gateways(former.gateways().items())

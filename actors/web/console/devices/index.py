@@ -54,6 +54,7 @@ _ORDERS: Final = {
     "name": "place",
 }
 
+# `seen` and `due` are `Device.seen_s` and `due_s`, `words` is the text to search, and `place` is the name's sort key.
 _SCHEMA: Final = """
 pragma journal_mode = wal;
 pragma synchronous = normal;
@@ -77,7 +78,7 @@ class Sighting(NamedTuple):
     publisher: str
     seen_s: float
     attributes: dict[str, Value]
-    content: str | None
+    content: str | None  # the attribute CONTENT, which encodes the original MQTT message
     beats: list[int]
 
 
@@ -85,19 +86,19 @@ class Device(msgspec.Struct, array_like=True):
     """What is known of a device. Apart from `values` and `beats`, the fields describe its last reading."""
 
     name: str
-    seen_s: float = 0.0
+    seen_s: float = 0.0  # 0 while only its availability is known; such a device is not listed
     publisher: str = ""
     is_forwarded: bool = False
     """Whether the publisher is a gateway."""
     topic: str = ""
-    names: list[str] = []
+    names: list[str] = []  # the names of its attributes
     payload: bytes | None = None
     """The first KEPT_BYTES of the original payload, if the output has it."""
     payload_bytes: int = 0
     values: dict[str, tuple[Value, float]] = {}
     """The last value of each attribute, and when it arrived."""
-    has_more_values: bool = False
-    beats: list[int] = []
+    has_more_values: bool = False  # whether VALUES_MAX has displaced any
+    beats: list[int] = []  # the last periods with a reading, each as Unix time // BEAT_S
     online_s: float = 0.0
     offline_s: float = 0.0
     """When it was last announced to be online, and offline."""
@@ -199,9 +200,8 @@ def _topic_of(sighting: Sighting) -> str:
 
 
 def _is_forwarded(sighting: Sighting) -> bool:
-    return (
-        "edge.publisher" in sighting.attributes and ORIGIN_CLUSTER not in sighting.attributes
-    )  # a link keeps the stamp
+    # A link between clusters passes `edge.publisher` on, but is no gateway itself.
+    return "edge.publisher" in sighting.attributes and ORIGIN_CLUSTER not in sighting.attributes
 
 
 @contextlib.contextmanager

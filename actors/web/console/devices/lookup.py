@@ -48,7 +48,6 @@ class DeviceLookup:
     def identity(self, device: Device) -> Identity | None:
         """Return the values that name a device, with a further one if they would also select other devices."""
         named = [self._keys] if self._keys[-1] in device.values else []
-        choices = named + [
-            (*self._keys, one) for one in (*FALLBACKS, "edge.publisher", PUBLISHER) if one in device.latest
-        ]
+        further = (*FALLBACKS, "edge.publisher", PUBLISHER)
+        choices = named + [(*self._keys, one) for one in further if one in device.latest]
         return next(filter(None, (self.own_key(device, one) for one in choices)), None)

@@ -57,6 +57,7 @@ def readings_in(
             rows = with_devices(batch, keys)
             if device is not None and not len(rows := rows.filter(pc.equal(rows["device"], device))):
                 continue
+            # Leave out the results of rules, and the NGSI server's own records.
             wanted = ~(np.asarray(pc.starts_with(rows["publisher"], PUBLISHER_PREFIX)) | true_rows(_RESULTS, rows))
             wanted &= ~(np.asarray(pc.equal(rows["publisher"], SERVER_CLIENT_ID)) & true_rows(_RECORDS, rows))
             wanted &= np.asarray(pc.is_in(rows["kind"], kinds))
@@ -139,9 +140,9 @@ def with_devices(rows: pa.RecordBatch, keys: Sequence[str]) -> pa.RecordBatch:
 
 def _texts(rows: pa.RecordBatch, name: str) -> pa.Array:
     """Return each row's value of a text attribute, several times as fast as `pc.map_lookup`."""
-    bounds = rows["strings"].offsets.to_numpy()
+    bounds = rows["strings"].offsets.to_numpy()  # where each row begins in the flat list of all rows' entries
     names, values = rows["strings"].values[bounds[0] : bounds[-1]].flatten()
-    entries, places = np.flatnonzero(pc.equal(names, name)), np.full(len(rows), -1)
+    entries, places = np.flatnonzero(pc.equal(names, name)), np.full(len(rows), -1)  # -1: the row lacks the attribute
     places[np.searchsorted(bounds, entries + bounds[0], "right") - 1] = entries
     return values.take(pa.array(places, mask=places < 0))
 

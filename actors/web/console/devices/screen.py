@@ -159,13 +159,12 @@ class DevicesScreen:
             document, full = await directory.read(lambda index: (query(index, search), index.full_tables()))
             for table in full:
                 if table != "gateway" or caller.is_operator:
-                    note += (
-                        f" The list is at its limit of {ROWS_MAX[table]:,} {table}s, and drops those silent longest."
-                    )
+                    limit = f"{ROWS_MAX[table]:,} {table}s"
+                    note += f" The list is at its limit of {limit}, and drops those silent longest."
             return document | {"note": note.strip()}
 
-        asked = directory, directory.version, state, past_s, caller.is_operator, key
-        return await self._watch.answers.get(asked, ask, UNCHANGED_TIMES * KEPT_S)
+        cache_key = directory, directory.version, state, past_s, caller.is_operator, key
+        return await self._watch.answers.get(cache_key, ask, UNCHANGED_TIMES * KEPT_S)
 
     def _note(self, directory: Directory, caller: Caller) -> str:
         if self._config.output.path is None:
@@ -253,12 +252,12 @@ class DevicesScreen:
             device, lookup = _visible(index, asked.device, 0), DeviceLookup(index, self._config.device_keys, {})
             if (identity := lookup.identity(device)) is None:
                 raise RejectedError("no attribute tells this device from the others; use `kittiwake condition retire`")
-            pers = {
+            key_names = {
                 name: [getattr(one, "name", str(one)) for one in rule.per.parts]
                 for name, rule in rules.items()
                 if rule and rule.per
             }
-            others = {name: lookup.own_key(device, per) for name, per in pers.items() if identity.keys() - per}
+            others = {name: lookup.own_key(device, per) for name, per in key_names.items() if identity.keys() - per}
             return others | {"": identity}  # the row goes last, so that a failed request can be repeated
 
         keys = await directory.read(find)
@@ -281,6 +280,7 @@ class DevicesScreen:
                 "pages": pages,
                 "devices": [self._row(one, search, VALUES_LISTED) for one in index.page(search, asked.order, page)],
                 "levels": [dict(zip(("name", "total", "silent", "seen_s"), one, strict=False)) for one in levels],
+                # Each row ends with the number of all levels.
                 "more_levels": levels[0][-1] - len(levels) if levels else 0,
             }
 
