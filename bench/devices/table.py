@@ -32,13 +32,11 @@ from bench.devices.clients import (
     RangeTopicClient,
 )
 from bench.devices.closed_loop import closed_loop
+from bench.devices.goals import OWN, Results, goal_rows, ratio
 from bench.devices.load import devices, subscribers
 from bench.devices.measuring import BrokerResults, at_rate, one_at_a_time
 from bench.edge import footprint
 
-Results = dict[str, dict[str, BrokerResults]]
-"""Results by scenario and broker."""
-OWN = ("kittiwake", "edge")
 BROKERS = ("mosquitto", "mosquitto-saving", "baseline", *OWN)
 
 
@@ -202,7 +200,7 @@ def table_row(title: str, broker: str, results: BrokerResults) -> str:
     return _row([title, broker, *cpu, *latencies, *counts, results["split"] if broker == "kittiwake" else None])
 
 
-def _print_tables(results: Results) -> None:
+def _print_tables(results: Results, goals: list[dict[str, Any]]) -> None:
     if loaded := {name: found for name, found in results.items() if name != IDLE}:
         print(_head(COLUMNS, 2))
         for name, found in loaded.items():
@@ -212,6 +210,8 @@ def _print_tables(results: Results) -> None:
         columns = "ready_s", "memory_mb", "idle_cpu", "processes"
         rows = (_row([broker, *map(found.get, columns)]) for broker, found in results[IDLE].items())
         print("", _head([IDLE, *columns], 1), *rows, sep="\n")
+    if goals:
+        print("", _head(list(goals[0]), 3), *(_row(goal.values()) for goal in goals), sep="\n")
     print(f"\n{environment()}")
 
 
@@ -227,15 +227,14 @@ def run_table(options: argparse.Namespace) -> int:
             with tempfile.TemporaryDirectory(prefix="kittiwake-devices-") as directory:
                 found[broker] = asyncio.run(_measure(name, broker, options, directory))
             print(name, broker, json.dumps(found[broker]), file=sys.stderr)
-        peer_us = found.get("mosquitto", {}).get("cpu_us", {})
-        for own in found.values() if name != IDLE else ():
+        for broker, own in found.items() if name != IDLE else ():
             own["times_mosquitto"] = {
-                key: round(own["cpu_us"][key] / peer_us[key], 2) if peer_us.get(key) else None
-                for key in ("broker", "all")
+                key: ratio(found, broker, "mosquitto", ("cpu_us", key)) for key in ("broker", "all")
             }
+    goals = list(goal_rows(results))
     if options.json:
-        print(json.dumps(results | {"environment": environment()}))
+        print(json.dumps(results | {"goals": goals, "environment": environment()}))
     else:
-        _print_tables(results)
+        _print_tables(results, goals)
     own_results = [found[broker] for found in results.values() for broker in OWN if broker in found]
     return int(any(own["missing"] or own["wrong"] for own in own_results))

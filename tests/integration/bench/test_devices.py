@@ -15,6 +15,7 @@ from bench.common.brokers import command_of, other_broker
 from bench.common.process import process_tree
 from bench.devices import closed_loop, command, fleet, measuring
 from bench.devices.clients import MosquittoClient, PersistentClient
+from bench.devices.goals import goal_rows
 from bench.devices.table import COLUMNS, DeviceScenario, run_scenario, table_row
 
 
@@ -85,6 +86,18 @@ def test_the_fleet_notices_missing_and_repeated_alarms(monkeypatch):
     posted = [{"attributes": {"key": device, "what": what, "no2": no2}} for device, what, no2 in expected]
     assert asyncio.run(fleet.check_alarms(posted, expected)).total() == 0
     assert asyncio.run(fleet.check_alarms(posted[2:] + posted[-1:], expected)) == {"missing": 2, "wrong": 1}
+
+
+def test_goals_count_all_processes_and_skip_what_was_not_measured():
+    def results(all_us, p99_ms):
+        return {"cpu_us": {"broker": 1, "all": all_us}, "delay_ms": {"p99": p99_ms}}
+
+    busy = {"mosquitto": results(10, 1), "baseline": results(60, 8), "kittiwake": results(35, 4)}
+    rows = goal_rows({"busy": busy, "quiet": {"kittiwake": results(35, 4)}})
+    assert [(row["times"], row["kittiwake"], row["met"]) for row in rows] == [
+        ("mosquitto", 3.5, False),
+        ("baseline", 0.5, True),
+    ]
 
 
 @pytest.mark.slow

@@ -1,0 +1,52 @@
+"""Relates the results of `bench.devices --table` to Mosquitto's and the baseline's, and to the project's goals."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from bench.devices.measuring import BrokerResults
+
+OWN = ("kittiwake", "edge")
+Results = dict[str, dict[str, BrokerResults]]
+"""Results by scenario and broker."""
+
+
+class Goal(NamedTuple):
+    scenario: str
+    path: tuple[str, ...]
+    """The keys of the measurement in a broker's results."""
+    peer: str
+    at_most: float
+
+
+CPU, P50, P99 = ("cpu_us", "all"), ("delay_ms", "p50"), ("delay_ms", "p99")
+GOALS = [
+    Goal("busy", CPU, "mosquitto", 3.4),
+    Goal("quiet", CPU, "mosquitto", 4.5),
+    Goal("persistent", CPU, "baseline", 0.55),
+    Goal("fleet", CPU, "baseline", 0.65),
+    Goal("lone", P50, "baseline", 0.4),
+    Goal("idle", ("memory_mb",), "baseline", 0.7),
+    Goal("idle", ("ready_s",), "baseline", 0.7),
+]
+"""The limits relative to the baseline are meant for commit bed5258f."""
+
+
+def ratio(found: dict[str, BrokerResults], broker: str, peer: str, path: tuple[str, ...]) -> float | None:
+    """Return a broker's measurement as a multiple of the peer's, or None if either is absent."""
+    own: Any = found.get(broker, {})
+    theirs: Any = found.get(peer, {})
+    for key in path:
+        own, theirs = own.get(key, {}), theirs.get(key, {})
+    return round(own / theirs, 2) if own and theirs else None
+
+
+def goal_rows(results: Results) -> Iterator[dict[str, Any]]:
+    """Yield each goal that the results can be compared with. No scenario's p99 latency may exceed the baseline's."""
+    for goal in [*GOALS, *(Goal(scenario, P99, "baseline", 1) for scenario in results)]:
+        ratios = {name: ratio(results.get(goal.scenario, {}), name, goal.peer, goal.path) for name in OWN}
+        if any(ratios.values()):
+            met = None if ratios["kittiwake"] is None else ratios["kittiwake"] <= goal.at_most
+            row = {"scenario": goal.scenario, "measurement": ".".join(goal.path), "times": goal.peer}
+            yield {**row, **ratios, "goal": goal.at_most, "met": met}
