@@ -94,35 +94,36 @@ class ForwardedKeys:
         first_us = forwarded_us(arrival, attributes)
         forwarder = arrival.publisher if first_us is not None and self._may_wait else ""
         if self._combines_devices and row is not None and (former is None or former.forwarder != forwarder):
-            forwarder = ""
+            forwarder = ""  # the key has several publishers, so its timers wait for none of them
         shift_us = skew_us if former is None else former.shift_us
-        own_us = (arrival.time_us if first_us is None else first_us) - shift_us
-        newest_us = own_us if row is None else max(own_us, row.time_us)
-        if first_us is not None and newest_us - own_us > SKEW_US:
-            age_us = self._rule.evidence_us(row, lambda one: accepted_us(one) - shift_us) - own_us
+        reading_us = (arrival.time_us if first_us is None else first_us) - shift_us  # on the key's timeline
+        newest_us = reading_us if row is None else max(reading_us, row.time_us)
+        if first_us is not None and newest_us - reading_us > SKEW_US:  # newer readings have overtaken it
+            age_us = self._rule.evidence_us(row, lambda reading: accepted_us(reading) - shift_us) - reading_us
             if age_us > SKEW_US:
                 self._take_outdated(key, attributes, age_us)
                 return []
         # Whole seconds, so that the jitter of live readings does not cause a write for each.
-        offset_us = shift_us - skew_us
+        offset_us = shift_us - skew_us  # rule time minus the key's time
         lag_us = offset_us + max(arrived_us - newest_us - offset_us, 0) // SECOND * SECOND
         if former is None and row is not None:
             self._table.rewrite(key)  # its logged steps were taken with the rule's outages
         self._remove_wait(key)
         self.put(key, Timeline(forwarder, shift_us, lag_us))
-        is_late = own_us < newest_us and own_us + offset_us < clock_us
-        is_late = is_late or self._newest_us.get(key, 0) - SKEW_US > own_us + shift_us
-        at_us, until_us = (own_us, -NEVER) if self._rule.by_clock else (newest_us, newest_us)
+        is_late = reading_us < newest_us and reading_us + offset_us < clock_us
+        is_late = is_late or self._newest_us.get(key, 0) - SKEW_US > reading_us + shift_us
+        # In a report, the reading keeps its time and fires no timer. In other rules, a key's time never goes back.
+        at_us, until_us = (reading_us, -NEVER) if self._rule.by_clock else (newest_us, newest_us)
         results = self._run(
             key,
             skew_us,
             lambda: self._table.take(key, at_us, arrival, attributes, is_late=is_late, fire_until_us=until_us),
         )
-        for one in results:
-            if one.what == "back":  # the first reading of a backlog is older than the `silent` that the cut caused
-                one.at_us = max(one.at_us, one.since_us + self._silent_us)
+        for result in results:
+            if result.what == "back":  # the first reading of a backlog is older than the `silent` that the cut caused
+                result.at_us = max(result.at_us, result.since_us + self._silent_us)
         if self._is_alarm and key not in self._table.rows:
-            self._remember(key, own_us + shift_us)
+            self._remember(key, reading_us + shift_us)
         return results
 
     def _remember(self, key: Key, wall_us: int) -> None:
@@ -148,9 +149,8 @@ class ForwardedKeys:
         if row.due_us == NEVER:
             return NEVER
         if not timeline.forwarder:
-            return (
-                row.due_us + timeline.lag_us if row.due_us > row.time_us else row.due_us + timeline.shift_us - skew_us
-            )
+            is_proven = row.due_us <= row.time_us  # by a later reading; otherwise the timer lags like the readings
+            return row.due_us + (timeline.shift_us - skew_us if is_proven else timeline.lag_us)
         silence_us = self._rule.silence_due_us(row)
         silence_us = NEVER if silence_us == NEVER else silence_us + timeline.lag_us
         return silence_us if self.waits(key) else min(silence_us, row.due_us + timeline.shift_us - skew_us)

@@ -43,7 +43,7 @@ class Gateways:
         """The gateways to ask for their progress."""
         self.live_us = 0
         """No gateway can be asked about a period that closes before this time, because the rule runs on the past."""
-        self._end_us: int | None = None
+        self._end_us: int | None = None  # the end of the period that `_missing` is for; None to recompute it
         self._missing: set[str] = set()
         """The gateways that have not confirmed the period that ends at `_end_us`."""
         self._latest: dict[str, tuple[int, int]] = {}
@@ -83,7 +83,7 @@ class Gateways:
 
     def close(self, end_us: int, clock_us: int) -> int | None:
         """Close the period that ends at `end_us`, and return the number of missing gateways. None if it must wait."""
-        if end_us != self._end_us:
+        if end_us != self._end_us:  # the first call for this period, or a gateway was added
             oldest_us = end_us - max(RECENT_US, self._late_us)
             for name in [name for name, one in self.known.items() if one.fed_us < oldest_us]:
                 del self.known[name]
@@ -96,7 +96,7 @@ class Gateways:
                 # The others are asked too, so that they have confirmed the later periods if they are cut off next.
                 self.awaited = set(self.known)
                 return None
-            if end_us + self._late_us < self.live_us:
+            if end_us + self._late_us < self.live_us:  # a past period, for which a later reading must do as proof
                 self._missing -= {name for name, (own_us, _) in self._latest.items() if own_us >= end_us}
             self.closed_us, self.awaited = end_us, set()
         return len(self._missing)

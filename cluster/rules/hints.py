@@ -110,7 +110,7 @@ def _stuck_alarm(filter: Tree, parsed: ParsedRule) -> str:
     if not _admits(filter, parsed.when, True):
         return f"the alarm can never start: the filter admits no reading for which {when} is true"
     end, outcome = (parsed.when, False) if parsed.until is None else (parsed.until, True)
-    if end != AllOf(()) and not _admits(filter, end, outcome):
+    if end != AllOf(()) and not _admits(filter, end, outcome):  # an empty AllOf is the literal `true`
         return (
             f"the alarm can never end: the filter admits no reading for which {expression_text(end)} is "
             f"{str(outcome).lower()}; the filter must also match normal readings"
@@ -133,7 +133,7 @@ def _admits(filter: Tree, node: ConditionNode, outcome: bool) -> bool:
     try:
         normal_form(tree.all_of([filter, _readings_with(node, outcome)]))
     except FilterError as error:
-        return error.limit is not None
+        return error.limit is not None  # exceeding a limit proves nothing; any other error is a contradiction
     return True
 
 
@@ -155,7 +155,9 @@ def _readings_with(node: ConditionNode, outcome: bool) -> Tree:
             pass
         case _:  # it depends on earlier readings, or on arithmetic
             return tree.EVERYTHING
-    return tree.EVERYTHING if names_of(predicate) else predicate if outcome else tree.Not(predicate)
+    if names_of(predicate):  # the values of `$names` are not known here
+        return tree.EVERYTHING
+    return predicate if outcome else tree.Not(predicate)
 
 
 def never_true(parsed: ParsedRule) -> str:
@@ -247,6 +249,7 @@ def _sum(one: Linear, other: Linear, factor: Fraction) -> Linear:
 def _is_possible(node: Compared) -> bool:
     if isinstance(node.left, Constant) and isinstance(node.right, Constant):
         return True  # no reader expects such a comparison to depend on the readings
+    # Compute the range of `left - right`, and check whether some value in it satisfies the comparison with 0.
     terms, current = _difference(node), _current_names(node)
     lowest: Fraction | float = terms.pop(None, Fraction(0))
     highest = lowest
@@ -283,6 +286,6 @@ def _contradicts(node: AllOf) -> bool:
             lower[term] = max(lower.get(term, (-math.inf, False)), (bound.value, operator == ">"))
         if operator in ("<", "<=", "=="):
             upper[term] = max(upper.get(term, (-math.inf, False)), (-bound.value, operator == "<"))
-    return any(
+    return any(  # the lower bound exceeds the upper one, or they are equal and one of them is strict
         (lower[term][0], lower[term][1] or upper[term][1]) > (-upper[term][0], False) for term in lower.keys() & upper
     )

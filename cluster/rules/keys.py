@@ -52,11 +52,9 @@ class PublisherKey(msgspec.Struct, frozen=True):
 
 
 class GridCell(msgspec.Struct, frozen=True):
-    """A key component that is the grid cell of the reading's location: (row from the equator, column from the date
-    line).
-    """
+    """The grid cell of a reading's location, as (row from the equator, column from the date line)."""
 
-    latitude: str
+    latitude: str  # the name of an attribute, like `longitude`
     longitude: str
     metres: int | float
 
@@ -105,7 +103,7 @@ class Per(msgspec.Struct, frozen=True):
         for part in self.parts:
             value = next(values)
             if isinstance(part, GridCell):
-                next(values)
+                next(values)  # a cell has two values: row and column
             else:
                 named[part.name if isinstance(part, AttributeKey) else str(part)] = _encode([value])
         return named

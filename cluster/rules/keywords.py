@@ -204,11 +204,11 @@ def _read(name: str, value: Any, fields: dict[str, Any]) -> None:
         fields[name] = ExpectedKeys(tree.member_of("key", value).values)
     else:
         if name in COUNTS:
-            text = repr(value) if type(value) is int else "''"
+            text = repr(value) if type(value) is int else "''"  # the parser rejects the string
         elif name in ("per", "show") and not isinstance(value, str):
             text = ", ".join(value)
         elif name in ("ordered", "shared"):
-            text = ""
+            text = ""  # these options take no argument
         else:
             text = str(value)
         parser = ExpressionParser(text)

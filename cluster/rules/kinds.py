@@ -26,11 +26,9 @@ def states_of(parsed: ParsedRule) -> list[str]:
 def rule_of(parsed: ParsedRule, limits: RuleLimits, context: Context) -> RuleType:
     """Return the object that evaluates this kind of rule."""
     if parsed.rule == "when":
-        return (
-            ConditionRule(parsed, limits, context)
-            if parsed.silent is None
-            else WatchedConditionRule(parsed, limits, context)
-        )
+        if parsed.silent is None:
+            return ConditionRule(parsed, limits, context)
+        return WatchedConditionRule(parsed, limits, context)
     if parsed.rule == "show":
         return (
             RunningReportRule(parsed, limits, context) if parsed.every is None else ReportRule(parsed, limits, context)

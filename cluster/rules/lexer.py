@@ -48,20 +48,20 @@ def rule_tokens(text: str, limits: FilterLimits) -> list[Token]:
         raise FilterError(f"a text of more than {limits.text_bytes} bytes", limit=limits.text_bytes)
     limits = replace(limits, text_bytes=4 * len(text))  # the size is checked, and an area may exceed the limit
     tokens: list[Token] = []
-    for found in _TOKEN.finditer(text.rstrip(" \t\r\n")):
-        group = found.lastindex
+    for match in _TOKEN.finditer(text.rstrip(" \t\r\n")):
+        group = match.lastindex
         assert group is not None
-        value = found[group]
-        position = found.start(group)
-        if group == 1:
+        value = match[group]
+        position = match.start(group)
+        if group == 1:  # a time
             tokens.append(("time", microseconds(value), position))
-        elif group == 3:
+        elif group == 3:  # a sign
             sign = SYNONYMS.get(value, value)
             tokens.append((sign, sign, position))
         else:
             # Delegate names and literals to the filter lexer, so that they have the same meaning and errors.
-            (kind, same, offset), *rest = tokens_of(value, limits)
-            tokens.append((kind, same, position + offset))
+            (kind, token_value, offset), *rest = tokens_of(value, limits)
+            tokens.append((kind, token_value, position + offset))
             if kind == "error":
                 return tokens + rest
     tokens.append(("end", "the end", len(text)))

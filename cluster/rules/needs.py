@@ -35,7 +35,7 @@ from cluster.rules.lexer import SECOND
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.windows import NEVER
 
-VALUE = BOOL | NUMBER | STRING
+VALUE = BOOL | NUMBER | STRING  # the bitmask of all types except null
 SKEW_US = 60 * SECOND
 """The clock difference that is tolerated between the devices of one key, and between a device and the broker."""
 
@@ -45,14 +45,8 @@ _UNORDERED = ("mean", "min", "max", "sum", "count")
 
 
 def expressions_of(parsed: ParsedRule) -> list[Node]:
-    nodes = (
-        parsed.when,
-        parsed.until,
-        parsed.only,
-        parsed.urgent,
-        parsed.by,
-        *(one.aggregate for one in parsed.show or ()),
-    )
+    aggregates = [shown.aggregate for shown in parsed.show or ()]
+    nodes = (parsed.when, parsed.until, parsed.only, parsed.urgent, parsed.by, *aggregates)
     return [node for node in nodes if node is not None]
 
 
@@ -157,7 +151,7 @@ class ValueCheck:
         name = unfit_name(self._needs, attributes)
         if name is None or self._needs_all:
             return name
-        if self._conditions:
+        if self._conditions:  # a stateless rule can use the reading unless all its conditions evaluate to unknown
             return name if all(condition(attributes, []) is None for condition in self._conditions) else None
         fits_none = all(unfit_name({other: kinds}, attributes) for other, kinds in self._needs.items())
         return name if fits_none else None
@@ -168,7 +162,7 @@ def reach_us(parsed: ParsedRule) -> int:
 
     Lateness is measured from the key's newest reading. An old reading must not replace a newer state. But it still
     belongs in a total or in a window, and where a key combines several devices, an old reading may be the newest one of
-    its device.
+    its device. NEVER means that there is no limit.
     """
     nodes = list(walk(*expressions_of(parsed)))
     aggregates = [node for node in nodes if isinstance(node, Aggregate)]
@@ -187,6 +181,7 @@ def reach_us(parsed: ParsedRule) -> int:
 
 
 def _joins_devices(parsed: ParsedRule) -> bool:
+    """Return whether the rule combines the latest values of several devices, as `last(a) > last(b)` may."""
     nodes = list(walk(*expressions_of(parsed)))
     joins = any(isinstance(node, LastValue) for node in nodes) and len(value_needs(parsed)) > 1
     return joins or parsed.latest is not None or any(isinstance(node, HowMany) for node in nodes)

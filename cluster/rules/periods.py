@@ -42,11 +42,11 @@ class PeriodRow(SavedRow, array_like=True, tag=15):
     """The buffered readings, by publisher and then by arrival index."""
     places: dict[Key, tuple[str, int]] = msgspec.field(default_factory=dict)
     """With `latest station`, for example, maps each station to its newest reading: (publisher, arrival index)."""
-    next_place: int = 0
-    count: int = 0
+    next_place: int = 0  # the arrival index of the next reading
+    count: int = 0  # the number of buffered readings
     bytes: int = 0
     """The estimated memory of the buffered readings, and of the keys of `places`."""
-    memory: list[Accumulator] = msgspec.field(default_factory=list)
+    memory: list[Accumulator] = msgspec.field(default_factory=list)  # the state of the functions in `urgent`
 
     def __post_init__(self) -> None:
         self.bytes = sum(map(len, self.places))
@@ -103,7 +103,7 @@ class PeriodRule(ExpressionRule):
         if self._at is None or self._latest is None:
             return False
         name: Any = attributes.get(self._latest)
-        publisher, place = row.places.get(key_of_values((name,)), ("", -1))
+        publisher, place = row.places.get(key_of_values((name,)), ("", -1))  # the default finds no reading
         held = row.held.get(publisher, {}).get(place)
         if held is None:
             return False

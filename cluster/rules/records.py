@@ -86,7 +86,7 @@ class RuleRecorder:
                 state.clocks[name] = _clock(data)
             elif kind == TIMELINE:
                 state.timelines[name] = _timeline(data)
-            elif part:
+            elif part:  # a log record of a ROW
                 steps.setdefault(name, []).extend(_steps(data))
             else:
                 state.rows[name] = _row(data)
@@ -94,11 +94,11 @@ class RuleRecorder:
             raise ValueError("a record of the fold is missing")
         self._running_rule.resume(state, steps)
         self._changes.rows.clear()
-        if state.format == FORMAT:
+        if state.format == FORMAT:  # for an older format, these stay marked as changed, so that they are written
             self._changes.clocks.clear()
             self._changes.timelines.clear()
             self._changes.waiting.clear()
-        self._large = {name: _LargeRow(0, part=1) for name in steps}
+        self._large = {name: _LargeRow(0, part=1) for name in steps}  # a nonzero part makes `take` delete the log
         self.drop_steps()  # the logged inputs depend on the limit in the old HEAD record
 
     def drop_steps(self) -> None:

@@ -47,10 +47,7 @@ class ReportRow(SavedRow, array_like=True, tag=17):
     reported: int = 0
     """The first period that has not been reported yet."""
     counters: dict[int, Number] = msgspec.field(default_factory=dict)
-    """The baseline for each `increase` aggregate: the counter's last value before the stored periods.
-
-    The index is the aggregate's position in the report.
-    """
+    """The baseline of each `increase`, by position in the report: the counter's last value before the stored panes."""
     readings: int = 0
     """With `every N readings`: the number of readings so far."""
     text_size: int = 0
@@ -68,9 +65,9 @@ class ReportRule(RuleType):
         self._length = length_of(parsed.every)
         self._calendar = None if isinstance(parsed.every, ReadingCount) else Calendar(parsed.every, parsed.timezone)
         self._reports_start = parsed.timezone is not None or isinstance(parsed.every, Months)
-        self._panes = length_of(parsed.within or parsed.every) // self._length
+        self._panes = length_of(parsed.within or parsed.every) // self._length  # periods per window
         memory = RowMemory(limit=limits.parts, context=context)
-        self._shown = [
+        self._shown = [  # (name, function, compiled operand) of each aggregate; `count()` has no operand
             (
                 one.name,
                 one.aggregate.function,
@@ -79,7 +76,7 @@ class ReportRule(RuleType):
             for one in parsed.show
         ]
         self._pane_size = PANE_SIZE + sum(one.size for one in self.new_pane())
-        self._texts = 2 * sum(function in ("first", "last") for _, function, _ in self._shown)
+        self._texts = 2 * sum(function in ("first", "last") for _, function, _ in self._shown)  # strings per pane
         self._has_counters = any(function == "increase" for _, function, _ in self._shown)
 
     def new(self, at_us: int) -> ReportRow:
@@ -91,8 +88,8 @@ class ReportRule(RuleType):
     def take(self, row: ReportRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Add a reading to the partial aggregates of its period."""
         calendar = self._calendar
-        own = row.readings // self._length if calendar is None else calendar.period(at_us)
-        period = max(own, row.reported)
+        reading_period = row.readings // self._length if calendar is None else calendar.period(at_us)
+        period = max(reading_period, row.reported)
         pane = row.panes.get(period)
         if pane is None:
             pane = row.panes[period] = self.new_pane()
@@ -106,7 +103,7 @@ class ReportRule(RuleType):
                 continue
             if isinstance(partial, Tally):
                 partial.add(value)
-            elif own == period:  # a counter's value from a reported period would look like a reset
+            elif reading_period == period:  # a counter's value from a reported period would look like a reset
                 partial.add(value, at_us)
                 if type(value) is str:
                     row.text_size = max(row.text_size, size_of_value(value) - size_of_value(0))
@@ -191,7 +188,6 @@ class ReportRule(RuleType):
         return f"it is counted, and the next report comes in {seconds_text(row.due_us - now_us)}"
 
     def size(self, row: ReportRow) -> int:
-        """Estimate the memory used by the key's state, in bytes."""
         pane_size = self._pane_size + row.text_size * self._texts
         return ROW_SIZE + (500 if row.counters else 280) + pane_size * len(row.panes)
 

@@ -63,12 +63,13 @@ class SavedRow(msgspec.Struct, array_like=True):
     """The time of the key's latest reading or timer. It never decreases."""
     due_us: int = NEVER
     """The time of the key's next timer."""
-    size: int = 0
+    size: int = 0  # the bytes that are charged to the budget for this row
 
 
 ROW_SIZE = 380
 ARRIVAL_SIZE = 200
 """Estimated memory overhead in bytes of a key's state, and of a stored reading without its payload."""
+LARGE_DIVISOR = 128  # a client is *large* if it holds more than 1/128 of the parent budget
 BYTES_SETTING = "folding.client_bytes or folding.bytes"
 
 
@@ -77,7 +78,7 @@ def size_of(arrival: RuleInput | None) -> int:
 
 
 class RuleLimits(msgspec.Struct, frozen=True):
-    keys: int = 10_000
+    keys: int = 10_000  # the maximum number of keys in one rule
     parts: int = 10_000
     """Maximum number of items in a rule's ranking (`top`), exact window or buffer of readings."""
     forget_us: int = 7 * 86_400 * 1_000_000
@@ -96,7 +97,7 @@ class RuleBudget:
         self.has_refused = False
         """In a parent: whether a rule, key or state was refused or discarded since the flag was last reset."""
         self._max_keys, self._max_size, self._parent, self._user = max_keys, max_size, parent, user
-        self._by_user: dict[str, int] = {}
+        self._by_user: dict[str, int] = {}  # in a parent: the bytes that each user holds
         self._large = 0  # the bytes of large clients: this budget's own, or in a parent the sum of its children's
 
     def resize(self, max_keys: int, max_size: int) -> None:
@@ -108,7 +109,7 @@ class RuleBudget:
         self.size += size
         if (parent := self._parent) is not None:
             parent.add(keys, size)
-            large = self.size if self.size > parent._max_size // 128 else 0
+            large = self.size if self.size > parent._max_size // LARGE_DIVISOR else 0
             parent._large, self._large = parent._large + large - self._large, large
             if self._user and (held := parent._by_user.pop(self._user, 0) + size):
                 parent._by_user[self._user] = held
@@ -151,7 +152,7 @@ class RuleBudget:
         if parent is None:
             return size / self._max_size
         eighths = 8 * (parent.size + extra) / parent._max_size
-        is_large = size > parent._max_size // 128
+        is_large = size > parent._max_size // LARGE_DIVISOR
         # What large clients hold beyond their seven eighths comes from the users' reserve, not from the last eighth.
         shared = eighths / 7 if is_large else eighths - max(8 * parent._large / parent._max_size, 7)
         own = size / self._max_size
@@ -159,8 +160,8 @@ class RuleBudget:
 
     def _share_fill(self, parent: RuleBudget, extra: int) -> float:
         held = parent._by_user.get(self._user, 0)
-        most = share(with_reserve(parent._max_size), parent.size - held)
-        return (held + extra) / most if self._user and most > 0 else inf
+        allowed = share(with_reserve(parent._max_size), parent.size - held)
+        return (held + extra) / allowed if self._user and allowed > 0 else inf
 
 
 def seconds_text(microseconds: int) -> str:

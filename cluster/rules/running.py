@@ -56,7 +56,7 @@ TIMER_SLACK = 64
 """A rule's timer heap is rebuilt, to drop stale entries, when its size exceeds 4 * scheduled keys + this number."""
 EVICTION_PAUSE_US = 60_000_000
 """The longest time between two batches of silent keys that are evicted."""
-ONE_KEY = key_of_values(())
+ONE_KEY = key_of_values(())  # the key of all readings if the rule does not group them
 
 
 class RunningRule:
@@ -106,10 +106,10 @@ class RunningRule:
         """The key of the most recent reading; None if that reading has no key."""
         self.buckets: int | None = None
         """The buckets whose keys this part of a divided condition processes; None for all keys."""
-        self.is_space_short: Callable[[], bool] = bool
+        self.is_space_short: Callable[[], bool] = bool  # `bool()` is False
         """Returns whether half of a limit outside the rule's budget is used, such as that on retained results."""
         self._reset()
-        self._sweep_us = since_us + self.limits.forget_us
+        self._sweep_us = since_us + self.limits.forget_us  # when to look for idle keys next
         for key in parsed.expected_keys():
             row = self._rule.new(since_us)
             self._rule.expect(row)
@@ -286,7 +286,7 @@ class RunningRule:
         while self._waiting and self._waiting[0][0] <= clock_us:
             results += self._next_waiting()
         results += self._fire(clock_us, most)
-        if self._timers and self.gateways is None:
+        if self._timers and self.gateways is None:  # if `most` has left timers unfired, the clock stops at the next
             clock_us = min(clock_us, max(self._timers[0][0], self.clock_us))
         self.clock_us = clock_us
         if clock_us >= self._sweep_us:
@@ -345,6 +345,8 @@ class RunningRule:
             for key, row in self.rows.items():
                 if key not in self.timelines and self._rule.postpone_silence(row, grace_us):
                     self.table.rewrite(key)
+        # There are three ways to exclude it. With `at`, or if the clock went back, it counts as a step of the clock.
+        # For an alarm on absence, rule time stands still. Otherwise time goes on, and each deadline is postponed.
         if self._event_time is not None or length_us < 0:
             self.step(length_us)
             self.clock_us = min(self.clock_us, end_us - self._skew_us)
@@ -418,12 +420,12 @@ class RunningRule:
             if self._scheduled.get(key) != due_us:
                 continue
             missing = 0 if self.gateways is None else self.gateways.close(due_us, until_us)
-            if missing is None:
+            if missing is None:  # the period stays open for a gateway's backlog; otherwise this counts gateways
                 heappush(self._timers, (due_us, key))
                 break
             del self._scheduled[key]
             most -= 1
-            if self._due_of(key) <= due_us:
+            if self._due_of(key) <= due_us:  # `_schedule` leaves the heap alone when a timer is postponed
                 results += self._fire_key(key, due_us)
                 if missing:
                     results[-1].values = {**(results[-1].values or {}), "missing_gateways": missing}
@@ -450,7 +452,7 @@ class RunningRule:
             results = self._forwarded.take(key, arrival, attributes, at_us, self.clock_us, self._skew_us)
             self._schedule(key)
             return results
-        fire_until_us = -NEVER
+        fire_until_us = -NEVER  # the reading fires no timer
         if not self._rule.by_clock:
             row = self.rows.get(key)
             at_us = fire_until_us = at_us if row is None or at_us > row.time_us else row.time_us
@@ -502,7 +504,7 @@ class RunningRule:
                 continue
             retention_us = 0 if row is None else self._rule.retention_us(row)
             if row is not None and self.parsed.silent is not None and self._rule.current(row):
-                if self._per is not None and not idle_us < retention_us < NEVER:
+                if self._per is not None and not idle_us < retention_us < NEVER:  # no window still has values
                     self._long_silent.append((key, row.time_us))
                 continue
             if retention_us == NEVER and self._per is not None and self.table.is_half_full:
@@ -519,7 +521,7 @@ class RunningRule:
         while self._long_silent and len(results) < most and (self.table.is_half_full or self.is_space_short()):
             key, time_us = self._long_silent.pop()
             row = self.rows.get(key)
-            if row is not None and row.time_us == time_us and self._due_of(key) == NEVER:
+            if row is not None and row.time_us == time_us and self._due_of(key) == NEVER:  # still silent
                 at_us = self._time_of(key, self.clock_us)
                 ends = [eviction_of(one, at_us) for one in self._rule.current(row)]
                 if self._rule.retention_us(row) == NEVER:
@@ -543,17 +545,17 @@ class RunningRule:
         The rule deletes each key that has all these values. In a key that combines devices, the rule removes the device
         from the ranking or from `how_many`. A later reading of the device creates new state.
         """
-        wanted = {name: key_of_values((value,)) for name, value in device.items()}
+        device_values = {name: key_of_values((value,)) for name, value in device.items()}
         results: list[RuleResult] = []
-        gone = set()
+        deleted = set()
         for key in self._keys():
-            own = {} if self._per is None else self._per.named_values(key)
-            if any(own.get(name, value) != value for name, value in wanted.items()):
+            key_parts = {} if self._per is None else self._per.named_values(key)
+            if any(key_parts.get(name, value) != value for name, value in device_values.items()):
                 continue
-            row, rest = self.rows.get(key), {name: value for name, value in device.items() if name not in own}
+            row, rest = self.rows.get(key), {name: value for name, value in device.items() if name not in key_parts}
             at_us = max(self._time_of(key, now_us - self._skew_us), -NEVER if row is None else row.time_us)
-            if not rest:
-                gone.add(key)
+            if not rest:  # the key alone identifies the device
+                deleted.add(key)
                 ends = [RuleResult("retired", at_us, values={**device, "state": one}) for one in states_of(self.parsed)]
                 results += self._results_of(key, ends)
                 self._remove(key)
@@ -563,7 +565,7 @@ class RunningRule:
                 if key not in self.rows:
                     self._forwarded.remove(key)
                 self._schedule(key)
-        self._discard_buffered(gone)
+        self._discard_buffered(deleted)
         return self._numbered(results)
 
     def _keys(self) -> dict[Key, None]:
@@ -675,7 +677,7 @@ class RunningRule:
         self._skew_us = self._former_skew_us = state.skew_us
         keys = dict.fromkeys(state.rows)
         for key, row in state.rows.items():
-            row.size = 0
+            row.size = 0  # so that `keep` charges its whole size
             self.table.keep(key, row)
         for key in filter(self.rows.__contains__, state.timelines):
             self._forwarded.put(key, state.timelines[key])

@@ -22,26 +22,27 @@ latest outage, format 3 no timelines, and format 4 no gateways.
 
 
 class SavedRuleState(msgspec.Struct, array_like=True):
+    """A `RunningRule` as it is stored. Fields are stored by position, so a new one goes last and needs a default."""
+
     format: int
-    query: str
-    told: int
-    """Number of results emitted so far."""
-    clock_us: int
-    is_full: bool
-    rows: dict[Key, AnyRow]
-    waiting: list[tuple[int, RuleInput]]
+    query: str  # the rule's canonical text; only the same rule may load this state
+    told: int  # the number of results emitted so far
+    clock_us: int  # the rule time (see `running.py`) up to which all timers have fired
+    is_full: bool  # whether the rule is refusing new keys, and has reported that
+    rows: dict[Key, AnyRow]  # the state of each key
+    waiting: list[tuple[int, RuleInput]]  # (timestamp, reading) of the readings in the reorder buffer
     pause: tuple[int, int] = (0, 0)
     """Start and end of the latest outage, during which no reading could reach the rule; see `RunningRule.pause`."""
-    parts: int = 0
+    parts: int = 0  # the `RuleLimits.parts` under which inputs were logged, and must be replayed
     skew_us: int = 0
     """Wall-clock time minus rule time."""
     clocks: dict[Key, KeyClock] = {}
     """The event time of each key, for a rule with `at`."""
     earlier_pauses: list[tuple[int, int]] = []
-    """The outages before `pause`, oldest first."""
+    """The earlier outages, oldest first. `outages` combines the two fields."""
     timelines: dict[Key, Timeline] = {}
     """The keys with forwarded readings, for a rule without `at`."""
-    gateways: dict[str, GatewayProgress] = {}
+    gateways: dict[str, GatewayProgress] = {}  # the gateways that a report waits for, by name; see `gateways.py`
     closed_us: int = 0
     """For a report that waits for these gateways: the end of the latest period that was reported."""
 
@@ -53,18 +54,18 @@ class SavedRuleState(msgspec.Struct, array_like=True):
 decode_state = msgspec.msgpack.Decoder(SavedRuleState).decode
 
 
-def replay_steps(rule: RuleType, outages: Outages, found: SavedRuleState, steps: Mapping[Key, list[RowStep]]) -> None:
+def replay_steps(rule: RuleType, outages: Outages, state: SavedRuleState, steps: Mapping[Key, list[RowStep]]) -> None:
     """Rebuild the keys' state by replaying their logged readings and timers.
 
     `rule` must have the limits that applied originally. The results were already emitted, and are dropped.
     """
     try:
-        for key, taken in steps.items():
-            row = found.rows[key]
-            rule.set_outages(NO_OUTAGES if key in found.timelines else outages)
-            for at_us, arrival in taken:
+        for key, key_steps in steps.items():
+            row = state.rows[key]
+            rule.set_outages(NO_OUTAGES if key in state.timelines else outages)
+            for at_us, arrival in key_steps:
                 row.time_us = max(row.time_us, at_us)
-                if arrival is None:
+                if arrival is None:  # a timer
                     rule.fire(row, at_us)
                 else:
                     rule.take(row, arrival, decode_attributes(arrival.payload), at_us)

@@ -2,6 +2,7 @@
 
 Such a message often has its device's key, so a filter like `exists station` matches it by accident. The alarm uses it
 only if the subscription asks for it: `when` by reading one of its attributes, and `silent` by naming its side topic.
+A *side topic* is one on which a device sends or receives such messages.
 """
 
 from __future__ import annotations
@@ -33,9 +34,11 @@ class SideMessages:
     def __init__(self, parsed: ParsedRule) -> None:
         keys = key_needs(parsed)
         self._needs = {name: kinds for name, kinds in value_needs(parsed).items() if name not in keys}
+        # An alarm that reads no attribute, such as `count(1m) > 5`, counts every message.
         self._counts_all = parsed.when is not None and not self._needs and not alarms_on_absence(parsed)
+        # How long a key may send nothing before the rule reports it; 0 if the rule does not detect absence.
         self._timeout_us = parsed.silent or ((reach_us(parsed) or FIRST_READING_US) if alarms_on_absence(parsed) else 0)
-        self._first_seen_us: dict[Key, int] = {}
+        self._first_seen_us: dict[Key, int] = {}  # the first heartbeat of keys that have had no reading, oldest first
         self.set_filter("true")
 
     def set_filter(self, filter: str) -> None:

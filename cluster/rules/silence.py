@@ -22,16 +22,16 @@ class SilenceRow(SavedRow, array_like=True, tag=11):
     heard_us: int = 0
     """The time of the key's latest reading or, before the first one, the time when watching started."""
     is_silent: bool = False
-    is_expected: bool = False
-    newest: RuleInput | None = None
+    is_expected: bool = False  # whether `expect` lists the key
+    newest: RuleInput | None = None  # the key's latest reading
 
 
 def eviction_of(silent: RuleResult, at_us: int) -> RuleResult:
     """Return the result that ends an evicted key's silence. It repeats the attributes, to reach the same filters."""
-    own = {} if silent.arrival is None else msgspec.msgpack.decode(silent.arrival.payload)
-    take_content(own)
+    attributes = {} if silent.arrival is None else msgspec.msgpack.decode(silent.arrival.payload)
+    take_content(attributes)
     added = {"state": "silent", NOTE_ATTRIBUTE: "the device was silent for a long time, and new ones need the space"}
-    return RuleResult("retired", at_us, values=added | own | added)
+    return RuleResult("retired", at_us, values=added | attributes | added)  # `added` comes first and also wins
 
 
 class SilenceRule(RuleType):
@@ -67,7 +67,6 @@ class SilenceRule(RuleType):
         return True
 
     def fire(self, row: SilenceRow, at_us: int) -> list[RuleResult]:
-        """Mark the key as silent, and emit "silent"."""
         row.is_silent, row.due_us = True, NEVER
         return [RuleResult("silent", at_us, row.newest, since_us=row.heard_us)]
 
@@ -176,7 +175,6 @@ class WatchedConditionRule(RuleType):
         self.outages = self.condition.outages = self.silence.outages = outages
 
     def postpone(self, row: WatchedRow, by_us: int) -> bool:
-        """Postpone the deadlines of both the condition and the silence detector."""
         moved = self.condition.postpone(row.condition, by_us) | self.silence.postpone(row.silence, by_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return moved

@@ -62,7 +62,7 @@ def value_text(name: str, attributes: Mapping[str, Any]) -> str:
 def clears_retained(attributes: Mapping[str, Any]) -> bool:
     """Return whether a publication is the empty retained MQTT message that deletes a topic's retained message."""
     text = attributes.get(CONTENT)
-    if type(text) is not str or (len(text) > 2 and not text.endswith("\n")):
+    if type(text) is not str or (len(text) > 2 and not text.endswith("\n")):  # it cannot be an empty payload
         return False
     content = take_content(dict(attributes))
     return content is not None and content.retain and not content.payload

@@ -35,9 +35,9 @@ from cluster.rules.windows import NEVER
 
 AnyRow = ConditionRow | SilenceRow | WatchedRow | TopRow | QuotaRow | PeriodRow | OnlyRow | ReportRow | RunningReportRow
 
-SUMMARY_FILL, BUFFER_FILL, LARGE_FILL, KEY_FILL = 1 / 2, 3 / 4, 7 / 8, 15 / 16
-LARGE_ROW_SIZE = 4096
-LONG_BUFFER = 16
+SUMMARY_FILL, BUFFER_FILL, LARGE_FILL, KEY_FILL = 1 / 2, 3 / 4, 7 / 8, 15 / 16  # see the table above
+LARGE_ROW_SIZE = 4096  # bytes
+LONG_BUFFER = 16  # readings
 SMALL_ROW_SIZE, SMALL_GROWTH = 1024, 32
 """A key's state of up to SMALL_ROW_SIZE bytes may always grow by SMALL_GROWTH bytes, even if memory is short.
 
@@ -106,39 +106,39 @@ class RowTable:
         self, key: Key, at_us: int, arrival: RuleInput, attributes: dict[str, Any], *, is_late: bool, fire_until_us: int
     ) -> list[RuleResult]:
         """Fire the key's timers up to `fire_until_us`, apply a reading at `at_us`, and return the results."""
-        known = self.rows.get(key)
-        row: AnyRow = known if known is not None else self.rule.new(at_us)
-        before: list[RuleResult] = []
+        stored = self.rows.get(key)
+        row: AnyRow = stored if stored is not None else self.rule.new(at_us)
+        timer_results: list[RuleResult] = []
         while row.due_us <= fire_until_us:
-            before += self._fire(key, row)
+            timer_results += self._fire(key, row)
         row.time_us = max(row.time_us, at_us)
         try:
             results = self.rule.take(row, arrival, attributes, at_us)
         except RefusedError as error:
             if not self._is_keyed:
                 raise
-            return before + self._discard(key, at_us, f"folding.parts ({error.reason})")
-        for one in results:
-            one.late = is_late
+            return timer_results + self._discard(key, at_us, f"folding.parts ({error.reason})")
+        for result in results:
+            result.late = is_late
         self.keyed(key, results)
         is_empty = self.rule.is_empty(row)
-        if known is None and not is_empty and (setting := self._limit_on_new_keys()):
+        if stored is None and not is_empty and (setting := self._limit_on_new_keys()):
             if self.is_full:
                 self._losses.setdefault(KEYS_IGNORED, (arrival.time_us, 0))  # it was reported before a restart
             results = self._report(key, arrival, at_us, KEYS_IGNORED, setting, at_once=not self.is_full)
             self.is_full = True
             self.skips.add("full", REASONS["full"])
-        elif known is None and not is_empty:
+        elif stored is None and not is_empty:
             self.is_full = self._has_discarded = False
             self.keep(key, row)
-        elif known is not None and is_empty:
+        elif stored is not None and is_empty:
             self.remove(key)
-        elif known is not None:
+        elif stored is not None:
             if self.changes is not None:
                 self.changes.step(key, at_us, arrival)
             if self._update_size(key, row) and self.budget.fill >= SUMMARY_FILL:
                 results += self._shrink(key, row, arrival, at_us)
-        return before + results if before else results
+        return timer_results + results if timer_results else results
 
     def _limit_on_new_keys(self) -> str:
         """Return the name of the setting that forbids a new key, or "" if there is space for one."""
@@ -169,7 +169,7 @@ class RowTable:
         self._record_refusal(BYTES_SETTING)
         results += self.keyed(key, self.rule.shed(row, at_us))
         self.changed(key)
-        if key in self.rows and row.size >= size:
+        if key in self.rows and row.size >= size:  # shedding freed nothing
             self._has_discarded = True
             results += self._discard(key, at_us, BYTES_SETTING)
         return results

@@ -42,12 +42,9 @@ Place = tuple[Number, int]
 """A reading's sort key in the ranking: (score, negated arrival number). The lowest ranks first."""
 RANKING_SIZE, CANDIDATE_SIZE, NAME_SIZE = 500, 280, 200
 """Estimated memory in bytes of an empty ranking, of a candidate without its reading, and of a candidate's name."""
-PRUNE_SLACK = 4
+PRUNE_SLACK = 4  # extra candidates that are allowed before pruning, so that a small ranking is not pruned too often
 TRIMMED = 8
-"""When a ranking is full, 1/TRIMMED of its readings are discarded.
-
-That leaves space, so that it is not full again at the next reading.
-"""
+"""When a ranking is full, 1/TRIMMED of its readings are discarded, so that the next reading does not fill it again."""
 
 
 class Candidate(msgspec.Struct, array_like=True, gc=False):
@@ -58,10 +55,7 @@ class Candidate(msgspec.Struct, array_like=True, gc=False):
     time_us: int
     arrival: RuleInput
     given: bool = False
-    """Whether the reading has been emitted.
-
-    For a rule with the `latest` option, whether the reading is currently in the top k.
-    """
+    """Whether the reading has been emitted or, with `latest`, whether it is currently in the top k."""
     number: int = 0
     """The reading's position among the key's readings, from 1."""
     name: Key = b""
@@ -84,7 +78,7 @@ class TopRow(SavedRow, array_like=True, tag=13):
 
     That format stored them best first and without numbers.
     """
-    bytes: int = 0
+    bytes: int = 0  # the estimated memory of the candidates
     candidates: dict[int, Candidate] = msgspec.field(default_factory=dict)
     """The candidates by number, oldest first."""
     ranking: list[Place] = msgspec.field(default_factory=list)
@@ -141,7 +135,7 @@ class TopRow(SavedRow, array_like=True, tag=13):
         self.bytes -= one.size
         numbers = self.names.get(one.name)
         if numbers is not None and numbers[0] != one.number:
-            numbers.pop()
+            numbers.pop()  # it is the newest of its name, which is not ranked
             return
         del self.ranking[bisect_left(self.ranking, one.place)]
         if numbers is not None:
@@ -152,7 +146,7 @@ class TopRow(SavedRow, array_like=True, tag=13):
                 del self.names[one.name]
 
     def at_index(self, index: int) -> Candidate:
-        return self.candidates[-self.ranking[index][1]]
+        return self.candidates[-self.ranking[index][1]]  # a `Place` ends with the negated number
 
 
 class TopRule(RuleType):
@@ -259,7 +253,7 @@ class TopRule(RuleType):
             if one.given and (new is None or one.name != new.name):
                 gone.append(one)
             elif one.given and new is not None and bisect_left(row.ranking, new.place) >= self._top:
-                gone.append(new)
+                gone.append(new)  # it replaced a reading in the top k, but ranks lower
         if len(row.ranking) > self._top and (displaced := row.at_index(self._top)).given:
             displaced.given = False
             gone.append(displaced)
@@ -281,25 +275,22 @@ class TopRule(RuleType):
         return self._trim(row, at_us, "folding.parts")
 
     def _prune(self, row: TopRow) -> None:
-        """Drop the readings that can never reach the top k.
-
-        These are the candidates outranked by k newer ones with different names.
-        """
+        """Drop the readings that can never reach the top k, because k newer ones with different names outrank them."""
         if not self._is_latest:
             best: list[tuple[Number, Key | int]] = []  # the k best names among the newer candidates, with their scores
             scores: dict[Key | int, Number] = {}
             kept = []
-            for one in reversed(row.candidates.values()):
-                if len(best) == self._top and best[-1][0] <= one.score:
+            for candidate in reversed(row.candidates.values()):
+                if len(best) == self._top and best[-1][0] <= candidate.score:
                     continue
-                kept.append(one)
-                name = one.name or one.number
+                kept.append(candidate)
+                name = candidate.name or candidate.number
                 if name in scores:
                     del best[bisect_left(best, (scores[name], name))]
                 elif len(best) == self._top:
                     del scores[best.pop()[1]]
-                insort(best, (one.score, name))
-                scores[name] = one.score
+                insort(best, (candidate.score, name))
+                scores[name] = candidate.score
             if len(kept) < len(row.candidates):
                 row.rebuild(reversed(kept))
         row.pruned_to = len(row.candidates)

@@ -19,6 +19,7 @@ from cluster.rules.running import RunningRule
 from cluster.rules.windows import NEVER
 
 PUBLISHER = "file"
+FAR_FUTURE_US = NEVER // 2  # after the end of every period, but before NEVER, which marks a timer as unset
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -44,10 +45,7 @@ class Trial:
         It is used only for a rule with `at`, and is measured by the keys' clocks regardless of their offsets.
         """
         self._latest: dict[Key, tuple[int, int]] = {}
-        """For each key: (its newest timestamp, the recording's elapsed time at that reading).
-
-        It is used only for a rule with `at`.
-        """
+        """With `at`, for each key: (its newest timestamp, the recording's elapsed time at that reading)."""
 
     def wait_until(self, time_us: int) -> list[RuleResult]:
         """Advance the simulated clock to `time_us`, and return the results that become due.
@@ -77,7 +75,7 @@ class Trial:
         if running_rule.parsed.at is None:
             for name in running_rule.gateways.known if running_rule.gateways else ():
                 running_rule.confirm(name, NEVER)
-            return running_rule.finish(NEVER // 2 if has_periods else self._now_us)
+            return running_rule.finish(FAR_FUTURE_US if has_periods else self._now_us)
         last_us = max((newest_us for newest_us, _ in self._latest.values()), default=0)
         results: list[RuleResult] = []
         for key, clock in list(running_rule.clocks.items()):
@@ -85,5 +83,5 @@ class Trial:
                 until_us = min(last_us, clock.newest_us + self._elapsed_us - self._latest[key][1])
             else:
                 until_us = clock.newest_us + self._elapsed_us  # listed in `expect`, or without a usable reading
-            results += running_rule.flush(key, NEVER // 2 if has_periods else max(until_us, clock.newest_us))
+            results += running_rule.flush(key, FAR_FUTURE_US if has_periods else max(until_us, clock.newest_us))
         return results

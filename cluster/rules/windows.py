@@ -73,7 +73,7 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1, gc=False):
         self.newer_total = combined(function, self.newer_total, value) if newer else value
         if type(value) is str:
             self.text_size = max(self.text_size, size_of_value(value))
-        counts = None if self.counts is None else self.counts[1]
+        counts = None if self.counts is None else self.counts[1]  # those of the newer stack
         count = counts[-1] + 1 if counts else 1
         while newer and function in _SUPERSEDED and combined(function, newer[-1], value) == value:
             del newer[-1], times[-1]
@@ -99,7 +99,7 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1, gc=False):
             return False
         older, older_times, newer, newer_times = self.older, self.older_times, self.newer, self.newer_times
         self.older, self.older_times, self.newer, self.newer_times, self.counts = [], [], [], [], ([], [])
-        counts = self.counts[0]
+        counts = self.counts[0]  # those of the older stack
         for count, (time_us, total) in enumerate(zip(older_times, older, strict=True), 1):
             if counts and _bucket(self.older_times[-1], length) == _bucket(time_us, length):
                 self.older[-1], counts[-1] = total, count
@@ -130,6 +130,7 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1, gc=False):
                 return
 
     def _turn(self, function: str) -> None:
+        """Reverse the newer stack into the empty older one."""
         total: Scalar | None = None
         for value in reversed(self.newer):
             total = value if total is None else combined(function, value, total)
@@ -351,9 +352,10 @@ class Endpoints(msgspec.Struct, array_like=True, tag=7, gc=False):
         if other.last_us <= self.first_us:
             increase = other.increase + counter_step(other.last, self.first) + self.increase
         else:
+            # An increase exceeds `last - first` by what the counter had reached before its resets.
             before_resets = max(one.increase - _difference(one.first, one.last) for one in (self, other))
             increase = max(_difference(first.first, last.last) + before_resets, counter_step(first.first, last.last))
-        self.increase = combined("sum", increase, 0)
+        self.increase = combined("sum", increase, 0)  # this turns an integer beyond 64 bits into a float
         self.first_us, self.first, self.last_us, self.last = first.first_us, first.first, last.last_us, last.last
 
     def result(self, function: str) -> Scalar | None:

@@ -22,10 +22,10 @@ def number(name: str | Column) -> Column:
 
 def text(name: str | Column) -> Column:
     """Return a text or numeric attribute as a string column. Whole floats have no decimal point: 28.0 is "28"."""
-    part = F.col("numbers")[name]
-    whole = F.when((part == F.rint(part)) & (F.abs(part) < 2.0**53), part.cast("bigint").cast("string"))
-    found = F.coalesce(F.col("strings")[name], F.col("integers")[name].cast("string"), whole, part.cast("string"))
-    return _named(found, name)
+    double = F.col("numbers")[name]
+    whole = F.when((double == F.rint(double)) & (F.abs(double) < 2.0**53), double.cast("bigint").cast("string"))
+    as_text = F.coalesce(F.col("strings")[name], F.col("integers")[name].cast("string"), whole, double.cast("string"))
+    return _named(as_text, name)
 
 
 def flag(name: str | Column) -> Column:

@@ -31,7 +31,7 @@ from cluster.wire.content import BINARY, CONTENT, PROPERTIES
 from cluster.wire.results import PER_SEPARATOR
 
 _log = logging.getLogger(__name__)
-_tried: WeakKeyDictionary[SparkSession, bool] = WeakKeyDictionary()
+_tried: WeakKeyDictionary[SparkSession, bool] = WeakKeyDictionary()  # the cached results of `_runs_source`
 
 
 def options(columns: Sequence[str] | None, filter: str | None) -> dict[str, str]:
@@ -60,11 +60,11 @@ def read(
         SparkError: An option is invalid, or rows were lost to corruption.
         OutputError: There is no log, or a manifest is corrupt.
     """
-    given = {**(more or {}), **options(columns, filter)}
-    checked = read_options(given | {"path": str(path)})
+    source_options = {**(more or {}), **options(columns, filter)}
+    checked = read_options(source_options | {"path": str(path)})
     names, log = spark_schema(checked.columns).names, open_sealed(checked.path)
-    for slot, there in log.slots().items():
-        check_lost(checked, log, slot, 0, there.next)
+    for slot, slot_state in log.slots().items():
+        check_lost(checked, log, slot, 0, slot_state.next)
     storage = SparkStorage(spark, log.disk)
     # The data source streams what Spark's own reader cannot reach, which is better than copying a whole log.
     if (native and not storage.uses_copies) or not _runs_source(spark):
@@ -77,7 +77,7 @@ def read(
                 raise
     # The JVM may have another working directory.
     place = str(log.disk.root.resolve()) if isinstance(log.disk, LocalDisk) else checked.path
-    return register(spark).read.format("kittiwake").options(**given).load(place)
+    return register(spark).read.format("kittiwake").options(**source_options).load(place)
 
 
 def _runs_source(spark: SparkSession) -> bool:

@@ -22,14 +22,14 @@ Position = dict[str, Any]
 LOG = "log"
 
 
-def starting(chosen: str | Offsets, there: Mapping[int, SlotRange]) -> Offsets:
+def starting(chosen: str | Offsets, slots: Mapping[int, SlotRange]) -> Offsets:
     """Return the offset in each log at which a new streaming query starts.
 
     If `chosen` gives explicit offsets, the logs that it omits start at their oldest row.
     """
     if chosen == "latest":
-        return {slot: one.next for slot, one in there.items()}
-    begin = {slot: one.first for slot, one in there.items()}
+        return {slot: one.next for slot, one in slots.items()}
+    begin = {slot: one.first for slot, one in slots.items()}
     if not isinstance(chosen, str):
         begin.update(chosen)
     return begin

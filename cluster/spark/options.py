@@ -52,15 +52,15 @@ def read_options(given: Mapping[str, str]) -> Options:
         raise SparkError("give the folder of the matched output: load(path), or option path")
     starting_offsets, starting_log = _starting(by_name.get("startingoffsets", "earliest"))
     return Options(
-        path,
-        _filter(by_name.get("filter")),
-        _columns(by_name.get("columns")),
-        starting_offsets,
-        _limit(by_name.get("maxoffsetspertrigger")),
-        _flag("failOnDataLoss", by_name.get("failondataloss", "true")),
-        _time_us("since", by_name.get("since")),
-        _time_us("until", by_name.get("until")),
-        starting_log,
+        path=path,
+        filter=_filter(by_name.get("filter")),
+        columns=_columns(by_name.get("columns")),
+        starting_offsets=starting_offsets,
+        max_offsets_per_trigger=_limit(by_name.get("maxoffsetspertrigger")),
+        fail_on_data_loss=_flag("failOnDataLoss", by_name.get("failondataloss", "true")),
+        since_us=_time_us("since", by_name.get("since")),
+        until_us=_time_us("until", by_name.get("until")),
+        starting_log=starting_log,
     )
 
 
@@ -85,18 +85,18 @@ def _columns(text: str | None) -> tuple[str, ...] | None:
 def _starting(text: str) -> tuple[str | Offsets, str | None]:
     if text.lower() in ("earliest", "latest"):
         return text.lower(), None
-    wanted = 'option startingOffsets takes earliest, latest or JSON like {"0": 1200}: the next offset by slot'
+    usage = 'option startingOffsets takes earliest, latest or JSON like {"0": 1200}: the next offset by slot'
     try:
-        found = json.loads(text)
+        offsets = json.loads(text)
     except ValueError:
-        raise SparkError(f"{wanted}; not {text!r}") from None
-    if not isinstance(found, dict):
-        raise SparkError(f"{wanted}; not {text!r}")
-    log_id = found.pop(LOG) if isinstance(found.get(LOG), str) else None  # as in a query's reported offsets
-    for slot, offset in found.items():
+        raise SparkError(f"{usage}; not {text!r}") from None
+    if not isinstance(offsets, dict):
+        raise SparkError(f"{usage}; not {text!r}")
+    log_id = offsets.pop(LOG) if isinstance(offsets.get(LOG), str) else None  # as in a query's reported offsets
+    for slot, offset in offsets.items():
         if not slot.isdecimal() or type(offset) is not int or offset < 0:
-            raise SparkError(f"{wanted}; not {slot!r}: {offset!r}")
-    return {int(slot): offset for slot, offset in found.items()}, log_id
+            raise SparkError(f"{usage}; not {slot!r}: {offset!r}")
+    return {int(slot): offset for slot, offset in offsets.items()}, log_id
 
 
 def _time_us(name: str, text: str | None) -> int | None:

@@ -31,17 +31,17 @@ def inside(predicate: GeoPredicate, rows: DataFrame) -> Column:
     y, x = number(F.lit(predicate.latitude)), number(F.lit(predicate.longitude))
     is_place = y.between(-90, 90) & x.between(-180, 180)
     if isinstance(predicate, WithinBox):
-        found = _in_box(predicate, y, x)
+        contains = _in_box(predicate, y, x)
     else:
-        found, is_close = (
+        contains, is_close = (
             _in_circle(predicate, y, x) if isinstance(predicate, NearPoint) else _in_area(predicate.area, y, x)
         )
         position = F.array(y, x)
         close = [row[0] for row in rows.where(is_place & is_close).select(position).distinct().collect()]
         if close:
             accepted = [one for one in close if is_inside(predicate, *one)]
-            found = F.when(is_close, F.array_contains(_constant(accepted, 2), position)).otherwise(found)
-    return F.when(y.isNotNull() & x.isNotNull() & ~F.isnan(y) & ~F.isnan(x), is_place & found)
+            contains = F.when(is_close, F.array_contains(_constant(accepted, 2), position)).otherwise(contains)
+    return F.when(y.isNotNull() & x.isNotNull() & ~F.isnan(y) & ~F.isnan(x), is_place & contains)
 
 
 def _constant(doubles: object, depth: int) -> Column:

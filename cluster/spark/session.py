@@ -38,7 +38,7 @@ SOURCE_SINCE = (4, 2)
 """The first Spark release whose Python data sources can limit a micro-batch."""
 QUERY_SETTINGS = {"spark.sql.session.timeZone": "UTC", "spark.sql.parquet.outputTimestampType": "TIMESTAMP_MICROS"}
 
-TASK_HEAP_BYTES = 128 * 2**20
+TASK_HEAP_BYTES = 128 * 2**20  # the heap that each parallel task needs
 FEW_ROWS = 300_000
 SETTINGS_FOR_FEW = {
     JAVA_OPTIONS: "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC",
@@ -65,16 +65,16 @@ def session(app: str, *, master: str | None = None, java: str | None = None, **c
     Raises:
         SparkError: No usable Java runtime was found, or Spark Connect's client is not installed.
     """
-    given = {name: _text(value) for name, value in conf.items()}
+    settings = {name: _text(value) for name, value in conf.items()}
     spark = SparkSession.getActiveSession()
     if spark is None:
-        master = master or given.pop("spark.remote", None) or given.get("spark.master")
+        master = master or settings.pop("spark.remote", None) or settings.get("spark.master")
         remote = master if master else os.environ.get("SPARK_REMOTE")
         if remote and remote.startswith("sc://"):
-            spark, given = _connect(app, remote), QUERY_SETTINGS | given
+            spark, settings = _connect(app, remote), QUERY_SETTINGS | settings
         else:
-            spark, given = _start(app, master, java, given), {}
-    for name, value in given.items():
+            spark, settings = _start(app, master, java, settings), {}
+    for name, value in settings.items():
         if spark.conf.isModifiable(name):
             spark.conf.set(name, value)
     return register(spark) if has_source(spark) else spark
@@ -138,11 +138,11 @@ def _start(app: str, master: str | None, java: str | None, given: dict[str, str]
             heap = submitted.get("spark.driver.memory", heap)
             settings = {name: value for name, value in QUERY_SETTINGS.items() if not submitted.contains(name)} | given
         else:
-            found = find_java(java)
+            runtime = find_java(java)
             master = master or _configured_master() or "local"
             settings = _defaults(master) | given
-            settings[JAVA_OPTIONS] = " ".join([*_java_options(found), given.get(JAVA_OPTIONS, "")]).strip()
-            home = starting.enter_context(java_home(found))
+            settings[JAVA_OPTIONS] = " ".join([*_java_options(runtime), given.get(JAVA_OPTIONS, "")]).strip()
+            home = starting.enter_context(java_home(runtime))
             starting.enter_context(_variables(_launch_environment(home, master)))
         if master is not None:  # for Spark, `local` means a single core
             settings["spark.master"] = (
@@ -180,7 +180,7 @@ def _is_on_this_machine(master: str) -> bool:
 
 def _defaults(master: str) -> dict[str, str]:
     settings = QUERY_SETTINGS | {
-        "spark.driver.memory": "1g" if usable_memory()[0] >= 3 << 29 else "512m",
+        "spark.driver.memory": "1g" if usable_memory()[0] >= 3 << 29 else "512m",  # the threshold is 1.5 GiB
         "spark.ui.enabled": "false",
         "spark.ui.showConsoleProgress": "false",
         "spark.sql.execution.arrow.pyspark.enabled": "true",

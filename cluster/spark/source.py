@@ -95,7 +95,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         self._options = options
         self._schema = arrow_schema(schema)
         self._log: Log | None = None
-        self._target: offsets.Offsets | None = None
+        self._target: offsets.Offsets | None = None  # where a query with the `availableNow` trigger stops
 
     def __getstate__(self) -> dict[str, Any]:
         """Exclude the open log from pickling, because workers open their own."""
@@ -128,9 +128,9 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
             }
         if not self._options.fail_on_data_loss:
             # Skip rows deleted by retention, so that they do not count towards the read limit.
-            there = log.slots()
-            begin = {slot: max(begin.get(slot, 0), one.first) for slot, one in there.items()} | {
-                slot: offset for slot, offset in begin.items() if slot not in there
+            slots = log.slots()
+            begin = {slot: max(begin.get(slot, 0), one.first) for slot, one in slots.items()} | {
+                slot: offset for slot, offset in begin.items() if slot not in slots
             }
         rows_max = limit.max_rows if isinstance(limit, ReadMaxRows) else None
         end = offsets.advance(begin, ends, rows_max)
@@ -150,19 +150,19 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
             first = begin.get(slot, 0)
             if first >= stop:
                 continue
-            there = log.slots().get(slot)
-            if there is None or there.next < stop:
+            available = log.slots().get(slot)
+            if available is None or available.next < stop:
                 raise SparkError(
                     f"slot {slot}: the checkpoint names offsets up to {stop}, and the log ends at "
-                    f"{0 if there is None else there.next}: the checkpoint belongs to another log"
+                    f"{0 if available is None else available.next}: the checkpoint belongs to another log"
                 )
-            if first < there.first:
-                gone(self._options, OffsetsGoneError(slot, first, there.first))
+            if first < available.first:
+                gone(self._options, OffsetsGoneError(slot, first, available.first))
             check_lost(self._options, log, slot, first, stop)
-            for one in log.segments(slot, first, stop):
-                inside = first <= one.first and one.last < stop
-                if in_period(self._options, one):
-                    pieces.append(Piece(one) if inside else Piece(one, first, stop))
+            for segment in log.segments(slot, first, stop):
+                inside = first <= segment.first and segment.last < stop
+                if in_period(self._options, segment):
+                    pieces.append(Piece(segment) if inside else Piece(segment, first, stop))
         return plan_partitions(pieces, whole_cores())
 
     def read(self, partition: InputPartition) -> Iterator[pa.RecordBatch]:

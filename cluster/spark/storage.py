@@ -240,17 +240,17 @@ def hadoop_settings(disk: S3Disk, *, is_shared: bool = False) -> dict[str, str]:
     Args:
         is_shared: Whether Spark's JVMs also serve other users' sessions.
     """
-    given = _connection(disk)
+    connection = _connection(disk)
     names = {"region": "endpoint.region"}
-    settings = {names.get(name, name.replace("_", ".")): value for name, value in given.items()}
+    settings = {names.get(name, name.replace("_", ".")): value for name, value in connection.items()}
     # Hadoop caches one client per bucket, which would give these keys to other sessions. Everywhere else the cache must
     # stay on, because Spark never closes the clients that it creates for each file, and they keep threads and memory.
-    if is_shared and "access_key" in given:
+    if is_shared and "access_key" in connection:
         settings["impl.disable.cache"] = "true"
-    if "endpoint" in given:
+    if "endpoint" in connection:
         settings["path.style.access"] = "true"
-    if "access_key" in given:
-        provider = "Temporary" if "session_token" in given else "Simple"
+    if "access_key" in connection:
+        provider = "Temporary" if "session_token" in connection else "Simple"
         settings["aws.credentials.provider"] = f"org.apache.hadoop.fs.s3a.{provider}AWSCredentialsProvider"
     return {f"fs.s3a.{name}": value for name, value in settings.items()}
 
@@ -261,9 +261,9 @@ def delta_location(disk: Disk, path: str) -> tuple[str, dict[str, str]]:
         return str(disk.root.resolve() / path), {}
     if not isinstance(disk, S3Disk):
         raise SparkError(f"{disk}: a Delta table must be in a folder or on S3")
-    given = _connection(disk)
+    connection = _connection(disk)
     names = {"access_key": "access_key_id", "secret_key": "secret_access_key", "endpoint": "endpoint_url"}
-    options = {f"aws_{names.get(name, name)}": value for name, value in given.items()}
-    if given.get("endpoint", "").startswith("http://"):
+    options = {f"aws_{names.get(name, name)}": value for name, value in connection.items()}
+    if connection.get("endpoint", "").startswith("http://"):
         options["aws_allow_http"] = "true"
     return f"s3://{disk.root}/{path}", options

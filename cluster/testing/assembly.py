@@ -77,8 +77,8 @@ class CoordinatorDisk:
     """An in-memory replacement for the coordinator's file."""
 
     def __init__(self) -> None:
-        self._memory: bytes | None = None
-        self._entries: dict[int, bytes] = {}
+        self._memory: bytes | None = None  # the encoded StoredState
+        self._entries: dict[int, bytes] = {}  # the encoded operations, by number
 
     def write(self, persist: Persist) -> None:
         self._memory = persist.memory
@@ -118,19 +118,16 @@ class Assembly:
         self.wall_us = wall_us
         """The wall clock for new connection points: a function that returns Unix microseconds, or 0 for no time."""
         self.coordinator = Coordinator(config, can_share=can_share)
-        self.roles: dict[Peer, SliceMember] = {}
+        self.roles: dict[Peer, SliceMember] = {}  # the running slices
         self.incarnations: dict[Peer, int] = {}
         self.lanes: dict[tuple[Peer, Peer], deque[Message]] = {}
         """The messages in flight by (sender, receiver), oldest first. Empty queues have no entry."""
         self.serving: set[Peer] = set()
         """The connection points that accept clients."""
         self.touched: set[Peer] = set()
-        """The simulated processes that need a `drain` call.
-
-        They have had an event, or asked to be called again, since their last one.
-        """
-        self._again: set[Peer] = set()
-        self._flushing: set[Peer] = set()
+        """The processes that need a `drain` call, because they have had an event or asked for another round."""
+        self._again: set[Peer] = set()  # the processes that have asked for another round (`Again`)
+        self._flushing: set[Peer] = set()  # the processes that wait for their outgoing lanes to empty (`Flush`)
         self._answers: deque[Status | Answer] = deque()  # replies to operators
         self._linked: dict[tuple[Peer, Peer], int] = {}  # (peer, other) -> the incarnation of other that it knows
         self._gone: set[tuple[Peer, Peer]] = set()  # (peer, other): peer has disconnected from other
@@ -365,7 +362,7 @@ class Assembly:
 
     def _disconnect(self, peer: Peer, other: Peer, incarnation: int) -> None:
         self._gone.add((peer, other))
-        if self._linked.get((peer, other), incarnation + 1) <= incarnation:
+        if self._linked.get((peer, other), incarnation + 1) <= incarnation:  # linked, and not to a later incarnation
             del self._linked[peer, other]
             self.lanes.pop((peer, other), None)
             self.lanes.pop((other, peer), None)

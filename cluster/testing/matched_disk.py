@@ -30,8 +30,8 @@ class SlotRows:
 
     rows: list[MatchedRow] = field(default_factory=list)
     """The rows written to this log. A row's index is its offset."""
-    names: dict[int, str] = field(default_factory=dict)
-    marks: WrittenMarks = field(default_factory=WrittenMarks)
+    names: dict[int, str] = field(default_factory=dict)  # the client ids, by client number
+    marks: WrittenMarks = field(default_factory=WrittenMarks)  # each publisher's last written sequence
     appended: int = 0
     """The serial number of the exit point's latest write to this log. It restarts with the exit point."""
     synced: int = 0
@@ -40,7 +40,7 @@ class SlotRows:
     """The serial number of the latest write that requested a sync."""
     full: bool = False
     """Set this to simulate a full disk."""
-    durable: int = 0
+    durable: int = 0  # the number of rows that have been synced
     stamps: list[int] = field(default_factory=list)
     """For each row, when it was written, in an order that all logs share."""
 
@@ -61,10 +61,7 @@ class SlotRows:
         self.marks.add(matched)
 
     def sync(self) -> int | None:
-        """Make all rows durable, and return the serial number of the last write.
-
-        Returns None if no write was waiting for a sync.
-        """
+        """Make all rows durable, and return the last write's serial number, or None if no write awaited a sync."""
         self.durable = len(self.rows)
         self.synced, waited = self.appended, self.wanted > self.synced
         return self.synced if waited else None

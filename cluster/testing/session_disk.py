@@ -1,7 +1,8 @@
 """An in-memory model of a connection point's session store, for single-process clusters.
 
 Writes are queued until the cluster's driver calls `sync`, and queued writes are lost in a crash. The tests of the real
-SQLite store (`actors/storage/session_store.py`) compare it with this model.
+SQLite store (`actors/storage/session_store.py`) compare it with this model. `connection_point/journal.py` describes
+each kind of write.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class SessionDisk:
     def __init__(self) -> None:
         self.dead_letters: list[bytes] = []
         self._sessions: dict[int, _Rows] = {}
-        self._took: dict[tuple[str, int], int] = {}
+        self._took: dict[tuple[str, int], int] = {}  # the watermarks: a sequence for each (publisher, instance)
         self._retained: dict[tuple[str, int, int], SaveRetained] = {}
         self._withdrawals: dict[SaveWithdrawal, None] = {}  # an ordered set, oldest first
         self._listening_us = 0
@@ -167,8 +168,8 @@ class SessionDisk:
             )
             for session, rows in sorted(self._sessions.items())
         ]
-        took = [SaveWatermark(*key, sequence) for key, sequence in self._took.items()]
+        watermarks = [SaveWatermark(*key, sequence) for key, sequence in self._took.items()]
         births = sorted(one for one in self._births.values() if one.record)
         return Recovered(
-            sessions, took, list(self._retained.values()), list(self._withdrawals), self._listening_us, births
+            sessions, watermarks, list(self._retained.values()), list(self._withdrawals), self._listening_us, births
         )

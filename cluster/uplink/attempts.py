@@ -16,7 +16,7 @@ from __future__ import annotations
 from cluster.helpers.failure_policy import FailurePolicy
 from cluster.uplink.ends import RETRY_S, Destination
 
-SOON_US = 10_000_000
+SOON_US = 10_000_000  # a connection that ends later than this after the last send counts as an outage
 IDLE_US, IDLE_AFTER_BREAKS = 1_000_000, 4
 
 
@@ -26,9 +26,9 @@ class Attempts:
     def __init__(self, destination: Destination, window: int, jitter: float) -> None:
         self._destination, self._window = destination, window
         self._policy = FailurePolicy(window, RETRY_S, lambda: jitter)
-        self._breaks = self._sent_us = 0
+        self._breaks = self._sent_us = 0  # consecutive ends that count against the items; the time of the last send
         self._opened_us: int | None = None
-        self._has_progressed = False
+        self._has_progressed = False  # whether the broker has accepted an item on this connection
 
     def space(self, in_flight: int, now_us: int) -> int:
         """Return how many more items may be sent on the open connection."""

@@ -34,8 +34,8 @@ class ProtocolClient(End):
         """The client id as the broker uses it, which may have gained a user name."""
         self._reader = FrameReader(FRAME_BYTES_MAX)
         self._requests = count(1)
-        self._heard_us = 0
-        self._silence_us = LOGIN_US
+        self._heard_us = 0  # the uptime of the last data received or, during the login, of the connection's start
+        self._silence_us = LOGIN_US  # how long the broker may be silent before the connection is closed
 
     @abstractmethod
     def _hello(self, user: str, password: str) -> frames.Hello:
@@ -75,7 +75,7 @@ class ProtocolClient(End):
             self.is_open, self.cluster, self.state_id = True, frame.cluster, frame.cluster + frame.lineage
             self.publisher = frame.client_id or self.client_id
             self._silence_us = SILENT_HEARTBEATS * 1000 * frame.heartbeat_ms
-            self.clock_error_us = (uptime_us - self._heard_us) // 2
+            self.clock_error_us = (uptime_us - self._heard_us) // 2  # half the round trip of the login
             self.clock_offset_us = frame.now_us - (uptime_us - self.clock_error_us) if frame.now_us else None
         elif isinstance(frame, frames.Ping):
             self._write(frames.Pong())

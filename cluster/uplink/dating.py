@@ -45,7 +45,7 @@ class Boot(msgspec.Struct, array_like=True):
     """The last uptime seen."""
     offset_us: int | None = None
     """The true Unix time minus the uptime, or None if it is not known yet."""
-    error_s: int = 0
+    error_s: int = 0  # by how much `offset_us` may be wrong, if it is an estimate
 
 
 class Times(msgspec.Struct, array_like=True):
@@ -70,9 +70,9 @@ class Dating:
         self.times = times
         self.is_changed = True
         """Whether something other than the passing of time needs to be saved. The caller resets it."""
-        self.number = max(times.boots, default=0)
+        self.number = max(times.boots, default=0)  # the number of the current boot
         last = times.boots.get(self.number)
-        if last is None or last.id != boot_id or last.uptime_us > now.uptime_us:
+        if last is None or last.id != boot_id or last.uptime_us > now.uptime_us:  # the machine has restarted
             times.former = None if last is None else (self.number, last.own_offset_us)
             times.since_us = 0
             self.number += 1

@@ -61,7 +61,7 @@ class PublishingDestination(ProtocolClient, Destination):
         self._announces = announces
         self._edge = edge
         self._logins = 0
-        self._is_answered = False
+        self._is_answered = False  # whether the interest has been determined on this connection
         self._round = 0
         """The round of a wider interest that is not confirmed yet, or 0."""
         self._renewed_us = 0
@@ -69,13 +69,14 @@ class PublishingDestination(ProtocolClient, Destination):
         self._renewing_us: int | None = None
         """When the unanswered renewal was sent."""
         self._compressor: Compressor | None = None
+        # The broker's limits, from its Welcome frame. The window bounds the unacknowledged publications.
         self._window = self._window_bytes = self._string_bytes = self._attributes_max = self._publication_bytes = 0
         self._sent = 0
         """The last sequence number sent on this connection."""
         self._sizes: deque[int] = deque()
         """The sizes of the unacknowledged publications."""
         self._flight_bytes = 0
-        self._too_large: dict[int, str] = {}
+        self._too_large: dict[int, str] = {}  # by sequence: why a reading was replaced with BLANK
         self._withdrawing: dict[int, str] = {}
         """The keys of the unanswered Unpublish requests."""
 
@@ -166,7 +167,7 @@ class PublishingDestination(ProtocolClient, Destination):
             frames.VERSION,
             self.client_id,
             self.instance,
-            1,
+            receive_window=1,
             user=user,
             password=password,
             forwards=True,

@@ -15,7 +15,7 @@ from cluster.language.normal import NormalForm
 from cluster.uplink.reading import Reading
 from cluster.uplink.reports import PlacedReports
 
-EVERYTHING: NormalForm = ((),)
+EVERYTHING: NormalForm = ((),)  # one `or` branch without tests
 RETRY_S = (0.1, 10.0)
 """The first and the largest delay before a new connection."""
 
@@ -145,7 +145,7 @@ class Destination(End):
         """Whether `interest` is current. Otherwise no reading is numbered or discarded."""
         self.interest: NormalForm | None = EVERYTHING
         """What the broker's subscribers wanted when it was last heard, or None for nothing."""
-        self.placed = PlacedReports()
+        self.placed = PlacedReports()  # the reports for which the broker wants summaries; see `reports.py`
         self.plain_interest: NormalForm | None = EVERYTHING
         """`interest` without the filters of the `placed` reports."""
         self.reports_interest = False

@@ -29,7 +29,7 @@ class UpstreamInterest:
 
     def __init__(self, state: OutboxState, grace_s: float) -> None:
         self._grace_us = round(grace_s * 1e6)
-        self._heard = _decoded(state.interest)
+        self._heard = _decoded(state.interest)  # the destination's latest interest
         self._is_reported = False
         """Whether the destination has reported `_heard` on the current connection, so that it is no assumption."""
         self._connected_us = 0
@@ -51,6 +51,7 @@ class UpstreamInterest:
         self._connected_us += elapsed_us
         heard, is_reported = destination.interest, destination.reports_interest
         is_new = heard is not self._heard or is_reported != self._is_reported  # not by value, because 1 == True
+        # A branch is no longer awaited when its time is up, or when the destination wants it again.
         ended = [
             branch
             for branch, until_us in self._awaited.items()
@@ -87,6 +88,7 @@ class UpstreamInterest:
         heard, awaited = self._heard, _union(tuple(self._awaited))
         self.wanted = _union(heard, awaited)
         self.text, self._awaited_text = _text(heard), _text(awaited)
+        # A restart is an outage too, so everything that the destination has reported is saved as awaited.
         self._saved = _encoded(heard), _encoded(self.wanted if self._is_reported else awaited)
 
 

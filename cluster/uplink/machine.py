@@ -51,7 +51,7 @@ from cluster.wire.frames import UNTIL_UNPUBLISHED
 
 BATCH, BATCH_BYTES = 1024, 1 << 20
 """The most readings that one step of a turn examines."""
-NUMBERED_BYTES = 8 << 20
+NUMBERED_BYTES = 8 << 20  # no more readings are numbered while the unacknowledged ones have this size
 DISK_RETRY_US = 2_000_000
 TIDY_US = 60_000_000
 RECENT = 100
@@ -112,14 +112,15 @@ class Uplink:
         """The outcomes of numbered readings that may no longer leave, by sequence number."""
         self._breaking: dict[int, str] = {}
         """The reasons why numbered readings count as refused without an answer, by sequence number."""
+        # The keys whose withdrawal has been sent on this connection, until it is settled.
         self._withdrawing: set[str] = set()
-        self._was_connected = False
+        self._was_connected = False  # whether a turn has been committed on the current connection
         self._swept = 0
         """The place up to which a full outbox has no unwanted readings."""
-        self._oldest_us: int | None = None
+        self._oldest_us: int | None = None  # the running time at which the oldest waiting reading was queued
         self._progress_us = now.uptime_us
         """The uptime at which a reading last left the outbox, or at which none was due."""
-        self._disk_error = self._blocked = ""
+        self._disk_error = self._blocked = ""  # problems for the status
         self._take_at_us = self._write_at_us = self._tidy_at_us = 0
         """The uptimes before which a turn does not store readings, use the disk at all, or tidy it."""
         source.mark = outbox.state.mark
@@ -162,7 +163,7 @@ class Uplink:
         self._observe()
         self._reporter.observe(now.wall_us if self._route.corrects_clock else self._now_us, now.uptime_us)
         self._is_held = False
-        prepared: list[Reading] = []
+        prepared: list[Reading] = []  # the outgoing forms of the readings that this turn numbers
         has_more = False
         if now.uptime_us >= self._write_at_us:
             takes = now.uptime_us >= self._take_at_us
@@ -255,7 +256,7 @@ class Uplink:
             answers.clear()
         self._blanks = {one: outcome for one, outcome in self._blanks.items() if one > destination.acknowledged}
         self._breaking = {one: reason for one, reason in self._breaking.items() if one > destination.acknowledged}
-        if destination.instance != outbox.state.instance:
+        if destination.instance != outbox.state.instance:  # a new instance needs a new login
             destination.instance, destination.acknowledged, destination.closing = outbox.state.instance, 0, ""
         return has_more
 
@@ -302,6 +303,7 @@ class Uplink:
         if self._blocked:
             return False
         locate, running_us = outbox.dating.locate, outbox.running_us
+        # This leaves out the retained values that were already forwarded.
         selected = self.retained.readings(running_us)
         corrects = self._route.corrects_clock
         entries = [Entry(one, *(locate(one.time_us) if corrects else (0, 0)), running_us) for one in selected]
@@ -369,7 +371,9 @@ class Uplink:
         until_us = self._backlog_us or self._now_us - self._privacy.hold_us
         prepared += self._summaries.close_due(until_us, space)
         outbox.number_summaries(prepared)
-        has_more, self._backlog_us, space, summaries = False, None, space - len(prepared), len(prepared)
+        has_more, self._backlog_us = False, None
+        summaries = len(prepared)
+        space -= summaries
         if self._settings.backlog == "beside" and state.backlog_upto:
             has_more = self._admit_after(state.backlog_upto, space, prepared)
             space -= len(prepared) - summaries
@@ -409,7 +413,7 @@ class Uplink:
         outbox, state = self._outbox, self._outbox.state
         numbered: list[Numbered] = []
         done, has_reports, newest_us = 0, bool(self.destination.placed.running), None
-        earlier: list[Reading] = []
+        earlier: list[Reading] = []  # summaries that must be sent before the next reading
         for row in rows:
             form = self._form(row.entry, is_replaced=row.key is None)
             if len(numbered) >= limit or self._must_wait(form):
@@ -419,7 +423,7 @@ class Uplink:
                 self._count_discarded(UNWANTED if reading is not None else _outcome(form))
                 reading = None
             elif has_reports and self._summaries.take(reading, self._now_us):
-                newest_us, reading = reading.time_us, None
+                newest_us, reading = reading.time_us, None  # it is summarised instead of sent
             elif has_reports and (
                 earlier := self._summaries.close_before(reading, self._now_us, limit - len(numbered))
             ):
@@ -428,6 +432,7 @@ class Uplink:
                 numbered.append(Numbered(state.last_sequence + len(numbered) + 1, row.entry, row.key is None))
                 prepared.append(reading)
             done += 1
+            # A withheld reading leaves the value that is retained upstream in place, unless it is a withdrawal.
             if row.key is not None and (
                 not isinstance(form, Withheld) or decode_entry(row.entry).reading.is_withdrawal
             ):

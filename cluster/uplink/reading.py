@@ -26,7 +26,7 @@ class Reading(msgspec.Struct, array_like=True, gc=False):
     """The client id of the publisher, or "" if it must not leave."""
     time_us: int = 0
     """When the first broker accepted the reading, in Unix microseconds, corrected for a wrong clock."""
-    instance: int = 0
+    instance: int = 0  # with `publisher` and `sequence`, identifies the publication at the source
     sequence: int = 0
     time_error_s: int = 0
     """By how much `time_us` may be wrong, if the clock could not be corrected."""

@@ -39,7 +39,7 @@ HOLD_MIN_US, HOLD_MAX_US = 300 * SECOND, 8 * 3600 * SECOND
 
 After an outage longer than the rule's `late`, the open summaries come too late. A short `late` must not risk hours.
 """
-AHEAD_US = 60 * SECOND
+AHEAD_US = 60 * SECOND  # a reading that is dated further ahead is sent instead of summarised
 
 Slot = tuple[str, Key, int]
 """Identifies an open summary: (the report's id, the key, the end of the period)."""
@@ -50,9 +50,9 @@ class Contribution(NamedTuple):
 
     report: RunningReport
     slot: Slot
-    at_us: int
-    values: list[Any]
-    attributes: dict[str, Any]
+    at_us: int  # when the first broker accepted the reading
+    values: list[Any]  # its input to each aggregate
+    attributes: dict[str, Any]  # those of its attributes that the summary must carry
 
     @property
     def fits(self) -> bool:
@@ -107,7 +107,7 @@ class PlacedReports:
         self.problem = ""
         permitted = None
         for one in reports:
-            form: NormalForm = ((),)
+            form: NormalForm = ((),)  # everything, in case the filter cannot be parsed
             try:
                 form = parse(one.filter, WIDEST_LIMITS).normal_form
                 if len(self.running) >= REPORTS_MAX:

@@ -28,10 +28,10 @@ from cluster.uplink.store import TAKEN_PREFIX, Numbered, OutboxStore, decode_ent
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 from cluster.wire.split import READINGS, publications_of
 
-DESTINATION = "destination"
+DESTINATION = "destination"  # the name of this module's record in the store
 _LIVE = "live "
 """Marks the fingerprint of a message that was forwarded without being retained. Alone, it marks a withdrawn key."""
-_LIVE_US, _WITHDRAWN_US = 30 * 86_400 * 1_000_000, 600 * 1_000_000
+_LIVE_US, _WITHDRAWN_US = 30 * 86_400 * 1_000_000, 600 * 1_000_000  # how long these two marks are kept
 
 
 class RetainedValues:
@@ -43,11 +43,12 @@ class RetainedValues:
         self._saved = None if saved is None else msgspec.msgpack.decode(saved, type=tuple[str, bool])
         """The destination's id, or "" before the first login, and whether the source must deliver the values again."""
         is_new = store.load("state") is None
-        self._known, source.owes_retained = self._record = self._saved or ("", is_new)
-        self._lacks_fingerprints = self._saved is None and not is_new
+        self._record = self._saved or ("", is_new)  # what `_saved` becomes when the transaction is committed
+        self._known, source.owes_retained = self._record  # `_known` is the destination's id at the last commit
+        self._lacks_fingerprints = self._saved is None and not is_new  # the outbox is from an older version
         self._is_first_contact = not self._known
         """Whether no connection to the destination has ended since the outbox has had fingerprints."""
-        self._is_lost = False
+        self._is_lost = False  # whether the destination has lost its values, and they are yet to be requested
         self._new_id = ""
         """The id of a rebuilt destination, until the opposite direction has reported the same loss."""
 
@@ -128,9 +129,11 @@ class RetainedValues:
         fingerprint = self._fingerprint(reading)
         if reading.stored_key:
             until_us = min(running_us + 1000 * reading.valid_for_ms, UNTIL_UNPUBLISHED)
-            known, _, last = (former or "").removeprefix(_LIVE).partition("#")
+            former_fingerprint, _, last_sequence = (former or "").removeprefix(_LIVE).partition("#")
             # A replay repeats every reading of a split message, and the fingerprint is that of the last.
-            is_known = known == self._fingerprint(replace(reading, sequence=max(reading.sequence, int(last or 0))))
+            is_known = former_fingerprint == self._fingerprint(
+                replace(reading, sequence=max(reading.sequence, int(last_sequence or 0)))
+            )
             if is_known and (is_replay or reading.sequence):
                 return False
             self._store.set_retained(key, f"{fingerprint}#{reading.sequence}", until_us)

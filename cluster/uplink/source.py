@@ -39,7 +39,7 @@ _EXPIRY_LIMIT = re.compile(r"expires is \d+ s, the limit is (\d+) s")
 
 class _Subscription(NamedTuple):
     filter: str
-    wakes: bool = True
+    wakes: bool = True  # whether it counts as interest, which wakes sleeping sensors
 
 
 class SubscribingSource(ProtocolClient, Source):
@@ -86,7 +86,7 @@ class SubscribingSource(ProtocolClient, Source):
             self._desired[REMOVALS] = None if text is None else _Subscription(text, wakes=False)
         self._pending: dict[int, int] = {}
         """The subscription numbers of the unanswered requests."""
-        self._refusals: dict[int, str] = {}
+        self._refusals: dict[int, str] = {}  # why subscriptions were refused, by number
         self._received = self._consumed = 0
         """The positions up to which this connection has delivered, and acknowledged, notifications."""
         self._kept_alive_us = 0
@@ -178,11 +178,11 @@ class SubscribingSource(ProtocolClient, Source):
         elif isinstance(frame, frames.Dropped) and frame.reason != "closed":
             self.lost += frame.notifications
         elif isinstance(frame, frames.Bye) and (limit := _EXPIRY_LIMIT.fullmatch(frame.reason)):
-            self._expires_s, self.closing = int(limit[1]), ""
+            self._expires_s, self.closing = int(limit[1]), ""  # reconnect at once, with the broker's limit
 
     def _resume(self, welcome: frames.Welcome) -> None:
         if not welcome.resumed or welcome.session != self.mark[0]:
-            self.sessions_lost += self.mark != (0, 0)
+            self.sessions_lost += self.mark != (0, 0)  # (0, 0) means that there was no session before
             self.mark = (welcome.session, 0)
         if welcome.resumed and welcome.positions is not None:
             # A restored outbox is behind the session and has missed values. A restored broker is behind the mark, and
@@ -190,7 +190,7 @@ class SubscribingSource(ProtocolClient, Source):
             settled, sent = welcome.positions
             self.owes_retained |= min(settled, sent) > self.mark[1]
             self.mark = (welcome.session, min(max(self.mark[1], settled), sent))
-        held = columns.unpack(UINT32, welcome.held)
+        held = columns.unpack(UINT32, welcome.held)  # the numbers of the subscriptions that the session has
         for number in held:
             if number >= AGAIN:  # it may still be delivering retained values
                 twin = self._desired.get(number - AGAIN)

@@ -50,23 +50,23 @@ class UplinkStatus(msgspec.Struct, frozen=True, kw_only=True):
     interest_is_current: bool
     interest_note: str = ""
     """Which subscribers the uplink waits for, or why upstream reports less about its interest than it could."""
-    waiting: int
+    waiting: int  # the readings in the outbox that have no sequence number yet
     waiting_bytes: int
     limit_bytes: int
     oldest_s: float
     """How long the oldest reading has waited."""
     full_in_s: float | None
     """When the outbox will be full if the outage goes on, or None if there is no outage."""
-    numbered: int
-    taken: int
-    sent: int
-    unwanted: int
+    numbered: int  # those that have one, and are not acknowledged yet
+    taken: int  # stored in the outbox
+    sent: int  # accepted by the destination
+    unwanted: int  # discarded, because nobody upstream wanted them
     withheld: dict[str, int]
     """The readings that the privacy rules kept on the site, by rule."""
     dropped: dict[str, int]
     """The readings that were lost, by reason."""
-    refused: int
-    not_retained: int
+    refused: int  # refused by the destination, and kept for a retry
+    not_retained: int  # failures to retain or withdraw a reading upstream
     last_loss: str
     """A description of the latest drop or refusal, or ""."""
     last_loss_s: float | None

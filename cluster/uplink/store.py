@@ -29,11 +29,11 @@ class Entry(msgspec.Struct, array_like=True, gc=False):
     """A raw reading in the outbox."""
 
     reading: Reading
-    boot: int
+    boot: int  # 0 if the reading's time needs no correction
     uptime_us: int
     """With `boot`, when the source accepted the reading (`dating.py`)."""
     queued_us: int
-    """The running time at which it entered the outbox."""
+    """The running time (`Times.running_us`) at which it entered the outbox."""
 
 
 _decode_entry = msgspec.msgpack.Decoder(Entry).decode
@@ -44,7 +44,7 @@ def decode_entry(entry: bytes) -> Entry:
     try:
         return _decode_entry(entry)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return Entry(Reading({}, time_us=UNREADABLE), 0, 0, (1 << 63) - 1)
+        return Entry(Reading({}, time_us=UNREADABLE), boot=0, uptime_us=0, queued_us=(1 << 63) - 1)
 
 
 class Waiting(NamedTuple):
@@ -71,15 +71,15 @@ class OutboxState(msgspec.Struct, array_like=True):
 
     mark: tuple[int, int] = (0, 0)
     """See `Source.mark`."""
-    last_place: int = 0
-    waiting: int = 0
+    last_place: int = 0  # the `Waiting.place` of the latest reading
+    waiting: int = 0  # the number of readings without a sequence number
     waiting_bytes: int = 0
     backlog_upto: int = 0
     """With `backlog: beside`, the readings after this place go first."""
     instance: int = 0
     """The publisher instance to which the sequence numbers belong."""
-    last_sequence: int = 0
-    acknowledged: int = 0
+    last_sequence: int = 0  # the highest sequence number assigned
+    acknowledged: int = 0  # the sequence number up to which the destination has answered
     withdrawals: dict[str, int] = {}
     """The keys to withdraw upstream, each once the reading with this sequence number is acknowledged."""
     interest: bytes | None = b""

@@ -41,8 +41,8 @@ class OpenSummary(msgspec.Struct, array_like=True):
     summary: Summary
     privacy: str
     """The fingerprint of the privacy rules that its readings have passed."""
-    due_us: int
-    newest_us: int
+    due_us: int  # when it must be closed; 0 for at once
+    newest_us: int  # the time of its newest reading
     attributes: dict[str, Any]
     """What the report uses of the newest reading."""
 
@@ -59,7 +59,7 @@ class Summaries:
 
     def __init__(self, outbox: Outbox, destination: Destination) -> None:
         self._outbox, self._destination = outbox, destination
-        self._placed: PlacedReports | None = None
+        self._placed: PlacedReports | None = None  # with `_privacy`, what the summaries were last checked against
         self._privacy = self.note = ""
         self._load()
 
@@ -69,7 +69,7 @@ class Summaries:
         self.count = sum(map(len, self._pages))
         self._due_us = 0 if self.count else NEVER
         """No open summary is due before this time."""
-        self._changed: set[int] = set()
+        self._changed: set[int] = set()  # the pages with uncommitted changes
         self._heard_us: dict[str, int] = {}
         """By report, when a summary was last closed early so that the cluster keeps waiting for this gateway."""
         self._placed = None
@@ -100,7 +100,8 @@ class Summaries:
 
     def is_current(self, basis: tuple[str, str], privacy: PrivacyRules) -> bool:
         """Return whether a summary with this `Reading.summary_of` may still leave."""
-        return basis[0] in self._destination.placed.ids and basis[1] == privacy.fingerprint
+        report_id, fingerprint = basis
+        return report_id in self._destination.placed.ids and fingerprint == privacy.fingerprint
 
     def count_obsolete(self) -> None:
         cause = "summaries were discarded, because the privacy rules or the placed reports have changed"
@@ -139,7 +140,7 @@ class Summaries:
         page = self._page_to_change(slot)
         if (current := page.get(slot)) is None:
             summary = Summary(report.id, 0, report.rule.new_pane())
-            due_us = min(at_us - at_us % DUE_STEP_US + report.hold_us, slot[2])
+            due_us = min(at_us - at_us % DUE_STEP_US + report.hold_us, slot[2])  # at the latest, the period's end
             current = page[slot] = OpenSummary(summary, self._privacy, due_us, at_us, attributes)
             self.count += 1
         if at_us - self._heard_us.get(report.id, 0) > RECENT_US // 2:

@@ -84,7 +84,7 @@ class PublishingBudget:
         if self._bytes is not None:
             size = max(0, int(self._bytes.refill(now_ms)))
             publications = publications if size else 0
-        each = max(self.clients, 1)
+        each = max(self.clients, 1)  # the clients get equal shares, rounded up
         return (
             None if publications is None else -(-publications // each),
             None if size is None else -(-size // each),
@@ -100,7 +100,7 @@ class PublishingBudget:
 
     def is_unused(self, now_ms: int) -> bool:
         """Return whether this budget can be dropped, because it has no clients and its buckets are full."""
-        self.available(now_ms)
+        self.available(now_ms)  # refills the buckets
         return not self.clients and self._publications.is_full and (self._bytes is None or self._bytes.is_full)
 
 

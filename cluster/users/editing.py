@@ -3,6 +3,8 @@
 People also edit the file by hand, so comments, order and formatting are preserved. A user is written on one line, and
 comments inside a multi-line entry move above it. Each result is parsed again, and rejected if anything else changed,
 for example through a YAML alias.
+
+PyYAML represents a mapping as a list of (key node, value node) pairs. Its *flow style* is the form `{a: 1, b: 2}`.
 """
 
 from __future__ import annotations
@@ -80,41 +82,41 @@ def with_users(text: str, changed: Mapping[str, User], source: str) -> str:
     """Replace or append one or more users, in time linear in the size of the result. Raises like `with_user`."""
     entries = {name: entry_of(user) for name, user in changed.items()}
     root = _parse(text := tidied(text), source)
-    former = _users(root, source)
-    users = {} if former is None else _plain(former[1]) or {}
+    users_pair = _users(root, source)
+    users = {} if users_pair is None else _plain(users_pair[1]) or {}
     assert isinstance(users, dict), "users are a mapping"
     lines = [f"{_scalar(name)}: {entry}" for name, entry in entries.items() if name not in users]
     if root is None:
         after = _with_line(text, len(text), f"users:\n{_indented(lines, 2)}")
-    elif former is None:
+    elif users_pair is None:
         block = f"users:\n{_indented(lines, _column(root) + 2)}"
         after = _inserted(text, root, [f"users: {{{', '.join(lines)}}}" if root.flow_style else block])
     elif not users:
-        after = _fill_empty_users(text, root, former, lines)
+        after = _fill_empty_users(text, root, users_pair, lines)
     else:
-        after = _replaced(_inserted(text, former[1], lines) if lines else text, former[1], entries)
-    wanted = users | {name: _plain(yaml.compose(entry, Loader=LOADER)) for name, entry in entries.items()}
-    return _checked(after, root, wanted, source, next(iter(changed)))
+        after = _replaced(_inserted(text, users_pair[1], lines) if lines else text, users_pair[1], entries)
+    expected = users | {name: _plain(yaml.compose(entry, Loader=LOADER)) for name, entry in entries.items()}
+    return _checked(after, root, expected, source, next(iter(changed)))
 
 
 def without_user(text: str, name: str, source: str) -> str:
     """Return the file's text with an existing user removed. Raises ConfigError like `with_user`."""
     root = _parse(text := tidied(text), source)
-    former = _users(root, source)
-    assert former is not None, f"{name} is no user"
-    pairs = former[1].value
+    users_pair = _users(root, source)
+    assert users_pair is not None, f"{name} is no user"
+    pairs = users_pair[1].value
     place = next(place for place, (key, _) in enumerate(pairs) if key.value == name)
     key, value = pairs[place]
     begin, end = key.start_mark.index, _end(value)
-    if not former[1].flow_style:
+    if not users_pair[1].flow_style:
         begin = text.rfind("\n", 0, begin) + 1
         end = _line_end(text, end)
     elif place + 1 < len(pairs):
         end = pairs[place + 1][0].start_mark.index
     elif place:
         begin = _end(pairs[place - 1][1])
-    wanted = {other.value: _plain(one) for other, one in pairs if other.value != name}
-    return _checked(text[:begin] + text[end:], root, wanted, source, name)
+    expected = {other.value: _plain(one) for other, one in pairs if other.value != name}
+    return _checked(text[:begin] + text[end:], root, expected, source, name)
 
 
 def _parse(text: str, source: str) -> Any:

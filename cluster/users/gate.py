@@ -169,12 +169,12 @@ class Gate:
         self.key = key
         self._document = UsersDocument()
         self._tokens: TokenValidator | None = None
-        self._tokens_failure = ""
+        self._tokens_failure = ""  # why `_tokens` is None
         self._permissions: dict[tuple[str, str, str], Permission] = {}  # by (user, role, client)
         self._per_client: dict[str, bool] = {}  # whether each role has the placeholder `{client}`
-        self._anonymous: dict[str, User] = {}
-        self._certificates: dict[str, str] = {}
-        self._terms: dict[str, bytes] = {}
+        self._anonymous: dict[str, User] = {}  # the enabled anonymous users, by name
+        self._certificates: dict[str, str] = {}  # user names by certificate name
+        self._terms: dict[str, bytes] = {}  # the `_terms_digest` of each section that admits guests
         self._known_wrong: dict[bytes, None] = {}  # HMACs of credentials that failed since the last `install`
         self._unchecked: dict[bytes, str] = {}  # HMACs of credentials that await a check, and the address charged
         self.verified = VerifiedPasswords()
@@ -206,19 +206,21 @@ class Gate:
         if former.hook != document.hook:
             self._answers.clear()
         roles = former.roles.keys() | document.roles.keys()
-        edited = {role for role in roles if not _same(former.roles.get(role), document.roles.get(role))}
+        edited_roles = {role for role in roles if not _same(former.roles.get(role), document.roles.get(role))}
         listed = {name: (user.attributes, user.identity) for name, user in document.users.items()}
         # A cached permission stays valid unless its role, or its user's attributes or identity, have changed.
         self._permissions = {
             key: one
             for key, one in self._permissions.items()
-            if one.role not in edited and (one.attributes, one.identity) == listed.get(one.user, ({}, ""))
+            if one.role not in edited_roles and (one.attributes, one.identity) == listed.get(one.user, ({}, ""))
         }
         if was_open != self.is_open:
             return {"", *former.users, *document.users}
         after = self._rights()
         # Credentials are not compared, because a new secret changes no permission. Those users are in `edited`.
-        return {name for name in before | after if before.get(name) != after.get(name) or after[name].role in edited}
+        return {
+            name for name in before | after if before.get(name) != after.get(name) or after[name].role in edited_roles
+        }
 
     def _rights(self) -> dict[str, User]:
         """Return each enabled user in the users file, without the credentials."""
@@ -250,7 +252,7 @@ class Gate:
             return permission
         if not entry.may_use(login.listener) or (login.is_anonymous and not entry.anonymous):
             return ENDED
-        if isinstance(proof, str):
+        if isinstance(proof, str):  # a certificate's name; a secret's digest is bytes
             return permission if proof == entry.certificate else ENDED
         return permission if not proof or any(one.digest == proof for one in _secrets(entry, now_ms)) else REPLACED
 
@@ -268,16 +270,16 @@ class Gate:
         role = self._role(user, guest)
         if role not in self._document.roles:
             return None
-        given = self._document.roles[role]
+        role_settings = self._document.roles[role]
         if role not in self._per_client:
-            in_set = any(isinstance(value, str) and CLIENT in value for value in given.set.values())
-            self._per_client[role] = in_set or uses_client(given.publish) or uses_client(given.receive)
+            in_set = any(isinstance(value, str) and CLIENT in value for value in role_settings.set.values())
+            self._per_client[role] = in_set or uses_client(role_settings.publish) or uses_client(role_settings.receive)
         key = user, role, client if self._per_client[role] else ""
-        found = self._permissions.get(key)
-        if found is None:
-            found = permission_in(self._document, user, role, key[2])
-            _remember(self._permissions, key, found)
-        return found
+        permission = self._permissions.get(key)
+        if permission is None:
+            permission = permission_in(self._document, user, role, key[2])
+            _remember(self._permissions, key, permission)
+        return permission
 
     def owner_permission(self, client_id: str, guest: GuestLogin | None) -> Permission | None:
         """Return the current permission of the session with this client id, or None if its login is no longer valid."""
@@ -287,7 +289,7 @@ class Gate:
         """Return the name of a login's role, or "" if the login would now be refused."""
         entry = self._document.users.get(user)
         if guest is not None:
-            if guest.terms != self._terms.get(guest.source):
+            if guest.terms != self._terms.get(guest.source):  # the section that admitted the guest has changed
                 return ""
             if entry is None:
                 return guest.role
@@ -395,11 +397,11 @@ class Gate:
         self, user: str, token: str, now_ms: int, client: str = "", listener: str = ""
     ) -> LoggedIn | LoginRefused:
         """Validate a new token for a connection of `user` at `now_ms` (Unix milliseconds)."""
-        found = self._by_token(LoginRequest("", token, f"/{client}", listener=listener), now_ms)
-        if isinstance(found, LoggedIn) and found.permission.user != user:
-            reason = f"the new token is that of {found.permission.user!r}, not of {user!r}"
+        outcome = self._by_token(LoginRequest("", token, f"/{client}", listener=listener), now_ms)
+        if isinstance(outcome, LoggedIn) and outcome.permission.user != user:
+            reason = f"the new token is that of {outcome.permission.user!r}, not of {user!r}"
             return LoginRefused("login", reason, reason)
-        return found
+        return outcome
 
     def _anonymous_user(self, request: LoginRequest) -> str | None:
         """Return the anonymous user of the request's listener, or None if the request must be authenticated."""
@@ -414,14 +416,15 @@ class Gate:
         if request.user in ("", name):
             return name
         claimed = self._document.users.get(request.user)
+        # An unlisted name is unknown unless a directory may know it. So is a listed one that may not use this listener.
         is_unknown = self._document.hook is None if claimed is None else not claimed.may_use(request.listener)
         return name if is_unknown and self._anonymous[name].anonymous == "any-name" else None
 
     def _anonymously(self, user: str, request: LoginRequest) -> LoggedIn | LoginRefused:
         if request.client_id.partition("/")[0] not in ("", prefix_of(user)):
             request = replace(request, client_id=f"/{request.client_id}")  # an SDK client cannot know the user's name
-        found = self._admitted(user, request)
-        return found._replace(is_anonymous=True) if isinstance(found, LoggedIn) else found
+        outcome = self._admitted(user, request)
+        return outcome._replace(is_anonymous=True) if isinstance(outcome, LoggedIn) else outcome
 
     def _admits_any_certificate(self, request: LoginRequest) -> bool:
         section = self._document.certificates
@@ -541,6 +544,7 @@ class Gate:
         return _wrong(logged_reason)
 
     def _mark(self, request: LoginRequest) -> bytes:
+        """Return the HMAC of the user name and password, which the caches store in place of the password."""
         return hmac.digest(self.key, f"{prefix_of(request.user)}/{request.password}".encode(), "sha256")
 
 

@@ -30,4 +30,4 @@ class NamedFiles:
     """If False, `last_good` provides the contents. For users in a store, whose files may be on another machine."""
     paths: list[str] = field(default_factory=list)
     """All referenced paths, including missing ones."""
-    damage: list[str] = field(default_factory=list)
+    damage: list[str] = field(default_factory=list)  # a warning for each damaged file

@@ -33,10 +33,7 @@ from cluster.payloads.text import PADDING, repaired_json, to_text
 Root = tuple[str, ...]
 """The path of keys to the part of a payload that contains the readings."""
 Stated = dict[str, list[Any]]
-"""All values found in a payload, by attribute name.
-
-Objects and lists are kept as they were decoded.
-"""
+"""All values found in a payload, by attribute name. Objects and lists are kept as they were decoded."""
 
 _Members = dict[str, msgspec.Raw]
 
@@ -46,9 +43,9 @@ _DESCRIBING_KEYS: Final = _NAMING_KEYS | _SENML_KEYS
 """A list element without any of these keys is neither a named value nor a SenML record."""
 _SENML_NAMES: Final = ("value", "time", "device")
 """The names that a SenML pack can yield without containing them."""
-_START_BYTES: Final = 1024
-_LARGE_BYTES: Final = 16 << 10
-_FEW_MEMBERS: Final = 32
+_START_BYTES: Final = 1024  # how much of a payload is examined to see whether it may be JSON
+_LARGE_BYTES: Final = 16 << 10  # larger JSON is reduced to the relevant members before the lenient parser runs
+_FEW_MEMBERS: Final = 32  # an object with more members is filtered once, before the search for each name
 _key = itemgetter(0)
 _ESCAPED_IN_TEXT = re.compile(r"[ ,=\\]|[^\x00-\x7f]")
 
@@ -167,10 +164,7 @@ def _json_documents(text: str, names: Collection[str]) -> tuple[list[Any], bool]
 
 
 def _parsed(text: str) -> tuple[list[Any], str]:
-    """Parse the JSON value at the start of a text, and return `([value], remaining text)`.
-
-    Returns `([], text)` if parsing fails.
-    """
+    """Parse the JSON value at the start of a text. Return `([value], remaining text)`, or `([], text)` on failure."""
     try:
         document, end = _parse_leniently(text)
     except (ValueError, RecursionError):
@@ -202,10 +196,7 @@ def _text_documents(payload: bytes, format_name: str, names: Collection[str]) ->
 
 
 def _members_of(node: Any) -> Collection[tuple[Any, Any]]:
-    """Return the (name, value) pairs of a decoded object, or nothing if the node is not an object.
-
-    An object is either a tuple of pairs or a dict.
-    """
+    """Return the (name, value) pairs of an object, which is a tuple of pairs or a dict. Other nodes have none."""
     if type(node) is dict:
         return [(key_name(key), value) for key, value in node.items()]
     return node if type(node) is tuple else ()

@@ -115,8 +115,8 @@ class Permission:
         self.interest, self.publish_form, self.set_values = given.interest, publish, values
         self.defines = given.define
         self.acknowledges = given.acknowledge or given.define != NONE
-        self._template = given.receive
-        self._scope = scope_of(self.receives)
+        self._template = given.receive  # with its placeholders
+        self._scope = scope_of(self.receives)  # the id of the receive filter, which marks results computed under it
         self.names_conditions = bool(conjunctions_naming(self._receive, NAME_ATTRIBUTE))
         self.results = ResultGrants(self._receive, self.receives)
         self.unrestricted_receive = self._receive == EVERYWHERE
@@ -181,7 +181,7 @@ class Permission:
             return False
         if READINGS in values:
             return all(normal_matches(self._receive, reading) for reading in readings_in(values))
-        if SCOPE_ATTRIBUTE not in values:
+        if SCOPE_ATTRIBUTE not in values:  # a reading, not a condition's result
             return normal_matches(self._receive, values)
         if values[SCOPE_ATTRIBUTE] == self._scope:
             return True

@@ -14,7 +14,7 @@ They apply to every part of a publication that subscribers see:
     the replacing key must be one of the user's topics, or is made private to the user, if the role restricts topics.
 
 A publication that violates the role and cannot be rewritten is refused. That is also so for a split message with one
-such reading.
+such reading. To *bind* a message is to enforce the role on its payload and properties as well as on its attributes.
 """
 
 from __future__ import annotations
@@ -86,13 +86,13 @@ class PublishingRights:
         self._set = values
         self.is_unrestricted = form == EVERYWHERE and not values
         self.reserved = INTERNAL if carries else INTERNAL | CARRIED.difference(values)
-        self._packed = {name: msgspec.Raw(_encode(value)) for name, value in values.items()}
+        self._packed = {name: msgspec.Raw(_encode(value)) for name, value in values.items()}  # `set`, encoded
         self._appended = b"".join(_encode(name) + _encode(value) for name, value in values.items())
         # The topic is not part of the payload, so it is not written there.
         self._written = {name: value for name, value in values.items() if name != _TOPIC}
-        self._tested = sorted(_attributes_of(form) - values.keys() - {_TOPIC})
-        self._topic = values[_TOPIC] if is_topic(values.get(_TOPIC)) else None
-        self._topic_form = tuple(
+        self._tested = sorted(_attributes_of(form) - values.keys() - {_TOPIC})  # the other names that the filter tests
+        self._topic = values[_TOPIC] if is_topic(values.get(_TOPIC)) else None  # the topic that the role forces
+        self._topic_form = tuple(  # the filter reduced to its tests of the topic
             tuple(atom for atom in atoms if not isinstance(atom, GeoAtom) and atom.attribute == _TOPIC)
             for atoms in form
         )
@@ -170,8 +170,8 @@ class PublishingRights:
 
     def check_alternatives(self, values: Mapping[str, Any], alternatives: Iterable[Mapping[str, Any]]) -> None:
         for other in alternatives:
-            if false := [name for name, value in self._written.items() if other.get(name, value) != value]:
-                raise NotPermittedError(f"permission: the message has another {false[0]}, which cannot be replaced")
+            if differing := [name for name, value in self._written.items() if other.get(name, value) != value]:
+                raise NotPermittedError(f"permission: the message has another {differing[0]}, which cannot be replaced")
             if tested := {name: other[name] for name in self._tested if name in other}:
                 self._check({**values, **tested})
 
@@ -209,8 +209,8 @@ class PublishingRights:
                 added = {name: one for name, one in values.items() if self._carries and name.startswith(_FORWARDED)}
                 readings = [one | added for one in self._read_again(topic, content, payloads, len(readings))]
                 stated = self._stated(content.payload, topics, readings[-1], payloads)
-            if false := self._contradicted(stated, _same_as_text):
-                raise NotPermittedError(f"permission: the message has another {false[0]}, which cannot be replaced")
+            if differing := self._contradicted(stated, _same_as_text):
+                raise NotPermittedError(f"permission: the message has another {differing[0]}, which cannot be replaced")
         capacity = payloads.attributes_max - len(content_attributes(content, payloads.string_bytes))
         for values in readings:
             values |= self._set
@@ -322,15 +322,15 @@ class PublishingRights:
         """
         choices: dict[str, list[Any]] = {}
         for name in self._tested:
-            own = [values[name]] if name in values else []
-            others = [one for one in stated.get(name, ()) if not (own and _same(own[0], one))]
+            extracted = [values[name]] if name in values else []
+            others = [one for one in stated.get(name, ()) if not (extracted and _same(extracted[0], one))]
             others += [
-                text for key, text in content.user_property if key == name and text not in map(property_text, own)
+                text for key, text in content.user_property if key == name and text not in map(property_text, extracted)
             ]
             if others:
                 # A filter treats all lists, objects and other non-attribute values alike.
                 scalars = (one if type(one) in _SCALARS else () for one in others)
-                choices[name] = own + [one for _, one in dict.fromkeys((type(one), one) for one in scalars)]
+                choices[name] = extracted + [one for _, one in dict.fromkeys((type(one), one) for one in scalars)]
         if not choices:
             return
         if prod(map(len, choices.values())) > READINGS_MAX or not all(
@@ -380,8 +380,8 @@ class PublishingRights:
 def _has_count(publication: bytes, count: int) -> bool:
     """Return whether a MessagePack map starts with the shortest header for this number of members."""
     if count < 16:
-        return publication[0] == 0x80 | count
-    return publication[0] == 0xDE and publication[1] << 8 | publication[2] == count
+        return publication[0] == 0x80 | count  # fixmap
+    return publication[0] == 0xDE and publication[1] << 8 | publication[2] == count  # map 16
 
 
 def _unread(stated: Stated, readings: list[dict[str, Any]]) -> Stated:

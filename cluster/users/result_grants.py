@@ -67,6 +67,7 @@ class ResultGrants:
         self._receives = receives
         self._by_name = [atoms for atoms in receive if any(map(_grants_by_name, atoms))]
         self._by_key = [atoms for atoms in receive if _can_be_key(atoms)]
+        # Each grant becomes two conjunctions: one for the results, and one for the notices of the same conditions.
         form: list[Conjunction] = []
         for atoms in self._by_name:
             form += [atoms, (*(atom for atom in atoms if _tested((atom,)) <= _RESERVED), _IS_NOTICE)]
@@ -135,13 +136,13 @@ def unrestricted_grants(receive: NormalForm) -> list[str]:
     """
     by_name = [atoms for atoms in receive if any(map(_grants_by_name, atoms))]
     restrictions = [_tested(atoms) - _RESERVED for atoms in receive if atoms not in by_name]
-    found: list[str] = []
+    granted: list[str] = []
     for atoms in by_name if restrictions else ():
         tested = _tested(atoms)
         if SCOPE_ATTRIBUTE not in tested and not any(one <= tested for one in restrictions):
             prefixes = (atom.text for atom in _on_name(atoms) if isinstance(atom, Pattern) and _grants_by_name(atom))
-            found += [*asked_names((atoms,)), *prefixes]
-    return list(dict.fromkeys(found))
+            granted += [*asked_names((atoms,)), *prefixes]
+    return list(dict.fromkeys(granted))
 
 
 def _grants_by_name(atom: AnyAtom) -> bool:

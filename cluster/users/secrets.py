@@ -20,7 +20,7 @@ import unicodedata
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
-MADE_BYTES: Final = 20
+MADE_BYTES: Final = 20  # the random bytes of a generated secret
 SALT_BYTES: Final = 16
 COST: Final = (15, 8, 3)
 """The scrypt parameters (log2 N, r, p). As strong as OWASP's (17, 8, 1), with a quarter of the memory.
@@ -122,13 +122,13 @@ def parse_secret(text: str) -> StoredSecret:
 
 
 def _mosquitto(text: str) -> StoredSecret:
-    found = _MOSQUITTO.fullmatch(text)
-    if found is None or len(found[2]) % 4 or found[2].endswith("==="):
+    match = _MOSQUITTO.fullmatch(text)
+    if match is None or len(match[2]) % 4 or match[2].endswith("==="):
         raise ValueError("a hash from mosquitto_passwd is $6$SALT$HASH or $7$ITERATIONS$SALT$HASH, in base64")
-    iterations = int(found[1] or 0)
+    iterations = int(match[1] or 0)
     if iterations > ITERATIONS_MAX:
         raise ValueError(f"{iterations} iterations, the limit is {ITERATIONS_MAX}")
-    return StoredSecret(base64.b64decode(found[3]), base64.b64decode(found[2]), iterations=iterations)
+    return StoredSecret(base64.b64decode(match[3]), base64.b64decode(match[2]), iterations=iterations)
 
 
 def _scrypt(rest: str) -> StoredSecret:

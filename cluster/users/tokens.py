@@ -57,7 +57,7 @@ class TokenHolder(NamedTuple):
 
     This is the role mapped by `Tokens.roles` if there is one, otherwise the values of the role claim.
     """
-    ends_ms: int
+    ends_ms: int  # the token's expiry, in Unix milliseconds
 
 
 class TokenError(Exception):
@@ -128,10 +128,10 @@ class TokenValidator:
     def _claims(self, token: str) -> dict[str, Any]:
         """Verify the token's signature, issuer and audience, and return its claims. Raises PyJWTError."""
         header = self._jwt.get_unverified_header(token)
-        algorithm, named = header.get("alg"), header.get("kid")
+        algorithm, key_id = header.get("alg"), header.get("kid")
         failure: Exception = self._jwt.InvalidKeyError("no key in the file has its algorithm and its key id")
         for key in self._keys:
-            if key.algorithm_name != algorithm or not (None in (named, key.key_id) or named == key.key_id):
+            if key.algorithm_name != algorithm or not (None in (key_id, key.key_id) or key_id == key.key_id):
                 continue
             try:
                 claims: dict[str, Any] = self._jwt.decode(

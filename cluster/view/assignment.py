@@ -16,7 +16,7 @@ from cluster.view.view import KEY_GROUPS, tables_of
 from cluster.wire.columns import U16, Column, u16
 
 Grid = list[list[int]]
-"""For each replica set (copy) of the matcher layer, the slots of its matchers, ascending."""
+"""For each copy of the matcher layer, the slots of its matchers, ascending."""
 
 
 class GroupMove(NamedTuple):
@@ -33,6 +33,7 @@ def group_moves(before: bytes, after: bytes) -> tuple[GroupMove, ...]:
     former, tables = tables_of(before), tables_of(after)
     moves: list[GroupMove] = []
     for index, table in enumerate(tables):
+        # A group moves unless its owner already holds it, or receives it for an earlier copy.
         groups = np.flatnonzero((former != table).all(axis=0) & (tables[:index] != table).all(axis=0))
         sources = former[index % len(former)]  # fills each new copy from a different source
         moves += map(GroupMove, groups.tolist(), sources[groups].tolist(), table[groups].tolist())
@@ -45,25 +46,26 @@ def moved_groups(before: bytes, after: bytes) -> list[int]:
 
 
 def reassign(before: bytes, matchers: Sequence[int]) -> bytes:
-    """Spread the key groups evenly over these matchers of one replica set, moving as few groups as possible."""
+    """Spread the key groups evenly over these matchers of one copy, moving as few groups as possible."""
     slots = sorted(matchers)
     owners = u16(before).astype(np.int64)
     homeless = np.flatnonzero(~np.isin(owners, slots))
-    own = {slot: np.flatnonzero(owners == slot) for slot in slots}
-    by_size = sorted(slots, key=lambda slot: (-len(own[slot]), slot))
+    owned = {slot: np.flatnonzero(owners == slot) for slot in slots}
+    by_size = sorted(slots, key=lambda slot: (-len(owned[slot]), slot))
     least, larger = divmod(KEY_GROUPS, len(slots))
+    # The remainder goes to the matchers that own most already.
     shares = {slot: least + (place < larger) for place, slot in enumerate(by_size)}
-    spare = np.sort(np.concatenate([homeless, *(own[slot][shares[slot] :] for slot in slots)]))
+    spare = np.sort(np.concatenate([homeless, *(owned[slot][shares[slot] :] for slot in slots)]))
     at = 0
     for slot in slots:
-        needed = max(shares[slot] - len(own[slot]), 0)
+        needed = max(shares[slot] - len(owned[slot]), 0)
         owners[spare[at : at + needed]] = slot
         at += needed
     return owners.astype(U16).tobytes()
 
 
 def starting_tables(before: bytes, grid: Grid) -> Column:
-    """Choose an existing assignment of subscriptions to matchers as the starting point for each replica set in `grid`.
+    """Choose an existing assignment of subscriptions to matchers as the starting point for each copy in `grid`.
 
     A copy starts from the table in which its matchers own the most groups. A copy with only new matchers starts from an
     unused table if there is one.
@@ -81,9 +83,9 @@ def starting_tables(before: bytes, grid: Grid) -> Column:
 
 
 def arrange(before: bytes, grid: Grid) -> bytes:
-    """Assign the subscription hash buckets to the matchers of every replica set, moving few of them.
+    """Assign the key groups to the matchers of every copy, moving few of them.
 
-    All replica sets in `grid` must have the same size.
+    All copies in `grid` must have the same size.
     """
     starts = starting_tables(before, grid)
     first = reassign(starts[0].tobytes(), grid[0])
@@ -92,10 +94,11 @@ def arrange(before: bytes, grid: Grid) -> bytes:
 
 
 def _alike(model: Column, model_slots: list[int], start: Column, slots: list[int]) -> bytes:
-    """Partition the subscriptions of one replica set in the same way as another set, `model`.
+    """Partition the subscriptions of one copy in the same way as another, `model`.
 
     The partitions are assigned to the matchers `slots` so that few key groups move from their owners in `start`.
     """
+    # Count the groups of each (partition, present owner), packed in one integer, and pair the largest overlaps first.
     pairs, counts = np.unique(model.astype(np.int64) << 16 | start, return_counts=True)
     free = dict.fromkeys(slots)
     counterparts: dict[int, int] = {}
@@ -121,7 +124,7 @@ def fail_over(owners: bytes, dead: Collection[int], empty: Collection[int]) -> t
     intact = ~np.isin(tables, [*dead, *empty])
     uncovered = set(tables[:, ~intact.any(axis=0)].ravel().tolist())
     dropped = sorted(set(dead) - uncovered) if len(tables) > 1 else []
-    stand_ins = tables[intact.argmax(axis=0), np.arange(KEY_GROUPS)]
+    stand_ins = tables[intact.argmax(axis=0), np.arange(KEY_GROUPS)]  # each group's first intact holder
     vacant = np.isin(tables, dropped)
     order = np.argsort(vacant.any(axis=1), kind="stable")  # intact copies first, so that they are chosen to serve
     return np.where(vacant, stand_ins, tables)[order].tobytes(), dropped

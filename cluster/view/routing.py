@@ -5,7 +5,8 @@ one exit point, which orders and deduplicates its publications whichever access 
 
 Each connection point uses an equal, contiguous range of the access points, so that its batches split into few parts. If
 the layers have the same size, that is the one slice at its own position. The same holds for the exit points of
-publications with a *home* (`Run.home`). The others are spread over all exit points by their publisher's name.
+publications with a *home* (`Run.home`), the connection point whose range they use. The others are spread over all exit
+points by their publisher's name.
 
 Routes depend only on the view, so they change only in a transition (`reroutes`).
 """
@@ -40,13 +41,13 @@ def access_point_of(view: View, client: int) -> int:
 
 
 def copy_of(view: View, access_point: int, client: int) -> int:
-    """Return the index of the matcher replica set that handles a client's publications.
+    """Return the index of the copy that handles a client's publications.
 
     Used when there are several access points. Each access point uses an equal, contiguous range of the serving copies,
     so that its batches split into few parts. Fibonacci hashing spreads consecutive clients evenly over that range.
     """
     count = len(view.access_points)
-    within = (client // count * 0x9E3779B9) & 0xFFFFFFFF
+    within = (client // count * 0x9E3779B9) & 0xFFFFFFFF  # a fraction in 32-bit fixed point, as in `position`
     position = bisect_left(view.access_points, access_point) % count << 32 | within
     return view.serving_by_slot[position * len(view.serving) // count >> 32]
 

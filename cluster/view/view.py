@@ -65,12 +65,12 @@ def even_owners(matchers: Sequence[int]) -> bytes:
 
 
 def tables_of(owners: bytes) -> Column:
-    """Return `View.owners` as a read-only matrix of matcher slots: a row per replica set, a column per key group."""
+    """Return `View.owners` as a read-only matrix of matcher slots: a row per copy, a column per key group."""
     return columns.u16(owners).reshape(-1, KEY_GROUPS)
 
 
 class MatcherCopy:
-    """A replica set: a group of matchers that together hold one copy of every subscription."""
+    """A group of matchers that together hold every subscription once."""
 
     def __init__(self, table: Column) -> None:
         counts = np.bincount(table)
@@ -89,7 +89,7 @@ class View:
     epoch: Epoch
     members: tuple[Member, ...]
     owners: bytes
-    """Which matcher owns each key group: one table per replica set (copy), concatenated; see `tables_of`."""
+    """Which matcher owns each key group: one table per copy, concatenated; see `tables_of`."""
     connection_points: tuple[int, ...] = field(init=False)
     access_points: tuple[int, ...] = field(init=False)
     matchers: tuple[int, ...] = field(init=False)
@@ -101,7 +101,7 @@ class View:
             assert slots, f"a view without a {layer}"
             assert len(set(slots)) == len(slots), f"a {layer} slot is in the view twice"
             object.__setattr__(self, f"{layer}s", slots)
-        groups = len(self.owners) // 2
+        groups = len(self.owners) // 2  # two bytes for each
         assert groups > groups % KEY_GROUPS == 0, f"{groups} key groups instead of {KEY_GROUPS} for each copy"
         owning = {slot for copy in self.copies for slot in copy.matchers}
         assert owning <= set(self.matchers), "a key group is owned by a slot that is not in the view"
@@ -138,15 +138,12 @@ class View:
 
     @cached_property
     def copies(self) -> tuple[MatcherCopy, ...]:
-        """All matcher replica sets.
-
-        Each holds every subscription, so it can match a batch alone.
-        """
+        """All copies. Each holds every subscription, so it can match a batch alone."""
         return tuple(MatcherCopy(table) for table in tables_of(self.owners))
 
     @cached_property
     def serving(self) -> tuple[int, ...]:
-        """The indexes of the matcher replica sets that receive publications, ascending.
+        """The indexes of the copies that receive publications, ascending.
 
         No two of them share a matcher. A copy that is being filled, or has borrowed a matcher, is left out: it would
         overload the matchers it shares.
@@ -166,12 +163,12 @@ class View:
 
     @property
     def serving_matchers(self) -> list[list[int]]:
-        """For each matcher replica set (copy) that gets publications, the slots of its matchers."""
+        """For each matcher copy that gets publications, the slots of its matchers."""
         return [self.copies[index].matchers for index in self.serving]
 
     @cached_property
     def partitions(self) -> tuple[tuple[int, ...], ...]:
-        """For each partition of the subscriptions, the slots of the matchers that serve it, one per replica."""
+        """For each partition of the subscriptions, the slots of the matchers that serve it, one per copy."""
         slots = [slot for matchers in self.serving_matchers for slot in matchers]
         count = len(self.serving_matchers[0])
         return tuple(tuple(slot for slot in slots if self.partition_of(slot) == number) for number in range(count))
@@ -185,7 +182,7 @@ class View:
         return first.matchers.index(int(columns.u16(first.owners)[groups[0]]))
 
     def is_filling(self, matcher: int) -> bool:
-        """Return whether the matcher's replica set is still loading subscriptions, and so receives no publications."""
+        """Return whether the matcher's copy is still loading subscriptions, and so receives no publications."""
         copies = [index for index, copy in enumerate(self.copies) if matcher in copy.group_counts]
         return bool(copies) and set(copies).isdisjoint(self.serving)
 
@@ -208,7 +205,7 @@ class View:
         return np.flatnonzero(self.held_by(matcher)).tolist()
 
     def holds_more(self, matcher: int, copy: int) -> bool:
-        """Return whether the matcher also holds subscriptions for a replica set other than number `copy`."""
+        """Return whether the matcher also holds subscriptions for a copy other than number `copy`."""
         return len(self.copies) > 1 and self._held_counts[matcher] > self.copies[copy].group_counts[matcher]
 
     @cached_property
@@ -234,10 +231,7 @@ def _view(epoch: int, members: tuple[Member, ...], owners: bytes) -> View:
 
 
 def first_view(members: Iterable[Member], copies: int = 1) -> View:
-    """Return the initial view of a new cluster.
-
-    Consecutive matchers form a replica set, and share the key groups evenly.
-    """
+    """Return the initial view of a new cluster. Consecutive matchers form a copy, and share its key groups evenly."""
     known = tuple(sorted(members, key=lambda member: member.peer))
     slots = [member.slot for member in known if member.layer == MATCHER]
     size = len(slots) // copies

@@ -17,7 +17,7 @@ from cluster.readings.limits import Averaging, Coverage
 
 HOURS_A_DAY = 24  # except on daylight saving changes
 HOUR_S = 3_600
-PLACE = ("station", "quantity")
+PLACE = ("station", "quantity")  # the columns that identify one series
 
 
 def hours_of(day: Column, timezone: str) -> Column:

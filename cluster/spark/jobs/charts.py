@@ -24,7 +24,7 @@ WEEKDAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 KM_PER_DEGREE = 111.195
 """Length of one degree of latitude, for an earth radius of 6,371 km."""
 
-GRADES = (
+GRADES = (  # (number of limits exceeded, CSS class, legend text)
     (0, "kept", "all kept"),
     (1, "some", "1 exceeded"),
     (2, "more", "2 exceeded"),
@@ -64,7 +64,7 @@ def station_map(facts: Facts, set_: str) -> str:
     south, north = min(lat for _, lat, _ in placed), max(lat for _, lat, _ in placed)
     west, east = min(lon for _, _, lon in placed), max(lon for _, _, lon in placed)
     middle, centre = (south + north) / 2, (west + east) / 2
-    narrow = math.cos(math.radians(middle))
+    narrow = math.cos(math.radians(middle))  # a degree of longitude is shorter by this factor
     span_km = max((north - south) * KM_PER_DEGREE, (east - west) * KM_PER_DEGREE * narrow, 0.5)
     per_km = (width - 2 * margin) / span_km
     marks = []
@@ -72,11 +72,13 @@ def station_map(facts: Facts, set_: str) -> str:
     for one, lat, lon in sorted(placed, key=lambda each: len(over.get(each[0].name, ()))):
         x = round(width / 2 + (lon - centre) * KM_PER_DEGREE * narrow * per_km, 2)
         y = round(height / 2 - (lat - middle) * KM_PER_DEGREE * per_km, 2)
-        wrong = over.get(one.name, [])
-        kind = grade(len(wrong))[1] if one.name in assessed else "none"
-        words = _about(one, wrong, one.name in assessed)
+        violations = over.get(one.name, [])
+        kind = grade(len(violations))[1] if one.name in assessed else "none"
+        words = _about(one, violations, one.name in assessed)
         circle = tag("circle", cx=x, cy=y, r=11.5, class_=f"station {kind}")
-        count = text(x, y + 4.5, str(len(wrong)) if one.name in assessed else "·", class_=f"on {kind}", anchor="middle")
+        count = text(
+            x, y + 4.5, str(len(violations)) if one.name in assessed else "·", class_=f"on {kind}", anchor="middle"
+        )
         marks.append(tag("g", title(words), circle, count))
     scale_km = next(
         each for each in (0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 2000, 5000) if each >= span_km / 8
@@ -131,16 +133,16 @@ def series_plot(facts: Facts, quantity: str) -> str:
     for run in _consecutive_runs(days):
         parts.append(band([(x(day.day.toordinal()), y(day.lowest), y(day.highest)) for day in run], "band"))
         parts.append(line([(x(day.day.toordinal()), y(day.mean)) for day in run], "curve"))
-    above = -math.inf
+    previous_y = -math.inf
     for value, names in groupby(reversed(limits), key=lambda each: each[0]):
         if low <= value <= high:
             label, at = f"{number(value)}: {', '.join(sorted(each for _, each in names))}", y(value)
             # put the label below the line if the previous limit is close
-            beside = at - 3 if at - above > 14 else at + 10
-            above = at
+            label_y = at - 3 if at - previous_y > 14 else at + 10
+            previous_y = at
             parts.append(tag("line", title(label), x1=left, x2=width - right, y1=at, y2=at, class_="limit"))
-            parts.append(text(width - right, beside, label, class_="tick limit-name", anchor="end"))
-    if len(days) <= 400:
+            parts.append(text(width - right, label_y, label, class_="tick limit-name", anchor="end"))
+    if len(days) <= 400:  # add a tooltip for each day
         step = max(2.0, (width - left - right) / max(len(days), 1))
         parts += [
             tag(

@@ -1,7 +1,8 @@
 """Spark streaming watermarks that tolerate sensor stations with wrong clocks.
 
 With a single watermark, one station whose clock is months ahead would close the windows of all others. So stations are
-hashed into GROUPS, each with its own watermark, and Spark uses the lowest. Implausible timestamps advance no watermark.
+hashed into GROUPS, each with its own watermark, and Spark uses the lowest. Implausible timestamps advance no watermark
+(their column `believed` is false; see `readings.py`).
 Each reading also advances the other groups' watermarks to FAR_DAYS earlier, so an empty group cannot keep windows open
 forever.
 
@@ -31,8 +32,8 @@ def closing(found: DataFrame, time: str, options: JobOptions) -> DataFrame:
     group = F.pmod(F.hash("station"), F.lit(GROUPS))
     earlier = F.col(time) - F.make_dt_interval(days=F.lit(FAR_DAYS))
     for number in range(GROUPS):
-        own = F.when(F.col("believed"), F.when(group == number, F.col(time)).otherwise(earlier))
+        group_time = F.when(F.col("believed"), F.when(group == number, F.col(time)).otherwise(earlier))
         latest = f"latest_{number}"
-        found = found.withColumn(latest, F.coalesce(own, F.timestamp_seconds(F.lit(0))))
+        found = found.withColumn(latest, F.coalesce(group_time, F.timestamp_seconds(F.lit(0))))
         found = found.withWatermark(latest, f"{delay_s} seconds")
     return found.withColumn(time, F.col(time).alias(time, metadata={WATERMARK: 1000 * delay_s}))

@@ -103,27 +103,27 @@ def transitions(
 
     `operations` lists each scaling operation's name and epochs. Epochs that are not listed are grouped by time.
     """
-    names = {epoch: place for place, (_, epochs) in enumerate(operations or ()) for epoch in epochs}
-    found: list[ClusterChange] = []
-    group: int | None = None
+    operation_of = {epoch: place for place, (_, epochs) in enumerate(operations or ()) for epoch in epochs}
+    changes: list[ClusterChange] = []
+    previous_operation: int | None = None
     last_release = seen[0].last if seen else None
     for before, now in itertools.pairwise(seen):
         assert last_release is not None
         end = max(now.first, last_release)
-        own = names.get(now.epoch)
-        close = bool(found) and (now.first - found[-1].end).total_seconds() < margin_s
-        if found and own == group and (own is not None or close):
-            past = found.pop()
+        operation = operation_of.get(now.epoch)  # an index into `operations`, or None if the epoch is not listed
+        is_close = bool(changes) and (now.first - changes[-1].end).total_seconds() < margin_s
+        if changes and operation == previous_operation and (operation is not None or is_close):
+            past = changes.pop()
             step = ClusterChange(past.number, past.label, past.first_epoch, now.epoch, past.start, max(past.end, end))
         else:
-            label = f"view {before.epoch} to {now.epoch}" if own is None else (operations or ())[own][0]
-            step = ClusterChange(len(found) + 1, label, before.epoch, now.epoch, now.first, end)
-        if own is None:
+            label = f"view {before.epoch} to {now.epoch}" if operation is None else (operations or ())[operation][0]
+            step = ClusterChange(len(changes) + 1, label, before.epoch, now.epoch, now.first, end)
+        if operation is None:
             step = replace(step, label=f"view {step.first_epoch} to {now.epoch}")
-        found.append(step)
-        group = own
+        changes.append(step)
+        previous_operation = operation
         last_release = max(last_release, now.last)
-    return found
+    return changes
 
 
 def phases(

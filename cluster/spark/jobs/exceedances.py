@@ -45,16 +45,7 @@ LIMIT_COLUMNS = (
 
 def limits_frame(spark: SparkSession, limits: Limits) -> DataFrame:
     rows = [
-        (
-            each.name,
-            each.set,
-            each.quantity,
-            each.averaging,
-            *each.bounds,
-            each.unit,
-            each.allowed,
-            each.consecutive,
-        )
+        (each.name, each.set, each.quantity, each.averaging, *each.bounds, each.unit, each.allowed, each.consecutive)
         for each in limits.limits
         if each.averaging != "reading"
     ]
@@ -99,6 +90,7 @@ def episodes(compared: DataFrame) -> DataFrame:
     """
     above = compared.where("above")
     order = Window.partitionBy("limit", "station").orderBy("ordinal")
+    # The ordinal minus the row number is constant within a run of consecutive periods, so it identifies the run.
     islands = above.withColumn("island", F.col("ordinal") - F.row_number().over(order))
     runs = islands.groupBy("limit", "station", "island").agg(
         *(F.first(name).alias(name) for name in ("set", "quantity", "averaging", "unit", "consecutive")),
@@ -194,11 +186,11 @@ def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
     hourly = Limits(limits=tuple(each for each in ungrouped if each.averaging == "hour" and each.consecutive == 1))
     if not hourly.limits:
         raise ConfigError("limits: none is hourly, and streaming supports only hourly limits without groups")
-    wanted = sorted({limit.quantity for limit in hourly.limits})
-    found = followed(log, options.columns).where(F.col("quantity").isin(wanted))
-    beside = F.broadcast(limits_frame(log.sparkSession, hourly))
+    quantities = sorted({limit.quantity for limit in hourly.limits})
+    found = followed(log, options.columns).where(F.col("quantity").isin(quantities))
+    limit_rows = F.broadcast(limits_frame(log.sparkSession, hourly))
     joined = hour_periods(hourly_means(closing(found, "moment", options)), options.columns.timezone).join(
-        beside, ["quantity", "averaging"]
+        limit_rows, ["quantity", "averaging"]
     )
     marked = _with_excess(joined)
     return [Stream(EXCEEDANCES, marked.select(*_columns(), "above"), apply=_apply)]

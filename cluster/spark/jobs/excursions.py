@@ -30,7 +30,7 @@ def readings_with_limits(log: DataFrame, columns: ReadingColumns, limits: Limits
     names = []
     for family in _grouped(limits):
         name = F.lit(None).cast("string")
-        for limit in reversed(family):
+        for limit in reversed(family):  # so that the first limit whose group (`where`) matches wins
             name = F.when(_in_group(limit), limit.name).otherwise(name) if limit.where else F.lit(limit.name)
         names.append(name)
     return readings(log, columns, applying=F.array_compact(F.array(*names).cast("array<string>")))
@@ -55,7 +55,11 @@ def _in_group(limit: Limit) -> Column:
 
 
 def compare(found: DataFrame, limits: Limits) -> DataFrame:
-    """Join each reading with its limits. `side` is 1 above a limit, -1 below it and 0 within it."""
+    """Join each reading with its limits. `side` is 1 above a limit, -1 below it and 0 within it.
+
+    `minutes` is the time to the next reading, and `holds` is whether that is within `gap_minutes`. `begins` marks the
+    first reading of an uninterrupted run on one side.
+    """
     own = [limit for limit in limits.limits if limit.averaging == "reading"]
     rows = [(one.name, one.quantity, *one.bounds, one.unit, float(one.gap_minutes)) for one in own]
     wanted = F.col("quantity").isin(sorted({limit.quantity for limit in own})) & F.col("station").isNotNull()
@@ -64,8 +68,8 @@ def compare(found: DataFrame, limits: Limits) -> DataFrame:
     last = unique.agg(*(F.max_by(name, F.struct("offset", "slot")).alias(name) for name in ("value", "applying")))
     order = Window.partitionBy("station", "quantity").orderBy("time")
     timed = last.withColumns({"next": F.lead("time").over(order), "ordinal": F.row_number().over(order)})
-    beside = F.broadcast(found.sparkSession.createDataFrame(rows, _LIMIT_COLUMNS))
-    joined = timed.join(beside, "quantity").where(applies(limits))
+    limit_rows = F.broadcast(found.sparkSession.createDataFrame(rows, _LIMIT_COLUMNS))
+    joined = timed.join(limit_rows, "quantity").where(applies(limits))
     gap = (F.unix_micros("next") - F.unix_micros("time")) / 60e6
     holds = F.coalesce(gap <= F.col("gap_minutes"), F.lit(False))
     value = F.col("value")
@@ -77,11 +81,11 @@ def compare(found: DataFrame, limits: Limits) -> DataFrame:
             "end": F.when(holds, F.col("next")).otherwise(F.col("time")),
         }
     )
-    own_order = Window.partitionBy("limit", "station").orderBy("time")
+    limit_order = Window.partitionBy("limit", "station").orderBy("time")
     continues = (
-        F.lag("holds").over(own_order)
-        & (F.lag("side").over(own_order) == F.col("side"))
-        & (F.lag("ordinal").over(own_order) == F.col("ordinal") - 1)
+        F.lag("holds").over(limit_order)
+        & (F.lag("side").over(limit_order) == F.col("side"))
+        & (F.lag("ordinal").over(limit_order) == F.col("ordinal") - 1)
     )
     return compared.withColumn("begins", ~F.coalesce(continues, F.lit(False)))
 

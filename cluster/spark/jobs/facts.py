@@ -17,7 +17,7 @@ from cluster.spark.jobs import delay, exceedances, excursions, interest, series,
 from cluster.spark.jobs.options import JobOptions
 
 STATIONS_MAX = 500
-EPISODES = 8
+EPISODES = 8  # how many of the longest ones the report lists, like EXCURSIONS
 EXCURSIONS = 50
 BUCKETS_S = (1, 5, 10, 60, 600, 3_600, 86_400)
 BUCKETS_MAX = 240
@@ -47,8 +47,8 @@ class Compliance(msgspec.Struct, frozen=True):
     peak: float
     value: float
     unit: str
-    kept: bool
-    complete: bool
+    kept: bool  # whether the limit was met
+    complete: bool  # whether enough of the year has data
 
 
 class Episode(msgspec.Struct, frozen=True):
@@ -143,9 +143,9 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """Local time of the earliest reading, or None if there are none."""
     last: datetime | None
     stations: list[Station]
-    stations_left_out: int
-    quantities: dict[str, int]
-    units: dict[str, str]
+    stations_left_out: int  # the number beyond STATIONS_MAX
+    quantities: dict[str, int]  # the number of readings of each quantity
+    units: dict[str, str]  # by quantity, like `days` and `highest`
     limits: Limits
     compliance: list[Compliance]
     episodes: list[Episode]
@@ -162,13 +162,10 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """The longest time out of range comes first."""
     excursions: list[Excursion] = []
     """The longest excursions."""
-    noun: str = "station"
+    noun: str = "station"  # the report's word for a station
     nouns: str = "stations"
     whole: bool = True
-    """Whether this is the final report instead of a preliminary one.
-
-    A preliminary report lacks the air quality limit checks and the latency.
-    """
+    """False for a preliminary report, which lacks the air quality limit checks and the latency."""
 
 
 def gather(
@@ -181,9 +178,9 @@ def gather(
         early: Called with preliminary data after about a third of the work.
     """
     zone = options.columns.timezone
-    found = excursions.readings_with_limits(read(exceedances.COLUMNS), options.columns, options.limits)
-    found = found.persist(StorageLevel.MEMORY_AND_DISK)
-    per_quantity = found.groupBy("quantity").agg(
+    readings = excursions.readings_with_limits(read(exceedances.COLUMNS), options.columns, options.limits)
+    readings = readings.persist(StorageLevel.MEMORY_AND_DISK)
+    per_quantity = readings.groupBy("quantity").agg(
         F.count("value"),
         F.date_format(F.from_utc_timestamp(F.min("time"), zone), _ISO),
         F.date_format(F.from_utc_timestamp(F.max("time"), zone), _ISO),
@@ -191,13 +188,13 @@ def gather(
     counts = sorted(map(tuple, per_quantity.collect()))
     stations = [
         Station(*row)
-        for row in found.where(F.col("station").isNotNull())
+        for row in readings.where(F.col("station").isNotNull())
         .groupBy("station")
         .agg(F.avg("lat"), F.avg("lon"), F.count("value"))
         .orderBy(F.desc("count(value)"), "station")
         .collect()
     ]
-    begun = Facts(
+    preliminary = Facts(
         timezone=zone,
         summary=None,
         readings=sum(count for _, count, _, _ in counts),
@@ -210,9 +207,9 @@ def gather(
         limits=options.limits,
         compliance=[],
         episodes=[],
-        days=_days(found, options),
-        hours=_hours(found),
-        highest=_highest(found, options),
+        days=_days(readings, options),
+        hours=_hours(readings),
+        highest=_highest(readings, options),
         bucket_s=BUCKETS_S[0],
         delays=[],
         phases=[],
@@ -222,18 +219,20 @@ def gather(
         whole=False,
     )
     if early is not None:
-        early(begun)
-    compared = exceedances.compare_with_limits(found.where(F.col("station").isNotNull()), options.limits, zone).cache()
+        early(preliminary)
+    compared = exceedances.compare_with_limits(
+        readings.where(F.col("station").isNotNull()), options.limits, zone
+    ).cache()
     runs = exceedances.episodes(compared)
     timed = read(delay.COLUMNS).select(*delay.COLUMNS).persist(StorageLevel.MEMORY_AND_DISK)
     bucket_s, delays = _delays(timed)
     counted = [tuple(row) for row in interest.sums(read(interest.COLUMNS)).select(*interest.SUM_COLUMNS).collect()]
-    ranges, longest = _excursions(found, options)
+    ranges, longest = _excursions(readings, options)
     facts = msgspec.structs.replace(
-        begun,
+        preliminary,
         whole=True,
         summary=interest.summary(counted, options),
-        compliance=_compliance(compared, runs) + _range_compliance(ranges, begun),
+        compliance=_compliance(compared, runs) + _range_compliance(ranges, preliminary),
         ranges=ranges,
         excursions=longest,
         episodes=_episodes(runs),
@@ -242,7 +241,7 @@ def gather(
         phases=_phases(timed, options),
         epochs=[one.epoch for one in delay.epochs_seen(timed)],
     )
-    for frame in (found, compared, timed):
+    for frame in (readings, compared, timed):
         frame.unpersist()
     return facts
 
@@ -277,12 +276,12 @@ def _excursions(found: DataFrame, options: JobOptions) -> tuple[list[TimeInRange
 def _range_compliance(ranges: list[TimeInRange], facts: Facts) -> list[Compliance]:
     """Return the compliance with the limits on single readings, for the whole period of the report."""
     limits = {limit.name: limit for limit in facts.limits.limits}
-    found = []
+    compliance = []
     for one in ranges:
         limit = limits[one.limit]
         peak = max(one.lowest, one.highest, key=limit.excess)
         bound = min((each for each in limit.bounds if each is not None), key=lambda each: abs(each - peak))
-        found.append(
+        compliance.append(
             Compliance(
                 limit=limit.name,
                 set=limit.set,
@@ -300,7 +299,7 @@ def _range_compliance(ranges: list[TimeInRange], facts: Facts) -> list[Complianc
                 complete=True,
             )
         )
-    return found
+    return compliance
 
 
 def _episodes(runs: DataFrame) -> list[Episode]:

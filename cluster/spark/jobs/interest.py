@@ -43,7 +43,7 @@ COLUMNS = ("time_accepted", "subscriptions", "clients", "nulls", *MAPS)
 SUM_COLUMNS = ("kind", "name", "publications", "matches")
 CLIENT_BITS = 20
 """A subscription id is the client number shifted left by this many bits, plus the client's subscription number."""
-PARTS = 10
+PARTS = 10  # the number of quantile ranges per attribute
 
 
 class Spread(msgspec.Struct, frozen=True):
@@ -210,7 +210,7 @@ def summary(counted: list[tuple[str, str, int, int]], options: JobOptions) -> Su
     if unmatched:
         spread = sorted([*spread, (0, unmatched)])
     seconds = (total["last_us"] - total["first_us"]) / 1e6
-    scale = published / total["all"]
+    scale = published / total["all"]  # extrapolates from the logged publications to all
     peak = max(publications for kind, _, publications, _ in counted if kind == "minute") / min(60.0, max(seconds, 1.0))
     matches = sum(count * publications for count, publications in spread)
     opened = options.open_subscriptions
@@ -280,12 +280,12 @@ def fold(before: pa.Table | None, fresh: pa.Table, number: int) -> pa.Table:
     The batch is stored under `number`, and all earlier batches are summed under `number - 1`.
     """
     fresh = fresh.select(list(SUM_COLUMNS))
-    own = fresh.append_column("batch", pa.array([number] * len(fresh), pa.int64()))
+    latest = fresh.append_column("batch", pa.array([number] * len(fresh), pa.int64()))
     if before is None:
-        return own
+        return latest
     earlier = add_up(before.filter(pc.less(before["batch"], number)))
     past = earlier.append_column("batch", pa.array([number - 1] * len(earlier), pa.int64()))
-    return pa.concat_tables([past, own.cast(past.schema)])
+    return pa.concat_tables([past, latest.cast(past.schema)])
 
 
 def add_up(parts: pa.Table) -> pa.Table:
@@ -293,11 +293,11 @@ def add_up(parts: pa.Table) -> pa.Table:
     grouped = parts.group_by(["kind", "name"]).aggregate(
         [("publications", "sum"), ("matches", "sum"), ("matches", "min"), ("matches", "max")]
     )
-    bound = pc.equal(grouped["kind"], "total")
+    is_total = pc.equal(grouped["kind"], "total")
     matches = pc.if_else(
-        pc.and_(bound, pc.equal(grouped["name"], "first_us")), grouped["matches_min"], grouped["matches_sum"]
+        pc.and_(is_total, pc.equal(grouped["name"], "first_us")), grouped["matches_min"], grouped["matches_sum"]
     )
-    matches = pc.if_else(pc.and_(bound, pc.equal(grouped["name"], "last_us")), grouped["matches_max"], matches)
+    matches = pc.if_else(pc.and_(is_total, pc.equal(grouped["name"], "last_us")), grouped["matches_max"], matches)
     columns = [grouped["kind"], grouped["name"], grouped["publications_sum"], matches]
     return pa.table(columns, names=["kind", "name", "publications", "matches"])
 
@@ -325,6 +325,7 @@ def _named(kind: str, names: Column) -> Column:
 
 
 def _bytes() -> Column:
+    """Estimate a publication's size in MessagePack: 9 bytes per number, and 1 byte of overhead per string."""
     names: list[Column] = [
         F.aggregate(F.map_keys(each), F.lit(0), lambda total, name: total + F.octet_length(name) + 1) for each in MAPS
     ]
@@ -335,9 +336,9 @@ def _bytes() -> Column:
 
 def _at(spread: list[tuple[int, int]], share: float) -> int:
     """Return a quantile of the matches per publication, from sorted (matches, publications) pairs."""
-    wanted = share * sum(publications for _, publications in spread)
+    remaining = share * sum(publications for _, publications in spread)
     for count, publications in spread:
-        wanted -= publications
-        if wanted <= 0:
+        remaining -= publications
+        if remaining <= 0:
             return count
     return spread[-1][0]

@@ -20,7 +20,7 @@ AVERAGINGS = {"hour": "hour", "eight_hours": "8 hours, day's highest", "day": "d
 HEAT_MAPS = 4
 RANGES_MAX = 500
 
-AGAIN = '<meta http-equiv="refresh" content="5">'
+AGAIN = '<meta http-equiv="refresh" content="5">'  # a preliminary page has this and MORE
 MORE = "<p>More results are being computed; this page reloads automatically.</p>"
 
 Cell = tuple[str, str]
@@ -225,13 +225,8 @@ def _excursions(facts: Facts) -> str:
         )
         for one in facts.excursions
     ]
-    head = [
-        ("", _heading(facts.noun)),
-        ("", "Limit"),
-        ("", f"From ({facts.timezone})"),
-        ("n", "Minutes"),
-        ("n", "Worst reading"),
-    ]
+    head = [("", _heading(facts.noun)), ("", "Limit"), ("", f"From ({facts.timezone})")]
+    head += [("n", "Minutes"), ("n", "Worst reading")]
     return f"<h3>Longest excursions</h3>{table(head, rows, key='excursions')}" if rows else ""
 
 
@@ -283,13 +278,8 @@ def _episodes(facts: Facts) -> str:
         )
         for one in facts.episodes
     ]
-    head = [
-        ("", _heading(facts.noun)),
-        ("", "Limit"),
-        ("", "From (UTC)"),
-        ("n", "Without a break"),
-        ("n", "Worst mean"),
-    ]
+    head = [("", _heading(facts.noun)), ("", "Limit"), ("", "From (UTC)")]
+    head += [("n", "Without a break"), ("n", "Worst mean")]
     return f"<h3>Longest times beyond a limit</h3>{table(head, rows, key='episodes')}"
 
 

@@ -64,30 +64,30 @@ class Times(msgspec.Struct, frozen=True):
         """Return warnings for the user about unusable time attributes."""
         instead = "the acceptance time is used instead"
         whole = f"of {self.publications:,} publications"
-        said = []
+        warnings = []
         if self.unread:
-            said.append(f"{self.unread:,} {whole} have a `{columns.time}` that is not a valid time; {instead}")
+            warnings.append(f"{self.unread:,} {whole} have a `{columns.time}` that is not a valid time; {instead}")
         if self.ahead:
             late = f"more than {columns.ahead_s:,} s after they were accepted"
-            said.append(f"{self.ahead:,} {whole} have a `{columns.time}` {late}; {instead}")
+            warnings.append(f"{self.ahead:,} {whole} have a `{columns.time}` {late}; {instead}")
         if self.publications and self.without == self.publications:
-            said.append(f"no publication has the attribute `{columns.time}`; {instead}")
-        return said
+            warnings.append(f"no publication has the attribute `{columns.time}`; {instead}")
+        return warnings
 
 
 def own_time(columns: ReadingColumns) -> Column:
     """Parse a publication's time attribute as a timestamp, or null if it is missing or invalid."""
-    written = F.regexp_extract(F.col("strings")[columns.time], rf"\A{TEXT_TIME}\z", 1)
-    counted = F.when(written.rlike(r"^\d{9,}(\.\d+)?$"), written.cast("double"))
-    dated = F.upper(written)
+    time_text = F.regexp_extract(F.col("strings")[columns.time], rf"\A{TEXT_TIME}\z", 1)
+    unix_number = F.when(time_text.rlike(r"^\d{9,}(\.\d+)?$"), time_text.cast("double"))
+    date_text = F.upper(time_text)
     for pattern, replacement in REWRITES:
-        dated = F.regexp_replace(dated, pattern, replacement)
-    parsed = F.unix_micros(F.try_to_timestamp(dated))
+        date_text = F.regexp_replace(date_text, pattern, replacement)
+    parsed = F.unix_micros(F.try_to_timestamp(date_text))
     if columns.zone_names:  # without a date, Spark would assume today
         named = F.regexp_extract(F.col("strings")[columns.time], r"^\s*(\d{4}-.+:.+)", 1)
         parsed = F.coalesce(parsed, F.unix_micros(F.try_to_timestamp(named)))
     integer, real = F.col("integers")[columns.time], F.col("numbers")[columns.time]
-    micros = F.coalesce(_micros(integer), _micros(F.coalesce(real, counted)), F.when(counted.isNull(), parsed))
+    micros = F.coalesce(_micros(integer), _micros(F.coalesce(real, unix_number)), F.when(unix_number.isNull(), parsed))
     usual = usual_time(number(F.lit(columns.time)), F.col("strings")[columns.time])
     is_valid = micros.between(COUNTER_MAX * 10**6, YEAR_9999_US) | micros.between(*(one * 10**6 for one in ARCHIVE_S))
     return F.coalesce(usual, F.timestamp_micros(F.when(is_valid, micros)))
@@ -103,6 +103,7 @@ def usual_time(count: Column, written: Column) -> Column:
 def _micros(value: Column) -> Column:
     """Convert a Unix time to microseconds, inferring its unit from its magnitude. Null if it is no timestamp."""
     size = F.abs(value)
+    # The ranges are for seconds, milliseconds and microseconds. Anything larger is nanoseconds.
     scaled = F.when(size < 1e11, value * 1_000_000).when(size < 1e14, value * 1_000).when(size < 1e17, value)
     # The upper bound keeps the cast from overflowing. Spark 3.5 has no `Column.try_cast`.
     return F.when((size >= COUNTER_MAX) & (size < 1e21), F.round(scaled.otherwise(value / 1_000)).cast("bigint"))
@@ -141,12 +142,12 @@ def _has(name: str | Column) -> Column:
 
 def times_counted(columns: ReadingColumns) -> list[Column]:
     """Return the Spark aggregates that count publications with a missing, invalid or future time attribute."""
-    there = _has(columns.time)
+    has_time = _has(columns.time)
     own = own_time(columns)
     return [
         F.count("*").alias("publications"),
-        F.count_if(~there).alias("without"),
-        F.count_if(there & own.isNull()).alias("unread"),
+        F.count_if(~has_time).alias("without"),
+        F.count_if(has_time & own.isNull()).alias("unread"),
         F.count_if(_is_ahead(own, columns)).alias("ahead"),
     ]
 
@@ -182,7 +183,7 @@ def followed(log: DataFrame, columns: ReadingColumns) -> DataFrame:
     """
     counted = log.observe(TIMES, *times_counted(columns))
     own = own_time(columns)
-    wrong = F.coalesce(_is_ahead(own, columns), _has(columns.time))
+    wrong = F.coalesce(_is_ahead(own, columns), _has(columns.time))  # in the future, or present but not parsed
     found = _readings(counted, columns, event_time(columns), {"believed": ~wrong})
     return not_ahead(found, "moment", columns.ahead_s)
 

@@ -145,7 +145,7 @@ def follow(
             # Check this before reading the progress, so that a query's final batch is not missed.
             active = any(query.isActive for query in queries)
             for query, one in zip(queries, progress.values(), strict=True):
-                _look(query, one)
+                _update_progress(query, one)
             show(progress)
             _raise_failed(queries)
             if not active:
@@ -162,22 +162,22 @@ def behind(source: Input, progress: Progress) -> int | None:
         return None
     log = open_log(source.path)
     log.refresh()
-    there = log.slots()
+    slots = log.slots()
     try:
         read = offsets.from_json(json.loads(progress.end or "{}"))
     except (ValueError, AttributeError, TypeError):
         return None
-    return sum(max(0, one.next - max(one.first, read.get(slot, 0))) for slot, one in there.items())
+    return sum(max(0, one.next - max(one.first, read.get(slot, 0))) for slot, one in slots.items())
 
 
 def overtaken(source: Input, name: str, folder: Path) -> int:
     """Return the number of rows that retention has deleted before one of a job's streams had read them."""
-    there, missed = open_log(source.path).slots(), 0
+    slots, missed = open_log(source.path).slots(), 0
     for saved in (folder / tables.CHECKPOINTS).glob(f"{name.removesuffix('s')}*/offsets"):
         done = [int(one.name) for one in saved.with_name("commits").glob("[0-9]*")]
         if done:  # the last line of Spark's file holds the source's position
             read = offsets.from_json(json.loads((saved / str(max(done))).read_bytes().splitlines()[-1]))
-            missed = max(missed, sum(max(0, one.first - read.get(slot, 0)) for slot, one in there.items()))
+            missed = max(missed, sum(max(0, one.first - read.get(slot, 0)) for slot, one in slots.items()))
     return missed
 
 
@@ -195,7 +195,7 @@ def _applier(stream: Stream, folder: Path) -> Callable[[DataFrame, int], None]:
     return apply
 
 
-def _look(query: StreamingQuery, progress: Progress) -> None:
+def _update_progress(query: StreamingQuery, progress: Progress) -> None:
     for one in query.recentProgress:
         seen: dict[str, Any] = one if isinstance(one, dict) else json.loads(one.json)
         if seen["batchId"] <= progress.batch or not seen["numInputRows"]:

@@ -46,8 +46,8 @@ COLUMNS = (
 STORE = Table("store", ("slot", "offset"))
 DELTA = Table("store_delta", ("slot", "offset"))
 STAGING = "_staging"
-DIGITS = 12
-MERGED_BATCHES = 8
+DIGITS = 12  # of the batch number in a file name
+MERGED_BATCHES = 8  # the Delta Lake table's small files are merged once per this many batches
 MERGED_BYTES = 2**18
 """The size up to which files are merged. It bounds how much of a station's day each merge writes again."""
 RETENTION = "delta.deletedFileRetentionDuration"
@@ -80,13 +80,13 @@ def put(rows: DataFrame, batch: int, folder: Path) -> None:
     """Write a micro-batch into the Parquet table, idempotently."""
     staging = folder / STORE.name / STAGING
     shutil.rmtree(staging, ignore_errors=True)
-    place = rows.repartition("day", "station").sortWithinPartitions("day", "station", "time", "slot", "offset")
+    sorted_rows = rows.repartition("day", "station").sortWithinPartitions("day", "station", "time", "slot", "offset")
     storage = SparkStorage(rows.sparkSession, LocalDisk(staging.parent))
     if not is_local(storage.spark):  # the rows are also counted, and the stream would report them twice
         rows.persist()
     try:
         # Write exactly one file per day and station, so that a replay produces the same file names.
-        files = storage.write(place, STAGING, ("day", "station"), maxRecordsPerFile=0)
+        files = storage.write(sorted_rows, STAGING, ("day", "station"), maxRecordsPerFile=0)
     finally:
         rows.unpersist()
     touched = set()

@@ -144,10 +144,7 @@ def checkpoint(folder: Path, table: Table) -> Path:
 
 
 def check_stream(folder: Path, table: Table) -> None:
-    """Raise SparkError if a streaming job would overwrite a table that it did not create.
-
-    Such a table exists but has no stream checkpoint.
-    """
+    """Raise SparkError if a stream would overwrite a table that it did not create: one without a checkpoint."""
     place = folder / table.name
     if place.exists() and any(place.iterdir()) and not checkpoint(folder, table).exists():
         raise SparkError(f"{place}: this table exists without a stream checkpoint; choose another folder")

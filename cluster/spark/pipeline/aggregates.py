@@ -49,8 +49,8 @@ def update(
     if not target.refresh():
         target.reset(AGGREGATE, State(generation=secrets.token_hex(8), definition={}))
     draft = Draft(target, expires=settings.aggregates_retention_s is not None)
-    old = _definition(source.state, settings) | target.state.definition
-    grid = Grid(period, old["timezone"], old["stamps"], target.state.former)
+    stored_definition = _definition(source.state, settings) | target.state.definition
+    grid = Grid(period, stored_definition["timezone"], stored_definition["stamps"], target.state.former)
     scanner = Scanner(source, settings, grid, draft.series, lambda: report(f"table {target.name}: aggregating"))
     state = _mark_stale(scanner, draft)
     if state.batch > source.state.batch:  # another process is ahead of this one
@@ -60,13 +60,15 @@ def update(
     if AGGREGATE.keys() - target.columns.keys() and not is_published:
         target.add_columns(AGGREGATE, state := replace(state, stale=[(BEGIN_US, END_US)]))
     scanner.grid = grid = Grid(period, settings.timezone, settings.stamps, state.former)
-    draft.delete(low := expiry_us(settings, settings.aggregates_retention_s, time.time()))
+    low = expiry_us(settings, settings.aggregates_retention_s, time.time())  # no window before `low` needs work
+    draft.delete(low)
     if state.batch < source.state.batch:
         for new, _ in scanner.scan([low, END_US], after=state.batch):
             draft.put(_merge_new_rows(scanner, draft.find(new), new, state.batch))
     # Recompute the oldest stale ranges first. Whatever exceeds `rows_max` stays stale for the next round.
     stale = []
-    border, rows_max = _intact_from(scanner, draft, state), rows_max + scanner.rows_read
+    border = _intact_from(scanner, draft, state)
+    rows_max += scanner.rows_read  # the new rows above do not count towards the limit
     for first, last in sorted(state.stale):
         low, high = max(low, grid.floor(first)), grid.ceiling(last + 1)
         for windows, stored, end in _recomputed(scanner, draft, low, high) if scanner.rows_read < rows_max else ():
@@ -113,16 +115,16 @@ def _mark_foreign_changes(target: Table) -> State:
 
 def _mark_stale(scanner: Scanner, draft: Draft) -> State:
     """Return the target's state, with every change except new rows marked as stale. `scanner` has the old grid."""
-    source, target, settings, old = scanner.table, draft.table, scanner.settings, scanner.grid
+    source, target, settings, old_grid = scanner.table, draft.table, scanner.settings, scanner.grid
     state, definition = _mark_foreign_changes(target), _definition(source.state, settings)
-    if state.definition == definition:
+    if state.definition == definition:  # the settings are the same, so only the changed rows matter
         changes = [one for one in source.state.changes if one.batch > state.batch]
         if any(max(one.first_us, BEGIN_US) < _intact_from(scanner, draft, state) for one in changes):
             logger.warning("table %s: windows whose rows have expired do not follow changes of older rows", target.name)
         shift = settings.stamps == "end"  # one microsecond, as in `Grid.moments`
         ranges = [(max(one.first_us - shift, BEGIN_US), max(one.last_us, BEGIN_US)) for one in changes]
         return replace(state, stale=state.stale + ranges)
-    if state.definition.get("source") != source.state.generation:
+    if state.definition.get("source") != source.state.generation:  # the source was rebuilt, or the target is new
         if not source.is_latest():  # a process that has not seen a rebuild must not undo the work of one that has
             raise ConflictError(source.name)
         # The batches since a rebuild may belong to windows whose other rows have expired, so they must be merged.
@@ -136,9 +138,9 @@ def _mark_stale(scanner: Scanner, draft: Draft) -> State:
             if len(lacking := stored[stored["readings"] > aligned(windows, stored)["readings"]]):
                 state = replace(state, expired_us=int(lacking[START].max()) + MINUTE_US)
     border = _intact_from(scanner, draft, state)
-    former = [one for one in state.former if one[0] <= border]
-    if border > BEGIN_US and (old.timezone, old.stamps) != (settings.timezone, settings.stamps):
-        former.append((border, old.timezone, old.stamps))
+    former = [one for one in state.former if one[0] <= border]  # windows before the border keep their old grid
+    if border > BEGIN_US and (old_grid.timezone, old_grid.stamps) != (settings.timezone, settings.stamps):
+        former.append((border, old_grid.timezone, old_grid.stamps))
     state = replace(state, generation=state.generation or secrets.token_hex(8), definition=definition)
     return replace(state, former=former, stale=[*state.stale, (border, END_US)])
 

@@ -36,7 +36,7 @@ class Published(msgspec.Struct):
     instance: int
     """The publisher instance. All batches share it, because the broker and its subscribers keep state for each one."""
     next_sequence: int = 1
-    done: Position | None = None
+    done: Position | None = None  # everything up to here has been published
     pending: Position | None = None
     """The end of the range that may have been published in part."""
 
@@ -46,9 +46,9 @@ class Changes(NamedTuple):
     """The position to store once all rows have arrived."""
     is_whole: bool
     """Whether these are all rows of the table, so that the consumer must delete any others that it has."""
-    lake: Disk
-    paths: list[str]
-    after: int
+    lake: Disk  # the folder or bucket with all tables
+    paths: list[str]  # the files that may have changed rows
+    after: int  # the rows with a higher `version` have changed; -1 selects all
     replaced_us: tuple[int, int] | None
     """An inclusive range of `start` whose rows are all included, so the consumer must delete its other rows there."""
 

@@ -38,7 +38,7 @@ AGGREGATE: Columns = {
     **dict.fromkeys(("_first_time", "_last_time"), "timestamp"),
 }
 
-ATTRIBUTES_MAX = 500
+ATTRIBUTES_MAX = 500  # beyond this many columns, new attributes are stored as text in RESCUED
 NUMBERS_MAX = 1000
 """A table with ATTRIBUTES_MAX columns still adds numeric ones, up to this total."""
 NAME_MAX = 255
@@ -46,7 +46,7 @@ MAPS = {"numbers": "double", "integers": "double", "flags": "boolean", "strings"
 """The log stores attributes in these map columns, by type. The first map that has an attribute decides the type of
 its new column, so that an occasional "n/a" among numbers does not make the column text.
 """
-NUMERALS, DERIVED = "numerals", HIDDEN
+NUMERALS, DERIVED = "numerals", HIDDEN  # see `Shape` and `Sources`
 
 # These regular expressions must mean the same in Spark (Java) and in PyArrow (RE2).
 _SPACE = r"[ \t-\r]*"
@@ -103,6 +103,7 @@ class Layout:
             is_numeric = "double" in kinds or (NUMERALS in shape[name] and name not in FALLBACKS)
             if is_numeric and (count < NUMBERS_MAX or name in FALLBACKS):
                 layout.add(name, "double")
+            # FALLBACKS name the device if the key is missing, so they get columns even beyond the limits.
             if name in FALLBACKS and "string" in kinds:
                 layout.add(name, "string")
         return layout

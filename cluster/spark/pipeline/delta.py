@@ -56,7 +56,7 @@ PROPERTIES = {
 ROW_GROUP_BYTES = 4 * 2**20
 """Readers skip whole row groups, so this is about what a query for one key and hour reads of a file."""
 
-_UNBOUNDED = (-(2**63), 2**63 - 1)
+_UNBOUNDED = (-(2**63), 2**63 - 1)  # the range of a column without statistics
 _RANDOM_BITS = 28
 """The name of a copy has the version and these bits, so that the loser of a race does not replace the winner's."""
 _FOLDER = "data-"
@@ -84,17 +84,17 @@ class Table:
     """One version of a Delta table, which changes only through `refresh` and its own commits."""
 
     def __init__(self, lake: LocalDisk | RemoteDisk, name: str) -> None:
-        self.lake = lake
+        self.lake = lake  # the folder or bucket with all tables
         self.name = name
-        self.version = -1
+        self.version = -1  # -1 while no version is loaded
         self.columns: Columns = {}
         self._state: State | None = None
         self._delta: DeltaTable | None = None
-        self.has_copy = False
-        self._own_version = -1
-        self._fields: dict[str, dict[str, Any]] = {}
+        self.has_copy = False  # whether the state has a copy in COPIES, which format 1 lacks
+        self._own_version = -1  # the latest version that the pipeline committed
+        self._fields: dict[str, dict[str, Any]] = {}  # each column's entry in the Delta schema
         self._files: list[DataFile] | None = None
-        self._unsupported: list[str] = []
+        self._unsupported: list[str] = []  # the table's features that prevent the pipeline from writing
 
     @property
     def delta(self) -> DeltaTable:
@@ -256,10 +256,10 @@ class Table:
     def configure(self, retention_s: float | None) -> None:
         """Set the retention of old versions, and add the properties and the copy of the state that are missing."""
         present = self.delta.metadata().configuration
-        wanted = _properties(self.columns) | present
+        properties = _properties(self.columns) | present
         if retention_s is not None:
-            wanted |= dict.fromkeys(RETENTIONS, f"interval {retention_s:.0f} seconds")
-        if changed := dict(wanted.items() - present.items()):
+            properties |= dict.fromkeys(RETENTIONS, f"interval {retention_s:.0f} seconds")
+        if changed := dict(properties.items() - present.items()):
             self._commit(self.state, lambda how: self.delta.alter.set_table_properties(changed, **how))
         elif not self.has_copy:
             self.commit(self.state, [])
@@ -378,7 +378,7 @@ class Table:
                 sync_folder(folder)
 
     def _has_version(self, version: int) -> bool:
-        return self.lake.size(self._commit_path(version)) >= 0
+        return self.lake.size(self._commit_path(version)) >= 0  # the size of a missing file is negative
 
     def _commit_path(self, version: int) -> str:
         return f"{self.name}/_delta_log/{version:020}.json"

@@ -45,12 +45,12 @@ _SERIES_IN: WeakKeyDictionary[Table, dict[DataFile, Integers]] = WeakKeyDictiona
 
 class Draft:
     def __init__(self, table: Table, *, expires: bool = False) -> None:
-        self._expires = expires
+        self._expires = expires  # whether the table has a retention
         self.table = table
-        self.files = table.files()
+        self.files = table.files()  # the files of the next version
         self.series = Series()
-        self._replaced: list[tuple[int, int]] = []
-        self._cached: dict[DataFile, Windows] = {}
+        self._replaced: list[tuple[int, int]] = []  # the time ranges with changes that no row's `version` shows
+        self._cached: dict[DataFile, Windows] = {}  # the contents of recently read files
         known = _SERIES_IN.get(table, {})
         self._series_in = _SERIES_IN[table] = {one: known[one] for one in self.files if one in known}
 
@@ -64,8 +64,8 @@ class Draft:
     def put(self, windows: Windows, gone: Windows = NONE) -> None:
         """Store and delete windows, and correct the increase of those that follow them."""
         touched = union(windows, gone)
-        windows = union(windows, self._neighbours(touched, gone, 1))
-        chain = union(windows, self._neighbours(touched, gone, -1))
+        windows = union(windows, self._neighbours(touched, gone, 1))  # add the successors, whose increase may change
+        chain = union(windows, self._neighbours(touched, gone, -1))  # the predecessors only supply their last value
         complete(chain)
         new, old = chain[among(chain, windows)], aligned(self.find(windows), windows)
         if self._expires:  # the oldest window of a series keeps the step from its expired predecessor
@@ -112,7 +112,7 @@ class Draft:
         # Multiplying times by `side` turns the search for a predecessor into one for a successor. `best` is the start
         # of the nearest neighbour so far, and a file is read only if it may hold a nearer one.
         hashes, starts = _hashes(names)[places], side * windows[START]
-        found, best = np.empty_like(windows), np.full(len(windows), END_US)
+        neighbours, best = np.empty_like(windows), np.full(len(windows), END_US)
         for file in sorted(self.files, key=lambda one: side * one.times_us[::side][0]):
             near, far = (side * one for one in file.times_us[::side])
             todo = np.flatnonzero((starts < far) & (near < best))
@@ -124,8 +124,8 @@ class Draft:
                 match = stored.take(at, mode="clip")
                 is_nearer = (starts[todo] < side * match[START]) & (side * match[START] < best[todo])
                 is_nearer &= match["series"] == windows["series"][todo]
-                found[todo[is_nearer]], best[todo[is_nearer]] = match[is_nearer], side * match[START][is_nearer]
-        return union(found[best < END_US])
+                neighbours[todo[is_nearer]], best[todo[is_nearer]] = match[is_nearer], side * match[START][is_nearer]
+        return union(neighbours[best < END_US])
 
     def _rewrite(self, changed: Windows, gone: Windows) -> None:
         # The windows of the latest periods are "open": they will probably change again, so they get small files. Two

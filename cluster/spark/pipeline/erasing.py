@@ -46,12 +46,12 @@ def without_erased(rows: DataFrame, state: State) -> DataFrame:
 
 def aggregates_of(tables: Callable[[str], Table], name: str) -> list[Table]:
     """Return all aggregates of a table, also those that `every` no longer lists."""
-    found = []
+    targets = []
     for one in (tables(aggregate_name(name, period)) for period in PERIODS):
         with contextlib.suppress(ForeignTableError):
             if one.refresh() and "key" not in one.state.definition:  # only a table of rows records a key
-                found.append(one)
-    return found
+                targets.append(one)
+    return targets
 
 
 def erase(spark: SparkSession, tables: Callable[[str], Table], table: Table, request: str) -> Iterator[int]:
@@ -75,6 +75,7 @@ def erase(spark: SparkSession, tables: Callable[[str], Table], table: Table, req
                 owner.commit(with_changes(owner.state, [file.times_us]) if is_main else owner.state, kept, [file])
                 count += erased
         yield file.rows
+    # Only then do the aggregates have this device as a key.
     if table.state.definition["key"] == ", ".join(erasure.keys):
         for target in aggregates_of(tables, table.name):
             aggregates.erase(target, erasure.device)

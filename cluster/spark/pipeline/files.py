@@ -8,7 +8,7 @@ from itertools import accumulate, pairwise
 
 import msgspec
 
-MERGED_FILES = 8
+MERGED_FILES = 8  # a size class is full when it has this many files
 TIERS_BYTES = (2**16, 2**20, 8 * 2**20, 64 * 2**20)
 """The upper bounds of the size classes. A larger file is never rewritten."""
 AGGREGATE_FILE_ROWS = 50_000
@@ -23,7 +23,7 @@ class DataFile(msgspec.Struct, frozen=True):
     size: int
     rows: int
     written_ms: int
-    times_us: tuple[int, int]
+    times_us: tuple[int, int]  # the range of the column `time`, or `start` for aggregates
     serials: tuple[int, int]
     """The range of the column that grows with each commit: `_batch`, or `version` for aggregates."""
     nulls: tuple[int, int] = (0, 0)

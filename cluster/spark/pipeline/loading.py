@@ -50,7 +50,7 @@ GENERAL_BATCHES = 20
 """After a batch has rescued values that no new column would hold, this many batches skip the trial."""
 FUSED_LOOKUPS = 60
 """The most map lookups per row for which a trial uses Spark's whole-stage code generation (`tuning.fuse`)."""
-RESCUED_NAMES, RESCUED_HASHES = 100, 2000
+RESCUED_NAMES, RESCUED_HASHES = 100, 2000  # the limits of `State.rescued_values` and `State.rescued_hashes`
 
 logger = logging.getLogger(__name__)
 
@@ -68,8 +68,8 @@ class BatchLoader:
         self._table = table
         self._begin = begin
         self._converters: dict[str, Converter] = {}
-        self._shapes: dict[str, Shape] = {}
-        self._no_trial_until: dict[str, int] = {}
+        self._shapes: dict[str, Shape] = {}  # by table: the union of the shapes learnt so far
+        self._no_trial_until: dict[str, int] = {}  # by table: the last batch that skips the trial
         self._warn_once = cache(logger.warning)
 
     def load(self, storage: SparkStorage, log: Log, table: Table, settings: TableSettings, rows_max: int) -> None:
@@ -180,24 +180,26 @@ class BatchLoader:
         # A survey also covers rows that are then left out, and those must not add columns.
         is_exact = survey is not None and not (CONTENT in survey.shape or settings.expect or state.erased)
         if survey and is_exact:
-            tried = learn(survey.shape)
-        elif state.rows and (survey or len(earlier) > 1):
-            tried = known
+            first_layout = learn(survey.shape)
+        elif state.rows and (survey or len(earlier) > 1):  # `earlier` always has CONTENT, so more means a known shape
+            first_layout = known
         else:
-            tried = learn(shape_of(rows, settings, is_sample=True))
+            first_layout = learn(shape_of(rows, settings, is_sample=True))
         shape = survey.shape if survey else dict(sorted(earlier.items()))  # the same query reuses its compiled code
         assumed = {
             name: maps | {NUMERALS} if "strings" in maps and not survey else maps for name, maps in shape.items()
         }
         is_trial = self._no_trial_until.get(table.name, 0) < number and len(shape) <= COUNTED_MAX
-        files, rescued = write(tried, assumed, is_trial)
+        files, rescued = write(first_layout, assumed, is_trial)
         if not rescued:
-            return tried, files, rescued
+            return first_layout, files, rescued
         # Listing the attributes takes another Spark job, so skip it if the survey shows that no column would be added.
-        layout, possible = tried, {name: shape[name] for name in rescued if name in shape}
-        if not is_exact and (is_trial or not survey or tried.with_found(possible, settings).columns != known.columns):
+        layout, possible = first_layout, {name: shape[name] for name in rescued if name in shape}
+        if not is_exact and (
+            is_trial or not survey or first_layout.with_found(possible, settings).columns != known.columns
+        ):
             layout = learn(shape_of(rows, settings))
-        is_new = layout.held != tried.held or (not survey and earlier != shape)
+        is_new = layout.held != first_layout.held or (not survey and earlier != shape)
         if not is_new:
             self._no_trial_until[table.name] = number + GENERAL_BATCHES
         if is_new or is_trial:
@@ -207,7 +209,7 @@ class BatchLoader:
     def _limit_decoded_rows(self, log: Log, batch: Batch) -> None:
         """Make Spark decode fewer rows at a time if they are large, because its default can take gigabytes."""
         steps = [one.step for slot, offsets in batch.ranges.items() for one in log.segments(slot, *offsets)]
-        rows = 4096 * 2**25 // max([2**25, *steps])
+        rows = 4096 * 2**25 // max([2**25, *steps])  # aim for 32 MiB; a `step` is the decoded size of 4,096 rows
         self._spark.conf.set("spark.sql.parquet.columnarReaderBatchSize", str(max(rows, 1)))
 
 

@@ -24,9 +24,9 @@ Integers = NDArray[np.int64]
 class Grid(NamedTuple):
     """The boundaries of a period's windows in a time zone. An hour that the clock repeats has its own windows."""
 
-    period: str
+    period: str  # such as "15m", "1h" or "1d"
     timezone: str
-    stamps: str = "start"
+    stamps: str = "start"  # whether a reading's time marks the "start" or the "end" of its measurement
     former: Sequence[tuple[int, str, str]] = ()
     """Earlier settings as (end time, timezone, stamps), oldest first. A new window starts at each end time."""
 
@@ -38,6 +38,7 @@ class Grid(NamedTuple):
         return np.asarray(np.maximum(np.clip(times, BEGIN_US, END_US - 1) - is_earlier, BEGIN_US))
 
     def starts(self, moments: Integers) -> Integers:
+        """Return the start of each moment's window. Every border is a multiple of `_step_us`."""
         step_us = self._step_us
         steps, places = np.unique(moments // step_us * step_us, return_inverse=True)
         starts: list[int] = []

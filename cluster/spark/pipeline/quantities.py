@@ -20,7 +20,7 @@ from cluster.spark.pipeline.columns import BATCH, DECIMAL, DERIVED, FIXED, IDENT
 from cluster.spark.pipeline.state import State
 from cluster.spark.pipeline.typed import reading_columns
 
-Places = npt.NDArray[np.intp]
+Places = npt.NDArray[np.intp]  # row indices
 Numbers = npt.NDArray[np.float64]
 
 

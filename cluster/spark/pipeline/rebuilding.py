@@ -84,20 +84,20 @@ def rebuild(
     # If an older copy has replaced the log, any of its rows may be new.
     is_log_older = any(end < offsets.get(slot, 0) for slot, end in ends.items())
     former_filters = [("false", True)] if is_log_older else old.selections
-    is_reselected = any(one != selection for one in former_filters)
+    is_reselected = any(one != selection for one in former_filters)  # the filter has changed, so read the log too
     kept = rebuilt(table.columns, settings, old.sources)
     state = replace(old, rows=0, rejected=0, rescued=0, rescued_values={}, sources=kept.sources, is_counted=True)
     columns, files, rejected_files = kept.columns, list[DataFile](), list[DataFile]()
-    paths: list[str] = []
+    paths: list[str] = []  # the new files, which are uncommitted until the end
 
     def read_log(source: SparkStorage, ranges: list[tuple[int, int, int]]) -> DataFrame:
         slots = log.slots()
         available = {at: (max(low, slots[at].first), min(stop, ends[at])) for at, low, stop in ranges if at in ends}
         return read_ranges(source, log, available)
 
-    def read_stored(one: Table, part: list[DataFile], storage: SparkStorage, source: SparkStorage) -> DataFrame:
-        stored = one.read(storage, part, one.columns_in(part))
-        rows = restored(stored, one.columns, old) if one is table else restored_rejected(stored, old)
+    def read_stored(owner: Table, part: list[DataFile], storage: SparkStorage, source: SparkStorage) -> DataFrame:
+        stored = owner.read(storage, part, owner.columns_in(part))
+        rows = restored(stored, owner.columns, old) if owner is table else restored_rejected(stored, old)
         if not is_reselected:
             return rows
         # A narrower filter removes only rows that the log still has, so that another rebuild can bring them back.
@@ -152,7 +152,7 @@ def rebuild(
 
 
 def _check_rebuildable(table: Table, rejected: Table) -> None:
-    for one in [table, rejected][: 1 + rejected.exists]:
+    for one in [table, rejected] if rejected.exists else [table]:
         one.check(deletes=True)
     for name, kind in attributes_of(table.columns).items():
         if kind not in ("double", "long", "string", "boolean"):
@@ -160,7 +160,8 @@ def _check_rebuildable(table: Table, rejected: Table) -> None:
 
 
 def _selects(selection: Selection, rows: DataFrame) -> Column:
-    return filter_column(selection[0], rows) & (is_reading() | selection[1])
+    filter, takes_non_readings = selection
+    return filter_column(filter, rows) & (is_reading() | takes_non_readings)
 
 
 def _chunks(files: list[DataFile], size: int) -> list[list[DataFile]]:

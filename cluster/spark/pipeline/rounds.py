@@ -62,8 +62,8 @@ class Pipeline:
         self._batch_rows = batch_rows
         self._lake = open_disk(settings.to)
         self._table = cache(partial(Table, self._lake))
-        self._vacuumed_s: dict[str, float] = {}
-        self._expired_s: dict[str, float] = {}
+        self._vacuumed_s: dict[str, float] = {}  # by table: the monotonic time of the last vacuum
+        self._expired_s: dict[str, float] = {}  # by table: when its expired rows were last deleted
         self._loader = BatchLoader(spark, self._table, report_progress)
         self._tasks: dict[str, tuple[tuple[str, int, int], Iterator[int]]] = {}
         """Each unfinished erasure or rebuild, and the versions of the rows and rejected rows on which it relies."""
@@ -148,7 +148,8 @@ class Pipeline:
         """Run a batch's worth of a task, so that the other tables need not wait. Return whether it is complete."""
         # Resume the unfinished task only if neither table has changed since. Otherwise start again with `fresh`.
         basis, steps = self._tasks.pop(table.name, (None, fresh))
-        steps, rows = steps if basis == (task, table.version, rejected.version) else fresh, 0
+        steps = steps if basis == (task, table.version, rejected.version) else fresh
+        rows = 0
         while rows < self._batch_rows:
             self._report(f"table {table.name}: {task}")
             if (count := next(steps, None)) is None:

@@ -23,8 +23,8 @@ from cluster.spark.pipeline.periods import Grid, Integers
 from cluster.spark.pipeline.quantities import quantities
 from cluster.spark.pipeline.windows import NONE, Series, Windows, blank, merged, run_starts, summarise, union
 
-SLICE_CELLS = 12_000_000
-PART_WINDOWS = 200_000
+SLICE_CELLS = 12_000_000  # the rows times columns that are in memory at once
+PART_WINDOWS = 200_000  # about how many windows `scan` yields at a time
 ARROW_TYPES = {
     "string": pa.string(),
     "double": pa.float64(),
@@ -56,7 +56,8 @@ class Scanner:
             self.report_progress()
             rows, low = self._slice(np.maximum(spans, low), after, upto)
             for part, end in self._summaries(rows, low) if rows else [(NONE, low)]:
-                windows, border = merged(unfinished, part), end if end == spans[-1] else self.grid.floor(end)
+                windows = merged(unfinished, part)
+                border = end if end == spans[-1] else self.grid.floor(end)
                 unfinished = windows[windows[START] >= border]
                 yield windows[windows[START] < border], border
 
@@ -87,8 +88,8 @@ class Scanner:
             if file.serials[1] <= after or not is_wanted(*file.times_us):
                 continue
             with self.table.open(file) as parquet:
-                found = parquet.schema_arrow
-                names = [one for one in found.names if columns.get(one) in ARROW_TYPES and one not in _UNUSED]
+                file_schema = parquet.schema_arrow
+                names = [one for one in file_schema.names if columns.get(one) in ARROW_TYPES and one not in _UNUSED]
                 schema = pa.schema((one, ARROW_TYPES[columns[one]]) for one in names)
                 for group in range(parquet.num_row_groups if TIME in names else 0):
                     times = parquet.read_row_group(group, [TIME])[TIME].drop_null()
@@ -97,10 +98,10 @@ class Scanner:
                         continue
                     for batch in parquet.iter_batches(SLICE_CELLS // 8 // len(names) + 1, [group], names, False):
                         rows = pa.table(batch).select(names).cast(schema, safe=False)
-                        numbers = integers(rows[BATCH]) if BATCH in names else 0
+                        batches = integers(rows[BATCH]) if BATCH in names else 0
                         # `spans` alternates starts and ends, so an odd insertion point is inside a span.
                         inside = np.searchsorted(spans, self.grid.moments(integers(rows[TIME])), "right") % 2 == 1
-                        inside &= rows[TIME].is_valid().to_numpy() & (after < numbers) & (numbers <= upto)
+                        inside &= rows[TIME].is_valid().to_numpy() & (after < batches) & (batches <= upto)
                         yield rows if inside.all() else rows.filter(inside)
 
     def _summaries(self, rows: pa.Table, end: int) -> Iterator[tuple[Windows, int]]:
@@ -109,7 +110,7 @@ class Scanner:
         order = np.lexsort((times, keys, starts))
         times, keys, starts = times[order], keys[order], starts[order]
         is_first = run_starts(starts, keys)
-        groups = np.cumsum(is_first, dtype=np.int64)
+        groups = np.cumsum(is_first, dtype=np.int64)  # the rows of one window and device share a number
         ranks = np.maximum.accumulate(np.arange(len(rows)) * (is_first | run_starts(times)))
         # The rows are sorted once for all quantities. A reading is then the complex number (rank, value), where rows
         # with the same key and time share a rank, because NumPy sorts such nearly ordered pairs in linear time.
@@ -156,8 +157,8 @@ def distinct(rows: pa.Table, columns: Sequence[str]) -> tuple[list[dict[str, Any
     """Return the distinct combinations of some columns, and each row's index in that list."""
     places = np.zeros(len(rows), np.int64)
     for name in columns:
-        own = integers(pc.dictionary_encode(rows[name].combine_chunks(), "encode").indices)
-        places = integers(pc.dictionary_encode(pa.array(places * len(rows) + own)).indices)
+        codes = integers(pc.dictionary_encode(rows[name].combine_chunks(), "encode").indices)
+        places = integers(pc.dictionary_encode(pa.array(places * len(rows) + codes)).indices)
     examples = np.zeros(places.max(initial=-1) + 1, np.int64)
     examples[places] = np.arange(len(rows))
     return rows.select(columns).take(examples).to_pylist() if columns else [{}], places

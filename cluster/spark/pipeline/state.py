@@ -31,7 +31,7 @@ class Gap(msgspec.Struct, frozen=True):
     slot: int
     first: int
     stop: int
-    found_s: float
+    found_s: float  # the Unix time at which the gap was detected
 
 
 class Erasure(msgspec.Struct, frozen=True):
@@ -66,21 +66,20 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     positions: dict[str, Offsets] = {}
     """The next offset of each slot, by the ID of every log that the table has read. The latest log is last."""
     rows: int = 0
-    rescued: int = 0
-    rescued_values: dict[str, int] = {}
-    rescued_attributes: int = 0
-    not_readings: int = 0
-    """These three are as in `TableStatus`."""
+    rescued: int = 0  # the number of values that fit no column, and are stored as text in `_rescued`
+    rescued_values: dict[str, int] = {}  # the same by attribute, for the most recent attributes
+    rescued_attributes: int = 0  # the number of attributes that have had such a value
+    not_readings: int = 0  # the number of messages that were left out because they are not readings
     rescued_hashes: list[int] = []
     """CRC-32 hashes of recently rescued attribute names, so that `rescued_attributes` counts each name once."""
     corrected: dict[str, list[int]] = {}
     """By attribute, the batches in which a derived column of the same name replaces it: [start, stop, start, ...]."""
     sources: dict[str, str] = {}
     """See `columns.Sources`."""
-    rejected: int = 0
+    rejected: int = 0  # the number of rows that failed an expectation
     rejected_files: list[DataFile] = []
     """The files with the rejected rows of batch `batch`, which the table of rejected rows commits afterwards."""
-    gap_rows: int = 0
+    gap_rows: int = 0  # the number of rows in all gaps so far
     gaps: list[Gap] = []
     """The latest GAPS_MAX gaps."""
     is_counted: bool = True
@@ -93,7 +92,7 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     """The `row_settings` with which a rebuild has been requested, until it is complete."""
     erased: dict[str, Erasure] = {}
     """The erasures that have been applied, by the name of their file."""
-    changes: list[Change] = []
+    changes: list[Change] = []  # what aggregates and consumers must read again; see `noted`
     expired_us: int | None = None
     """The retention has deleted the rows before this time: a midnight, plus a microsecond with `stamps: end`."""
     rebuilt_batch: int | None = None
@@ -109,7 +108,7 @@ class LogView(NamedTuple):
 
     ids: Sequence[str]
     slots: Mapping[int, SlotRange]
-    lost: Mapping[int, Sequence[Lost]] = {}
+    lost: Mapping[int, Sequence[Lost]] = {}  # by slot: the offsets lost to corruption
     shared: Mapping[str, Mapping[int, int]] = {}
     """For a restored log, the offsets below which it equals the log with a former ID."""
 
@@ -175,16 +174,16 @@ def position(state: State, log: LogView) -> tuple[str, Offsets]:
 
     An unknown log has only new rows, so the table reads it from the start.
     """
-    for known in log.ids:
-        if known in state.positions:
-            return known, state.positions[known]
-    new = min(log.ids, default=NO_ID)
-    for known, offsets in reversed(state.positions.items()):
-        if known in log.shared:
-            return new, {slot: min(offset, log.shared[known].get(slot, 0)) for slot, offset in offsets.items()}
-        if known == NO_ID and not _slots_ahead(offsets, log):
-            return new, offsets
-    return new, {}
+    for known_id in log.ids:
+        if known_id in state.positions:
+            return known_id, state.positions[known_id]
+    new_id = min(log.ids, default=NO_ID)
+    for known_id, offsets in reversed(state.positions.items()):
+        if known_id in log.shared:
+            return new_id, {slot: min(offset, log.shared[known_id].get(slot, 0)) for slot, offset in offsets.items()}
+        if known_id == NO_ID and not _slots_ahead(offsets, log):
+            return new_id, offsets
+    return new_id, {}
 
 
 def _slots_ahead(offsets: Offsets, log: LogView) -> list[int]:

@@ -68,11 +68,11 @@ def _fill(
     for period in settings.every:
         derived = tables(aggregate_name(table.name, period))
         if not (derived.refresh() and is_current(table, derived, settings_for(table, settings))):
-            done = derived.state.batch if derived.exists else 0
-            ages_s = [now_s - one.written_ms / 1000 for one in table.files() if one.serials[1] > done]
+            aggregated_batch = derived.state.batch if derived.exists else 0
+            ages_s = [now_s - one.written_ms / 1000 for one in table.files() if one.serials[1] > aggregated_batch]
             status.aggregates_lag_s = max([status.aggregates_lag_s, *ages_s])
             is_derived = derived.exists and derived.state.definition.get("source") == state.generation
-            if not is_derived or derived.state.stale or any(one.batch > done for one in state.changes):
+            if not is_derived or derived.state.stale or any(one.batch > aggregated_batch for one in state.changes):
                 status.task = status.task or "aggregating"
     check_definition(table, settings)
 

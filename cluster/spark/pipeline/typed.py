@@ -56,7 +56,7 @@ from cluster.wire.content import CONTENT
 from cluster.wire.reserved import CHANGE_ATTRIBUTES
 from cluster.wire.results import HIDDEN
 
-SAMPLE_VALUES = 1000
+SAMPLE_VALUES = 1000  # the number of values from which a large batch's shape is guessed
 SHAPE_MAX = 100_000
 """The driver collects this many names of a batch. The values of any others are rescued."""
 COUNTED_MAX = 200
@@ -89,17 +89,17 @@ class Converter:
 
     def __init__(self, spark: SparkSession, table: TableSettings) -> None:
         self.table, self._declared, reading = table, declared(table), reading_columns(table)
-        self._derived = {name: derived_type(spark, table, name) for name in table.derive}
-        self._tests: tuple[Column, Column | None] | None = None
+        self._derived = {name: derived_type(spark, table, name) for name in table.derive}  # SQL types
+        self._tests: tuple[Column, Column | None] | None = None  # (is selected, the first failed expectation)
         self._is_reading = is_reading()
         labels = [name for name, kind in self._declared.items() if kind == "string"]
-        self._labels = {name: f"label{place}" for place, name in enumerate(labels)}
-        self._texts = {
+        self._labels = {name: f"label{place}" for place, name in enumerate(labels)}  # temporary column names
+        self._texts = {  # the expression for each of those columns
             at: name_part(name) if name in table.keys else text(F.lit(name)) for name, at in self._labels.items()
         }
-        naming = dict.fromkeys((*table.keys, *FALLBACKS))
+        naming = dict.fromkeys((*table.keys, *FALLBACKS))  # the attributes that can name a device
         self._implied = F.create_map(*(part for name in naming for part in (F.lit(name), name_part(name))))
-        self._own = own_time(reading)
+        self._own = own_time(reading)  # the timestamp that the device has sent
         self._usual = cache(lambda count, written: usual_time(F.expr(count), F.expr(written)))
         self._time = cache(lambda own, has_stamps: event_time(reading, F.expr(own), has_stamps=has_stamps))
 
@@ -123,7 +123,7 @@ class Converter:
             f"{one}, IF(strings[{one}] RLIKE {at}, double(strings[{one}]), NULL)" for one, at in numeric.items()
         )
         parsed = F.expr(f"map_concat(numbers, map_filter(map({pairs}), (name, one) -> isnotnull(one)))")
-        tested = {"stored": F.col("numbers"), "numbers": parsed}
+        tested = {"stored": F.col("numbers"), "numbers": parsed}  # `stored` saves the original, which is restored below
         nodes = (node for one in self.table.filters.values() for node, _ in tree.walk(tree_of_text(one)))
         if self._tests is None or any(isinstance(one, tree.GeoPredicate) for one in nodes):  # that depends on the rows
             failures = [F.when(~truth(one, log.withColumns(tested)), F.lit(name)) for name, one in expected.items()]
@@ -131,7 +131,9 @@ class Converter:
                 filter_column(self.table.selection, log) & ~is_result(),
                 F.coalesce(*failures) if failures else None,
             )
-        rows, failed, others = log if survey and survey.is_all else log.where(self._tests[0]), self._tests[1], None
+        is_selected, failed = self._tests
+        rows = log if survey and survey.is_all else log.where(is_selected)
+        others = None
         if self.table.messages != "all" and (not survey or CONTENT in survey.shape):
             rows, others = rows.where(self._is_reading), rows.where(~self._is_reading)
         if failed is None:

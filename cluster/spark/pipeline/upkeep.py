@@ -118,7 +118,7 @@ def _recovered(log: Log, table: Table, rejected: Table, settings: TableSettings)
     (offsets,) = state.positions.values()
     since_us = min((one.time_first_us for one in log.segments()), default=0)  # older rows may be of another log
     query = f"SELECT _slot, max(_offset) FROM t WHERE CAST(_accepted AS BIGINT) >= {since_us} GROUP BY _slot"
-    for one in [table, rejected][: 1 + rejected.refresh()]:
+    for one in [table, rejected] if rejected.refresh() else [table]:
         lasts = pa.table(QueryBuilder().register("t", one.delta).execute(query)).drop_null()
         for slot, last in zip(*lasts.to_pydict().values(), strict=True):
             if slot in slots:

@@ -25,7 +25,8 @@ Values = NDArray[np.float64]
 NUMBERS = {name: "f8" if kind == "double" else "i8" for name, kind in AGGREGATE.items() if kind != "string"}
 _LAYOUT = np.dtype([("id", "i8"), ("series", "i8"), *NUMBERS.items()])
 _REDUCTIONS: dict[str, np.ufunc] = {"min": np.minimum, "max": np.maximum, "sum": np.add}
-NONE = np.zeros(0, _LAYOUT)
+NONE = np.zeros(0, _LAYOUT)  # no windows
+_MINUTE_BITS = 33  # enough for the minutes of the years 1 to 9999
 
 
 class Series:
@@ -45,7 +46,8 @@ class Series:
 
 def blank(series: Integers, starts: Integers) -> Windows:
     windows = np.zeros(len(series), _LAYOUT)
-    windows["series"], windows[START], windows["id"] = series, starts, series << 33 | (starts - BEGIN_US) // MINUTE_US
+    windows["series"], windows[START] = series, starts
+    windows["id"] = series << _MINUTE_BITS | (starts - BEGIN_US) // MINUTE_US
     return windows
 
 
@@ -120,11 +122,11 @@ def complete(windows: Windows) -> None:
 
 def differ(one: Windows, other: Windows, names: Iterable[str]) -> NDArray[np.bool_]:
     """Compare columns, apart from the rounding of sums, which depends on the batches."""
-    found = np.zeros(len(one), bool)
+    differs = np.zeros(len(one), bool)
     for name in names:
         tolerance = 1e-13 if name in ("sum", "_resets", "increase") else 0
-        found |= ~np.isclose(one[name].copy(), other[name].copy(), tolerance, 0, equal_nan=True)
-    return found
+        differs |= ~np.isclose(one[name].copy(), other[name].copy(), tolerance, 0, equal_nan=True)
+    return differs
 
 
 def _precedes(one: Windows, end: str, other: Windows, other_end: str) -> NDArray[np.bool_]:

@@ -52,7 +52,7 @@ def _cell_centres(values: Mapping[str, Any], lat_name: str, lon_name: str, metre
             longitude = values.get(other)
             if type(latitude) in (int, float) and type(longitude) in (int, float) and is_place(latitude, values[other]):
                 centres[name], centres[other] = _cell_centre(latitude, values[other], metres)
-    if len(centres) < len(values):
+    if len(centres) < len(values):  # a coordinate is invalid, or lacks its counterpart
         raise UndecidedError
     return centres
 

@@ -38,7 +38,7 @@ SMALL: Final = range(-999, 1000)
 """The numbers that are too often equal by chance to count as copies for that alone."""
 
 _NO_TOPIC: Final = TopicMeaning({})
-_VALUE = re.compile(r"((?:.*?\.)??)(\d+\.)?value(\..*)?", re.DOTALL)
+_VALUE = re.compile(r"((?:.*?\.)??)(\d+\.)?value(\..*)?", re.DOTALL)  # groups: prefix, list index, rest
 
 
 def with_copies(is_private: Callable[[str], bool], mappings: Iterable[ValueMapping]) -> Names:
@@ -118,11 +118,12 @@ class Account:
         elements = self._elements().values()
         if not elements:
             return [self.seen]
-        own = set().union(*elements)
-        shared = {name: value for name, value in self.seen.items() if name not in own}
+        element_names = set().union(*elements)
+        shared = {name: value for name, value in self.seen.items() if name not in element_names}
         return [self.seen, *(shared | one for one in elements)]
 
     def _elements(self) -> dict[str, dict[str, Any]]:
+        """Return the readings of a batch by their index: the attribute `0.t` becomes {"0": {"t": ...}}."""
         elements: dict[str, dict[str, Any]] = {}
         for name in self.seen if self._is_nested else ():
             at, _, rest = name.partition(".")
@@ -145,10 +146,10 @@ class Account:
         if not (names and self._has_topic):  # the attributes of other readings are the publisher's own
             return set()
         shared = report.shared if report else {}
-        found = {one for name in names for one in shared.get(name, ()) if one in seen} if shared else set()
+        repeating = {one for name in names for one in shared.get(name, ()) if one in seen} if shared else set()
         # The report covers every attribute, so it lists all copies. Comparing values would only add chance matches.
         if report and not self._is_generated and self._knows_rules and self._raw.keys() <= report.attributes.keys():
-            return found
+            return repeating
         # `made` collects the names that a reader or a payload rule may have created. Equal values are evidence only for
         # such a name.
         made = set()
@@ -172,9 +173,9 @@ class Account:
                 if (self.may_copy_any and not _is_common(spelling)) or any(
                     may_be_copy(name, other) or may_be_copy(other, name) for other in private[spelling]
                 ):
-                    found.add(name)
+                    repeating.add(name)
         # A rule has copied from the newest reading of a batch, and the others have such values under the same names.
-        return found | {f"{at}.{name}" for at, one in self._elements().items() for name in found & one.keys()}
+        return repeating | {f"{at}.{name}" for at, one in self._elements().items() for name in repeating & one.keys()}
 
 
 def may_repeat(hidden: Iterable[Any], leaving: Iterable[Any]) -> bool:

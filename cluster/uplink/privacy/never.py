@@ -25,7 +25,11 @@ class Never:
     def label(self, account: Account) -> str:
         """Return the label under which a reading is withheld, or "" if the filter is certainly false for it."""
         verdicts = [evaluate(self.tree, view) for view in nested_views(account.seen, self._names)]
-        return "never" if True in verdicts else "unknown" if None in verdicts else "skipped" if account.is_blind else ""
+        if True in verdicts:
+            return "never"
+        if None in verdicts:
+            return "unknown"
+        return "skipped" if account.is_blind else ""
 
     def withholds(self, publication: Mapping[str, Any]) -> bool:
         """Return whether a decoded publication is withheld."""

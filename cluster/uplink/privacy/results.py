@@ -38,19 +38,19 @@ from cluster.wire.results import PUBLISHER_PREFIX, reserved_names
 class Hiding(NamedTuple):
     """What the privacy rules hide, as far as it is known without a reading."""
 
-    never: Tree | None
+    never: Tree | None  # the filter `never` that is in force
     first_never: str | None
     """The filter `never` when the broker started, by which the conditions skip nested and skipped values."""
     is_removed: Callable[[str], bool]
     """The test for the paths that `without` or `set` hides, and for their copies."""
-    coarsened: Names
+    coarsened: Names  # the names in the `coarsen` rules
     copies: Names
     """The copies of coarsened values."""
     values: Names
     """The copies of attributes such as `value`, which stand for different things in different readings."""
-    hides_text: bool
-    hides_numbers: bool
-    hides_publisher: bool
+    hides_text: bool  # whether `without` is set
+    hides_numbers: bool  # whether `without` or `coarsen` is set
+    hides_publisher: bool  # whether `without` or `only` removes the publisher's client id
 
 
 class Computed(NamedTuple):
@@ -221,10 +221,10 @@ def computed_of(definitions: tuple[Definition, ...], coarsened: Names) -> Comput
     own, queries = definitions[0], [query_of(one) for one in definitions]
     reserved = reserved_names(own.name)
     return Computed(
-        reserved | {one.name for one in queries[0].show or ()},
-        frozenset(name for name in reserved if name.startswith("key")),
-        frozenset(name for one in queries for name in (*key_needs(one), *value_needs(one))),
-        frozenset(name for one in queries for name in _reported(one, coarsened)),
+        names=reserved | {one.name for one in queries[0].show or ()},
+        keys=frozenset(name for name in reserved if name.startswith("key")),
+        used=frozenset(name for one in queries for name in (*key_needs(one), *value_needs(one))),
+        reported=frozenset(name for one in queries for name in _reported(one, coarsened)),
     )
 
 

@@ -88,12 +88,12 @@ class Privacy:
         # so `_hiding` has the copies of all payload rules.
         self._tests = {one: self._tests_with([one] if one else []) for one in (None, *mappings)}
         self._hiding = Hiding(
-            None if self._never is None else self._never.tree,
-            (first or settings).never,
-            self._tests_with(mappings)[0],
-            self._coarsened,
-            with_copies(self._coarsened.__contains__, mappings),
-            with_copies(is_named_by_data, mappings),
+            never=None if self._never is None else self._never.tree,
+            first_never=(first or settings).never,
+            is_removed=self._tests_with(mappings)[0],
+            coarsened=self._coarsened,
+            copies=with_copies(self._coarsened.__contains__, mappings),
+            values=with_copies(is_named_by_data, mappings),
             hides_text=bool(settings.without),
             hides_numbers=bool(settings.without or settings.coarsen),
             hides_publisher=self._hides_publisher,
@@ -128,7 +128,7 @@ class Privacy:
         if self.settings.readings != ALL:
             included = [evaluate(self._readings, one) for one in account.readings()]
             if not all(included):
-                return Withheld("batch" if included[0] else "readings")
+                return Withheld("batch" if included[0] else "readings")  # the first entry is for the whole reading
         if self._never is not None and (label := self._never.label(account)):
             return Withheld(label)
         return self._changed(reading, account, NOT_COMPUTED)
@@ -221,8 +221,8 @@ class Privacy:
         if content is not None and TOPIC not in attributes:
             content = None
         elif content is not None and is_checked:
-            own = {name: one for name, one in raw.items() if name != TOPIC and name not in meaning.attributes}
-            if (content := checked_content(content, own, attributes, meaning.value)) is None:
+            from_payload = {name: one for name, one in raw.items() if name != TOPIC and name not in meaning.attributes}
+            if (content := checked_content(content, from_payload, attributes, meaning.value)) is None:
                 return Withheld("payload")
         # The replacing key may contain a private value. A key that is the topic follows the masked topic. Another key
         # is hashed, which still lets a later reading replace this one.
@@ -269,18 +269,18 @@ class Privacy:
                     if name in coarsened or (number_if_obvious(one) if type(one) is str else one) not in exact
                 }
             attributes |= coarsened
-        left = attributes | self.settings.set
+        leaving = attributes | self.settings.set
         # The values that do not leave unchanged are also masked where they are part of a text: in the keys of a
         # condition's result, and in the topic.
-        masked = Mask([seen[name] for name in secret if left.get(name) != seen[name]] + implied)
+        masked = Mask([seen[name] for name in secret if leaving.get(name) != seen[name]] + implied)
         levels = f"/{raw.get(TOPIC, '')}/"
         for name, value in attributes.items():
             if type(value) is str and name in computed.keys:
-                left[name] = ", ".join(map(masked, value.split(", ")))
+                leaving[name] = ", ".join(map(masked, value.split(", ")))
             elif type(value) is str and f"/{value}/" in levels:  # the topic, its captured levels, and their copies
-                left[name] = masked(value)
+                leaving[name] = masked(value)
         # `set` is applied again, because the masking may have overwritten one of its values.
-        return left | self.settings.set, masked
+        return leaving | self.settings.set, masked
 
     def _is_removed(self, path: str) -> bool:
         return path in self._without or f".{path}".endswith(self._set_suffixes) or path.startswith(HIDDEN)
