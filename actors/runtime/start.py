@@ -40,6 +40,7 @@ from actors.storage.session_writer import Writer
 from cluster.config import Config, TlsFiles
 from cluster.config.mqtt_limits import mqtt_limits
 from cluster.config.ports import MQTT_PORT
+from cluster.config.sections import MAX_SLOTS
 from cluster.coordinator.records import State
 from cluster.coordinator.watcher import STALL_MS
 from cluster.helpers.loopback import EVERYWHERE, is_loopback
@@ -76,7 +77,6 @@ if TYPE_CHECKING:
     from cluster.connection_point.machine import ConnectionPoint
     from cluster.coordinator.machine import Coordinator
 
-SLOTS = 2047  # the number of slots that a layer can have
 CLOSING_S = 3.0
 
 
@@ -401,7 +401,7 @@ def _mqtt_port(slot: int, config: Config, known: str) -> MqttPort | None:
     if not is_loopback(configured.host):  # MQTT is exposed to the network only if `mqtt.port` is set
         return None
     port = configured.port_of(MQTT_PORT, slot)
-    if configured.port and configured.port <= port <= configured.port_of(configured.port, SLOTS - 1):
+    if configured.port and configured.port <= port <= configured.port_of(configured.port, MAX_SLOTS - 1):
         port = 0  # reserved as the client port of a connection point that may not have started yet
     return MqttPort(configured.host, port, or_any=True)
 

@@ -17,7 +17,7 @@ See docs/reference/rules.md for the language.
     keys               computes grouping keys (`per`)
 
     outages            the recent outages, which timers do not count
-    rows               the `Rule` interface, and its inputs, results and limits
+    rows               `RuleType`, and its inputs, results and limits
     windows            sliding windows and other accumulators
     compiled           compiles expressions to functions
     condition          the `when` rule
