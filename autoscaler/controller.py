@@ -34,7 +34,7 @@ from cluster.messages import MATCHER
 
 KEPT: Final = 500
 """Maximum number of decisions kept for `kittiwake autoscaler explain`. Consecutive equal decisions count as one."""
-PAUSE_S: Final = 10.0
+PAUSE_S: Final = 10.0  # the first delay before a failed request is retried
 PAUSE_S_MAX: Final = 600.0
 REQUEST_TIMEOUT_S: Final = 600.0
 """A resize request fails if the coordinator does not report its completion within this time."""
@@ -133,8 +133,8 @@ class Controller:
         self._since_s = 0.0
         """When the newest run of identical scaling decisions began, on the monotonic clock."""
         self._entries: deque[Entry] = deque(maxlen=KEPT)
-        self._requested: Entry | None = None
-        self._asked_s = 0.0
+        self._requested: Entry | None = None  # the decision whose resize is pending
+        self._asked_s = 0.0  # when that resize was requested
         self._failure: Failure | None = None
         self.planned: dict[str, int] = {}
         self.observed: dict[str, int] = {}
@@ -291,7 +291,7 @@ def _same(one: Decision, other: Decision) -> bool:
 
 
 def _gist(decision: Decision) -> Iterator[object]:
-    yield from (decision.held.partition(",")[0], decision.mode, decision.targets)
+    yield from (decision.held.partition(",")[0], decision.mode, decision.targets)  # without the warm-up's countdown
     for layer in decision.layers:
         yield layer.layer, layer.size, layer.target, layer.grid, layer.target_grid, layer.missing
         yield [(stage.name, stage.blocked) for stage in layer.stages]

@@ -99,10 +99,10 @@ class Decider:
         self._reshaping = None if policy.layers.matcher is None else Reshaping(policy.layers.matcher)
         self._periods = tuple((text, period_of(text)) for text in policy.guards.excluded_periods)
         self._zone = ZoneInfo(policy.timezone)
-        self._placements: deque[float] = deque(maxlen=PLACEMENTS)
+        self._placements: deque[float] = deque(maxlen=PLACEMENTS)  # durations of recent resizes, in seconds
         self._now_s = 0.0
         self._sizes: dict[str, int] = {}
-        self._moving = False
+        self._moving = False  # whether the previous interval had a transition
         self._settled_s: float | None = None  # when the last transition ended
         self._evaluated_s: float | None = None
         self._notes: list[str] = []
@@ -199,17 +199,17 @@ class Decider:
             scene.grids = ladder(bounds, self.policy.guards.disruption_budget, scene).grids
         self._notes += self.effectiveness.evaluate(now_s, self._settled_s, self._matured(now_s), scene)
         horizon_s = self.horizon_s()
-        ahead = self._forecast.rate_ahead(now_s, horizon_s)
+        forecast_rate = self._forecast.rate_ahead(now_s, horizon_s)
         floors = self._forecast.floors(clock_s, horizon_s)
         floors = {CONNECTION_POINT: floors[WORKER]} if WORKER in floors else floors
         decisions: dict[str, LayerDecision] = {}
         limits = {layer: self.effectiveness.against(now_s, self._settled_s, layer) for layer in self._ordered()}
         for layer, limit in limits.items():
-            against = limit or free_cores(self.policy.guards, signals.cores, scene)
+            growth_limit = limit or free_cores(self.policy.guards, signals.cores, scene)
             machine = self._layers[layer]
-            one = machine.decide(now_s, scene, ahead, floors.get(layer), against)
-            decisions[layer] = one = self._shaped(now_s, scene, bounds, one) if layer == MATCHER else one
-            scene.decided |= {layer: one.target} if one.target_grid is None else one.target_grid.sizes
+            decision = machine.decide(now_s, scene, forecast_rate, floors.get(layer), growth_limit)
+            decisions[layer] = decision = self._shaped(now_s, scene, bounds, decision) if layer == MATCHER else decision
+            scene.decided |= {layer: decision.target} if decision.target_grid is None else decision.target_grid.sizes
             scene.wanted |= scene.resized(layer, machine.wanted)
         targets, held = self._transition(clock_s, signals, scene, decisions)
         grid = decisions[MATCHER].target_grid if MATCHER in targets else None
@@ -220,7 +220,7 @@ class Decider:
         unplaced = short_of_cores = 0
         if self._shortage is not None:
             unplaced = count_unplaced(decisions.values())
-            short_of_cores = self._shortage.of_cores(now_s, scene, ahead, floors, limits, decisions)
+            short_of_cores = self._shortage.of_cores(now_s, scene, forecast_rate, floors, limits, decisions)
         notes, self._notes = tuple(self._notes), []
         return Decision(
             at_s=clock_s,
@@ -233,7 +233,7 @@ class Decider:
             notes=notes,
             causes=incurable_causes(scene),
             rate=scene.rate,
-            forecast_rate=ahead,
+            forecast_rate=forecast_rate,
             **_of_levels(levels),
             cost_per_hour=cost_per_hour(self.policy.cost, signals.sizes),
             target_cost_per_hour=cost_per_hour(self.policy.cost, {**signals.sizes, **targets}),
@@ -252,21 +252,17 @@ class Decider:
         target = decision.target if grid == present else grid.size
         decision = msgspec.structs.replace(decision, target=target, grid=present, target_grid=grid, stages=stages)
         budget, headroom = self.policy.guards.disruption_budget, self._headroom(scene.history.last)
-        found = obstacle(present, grid, budget, headroom)
-        if found is None:
+        refusal = obstacle(present, grid, budget, headroom)
+        if refusal is None:
             return decision
         grid = substitute(grid, bounds, budget, headroom, scene)
-        return _cut(decision, decision.size if grid == present else grid.size, *found, grid)
+        return _cut(decision, decision.size if grid == present else grid.size, *refusal, grid)
 
     def _headroom(self, signals: Signals) -> int | None:
         return signals.placeable if self.policy.guards.require_placeable else None
 
     def _ordered(self) -> list[str]:
-        """Return the layers in the order in which their sizes are decided.
-
-        Matchers come first, except that a layer with a ratio trigger always follows the layer that the trigger refers
-        to.
-        """
+        """Return the layers in the order of deciding: matchers first, but each after those that its ratios refer to."""
         ordered: list[str] = []
 
         def add(layer: str) -> None:
@@ -338,20 +334,20 @@ class Decider:
         if rate is None or subscriptions is None:
             return decision
         rests_on = self._capacity.rests_on(decision.layer, rate, subscriptions, scene.sizes)
-        seen = self._capacity.predict(decision.layer, decision.size, rate, subscriptions, scene.sizes)
-        if seen is None:
+        prediction = self._capacity.predict(decision.layer, decision.size, rate, subscriptions, scene.sizes)
+        if prediction is None:
             return msgspec.structs.replace(decision, estimate=Estimate(rests_on=rests_on))
         if decision.layer == CONNECTION_POINT and decision.busy is not None and decision.busy >= FULL and rate:
             # The capacity is being measured right now, whereas the model takes minutes to notice a slower machine.
             mean = fmean(scene.history.shares(CONNECTION_POINT))
-            seen = msgspec.structs.replace(seen, utilization=decision.busy, capacity_per_s=rate / mean)
+            prediction = msgspec.structs.replace(prediction, utilization=decision.busy, capacity_per_s=rate / mean)
         estimate = Estimate(
             rests_on=rests_on,
-            utilization=seen.utilization,
-            capacity_per_s=seen.capacity_per_s,
-            speedup=seen.speedup,
-            efficiency=seen.efficiency,
-            karp_flatt=seen.karp_flatt,
+            utilization=prediction.utilization,
+            capacity_per_s=prediction.capacity_per_s,
+            speedup=prediction.speedup,
+            efficiency=prediction.efficiency,
+            karp_flatt=prediction.karp_flatt,
         )
         return msgspec.structs.replace(decision, estimate=estimate)
 

@@ -39,13 +39,10 @@ class DecisionMetrics:
         self._decisions: Counter[tuple[str, ...]] = Counter()
         self._blocked: Counter[tuple[str, ...]] = Counter()
         self._last: Decision | None = None
-        self._evaluated: Decision | None = None
+        self._evaluated: Decision | None = None  # the last decision that sized the layers, unlike one during a pause
 
     def add(self, decision: Decision) -> None:
-        """Update the metrics with a scaling decision.
-
-        Do not pass the empty decisions made between two policy evaluations.
-        """
+        """Count a scaling decision. Do not pass the empty decisions made between two policy evaluations."""
         self._last = decision
         if not decision.layers:
             return

@@ -172,9 +172,8 @@ def _stages(stages: Sequence[Stage]) -> list[str]:
             passed.clear()
 
     for stage in stages:
-        if stage.name not in ("triggers", "grid") and math.ceil(stage.after - EPSILON) == math.ceil(
-            stage.before - EPSILON
-        ):
+        keeps_size = math.ceil(stage.after - EPSILON) == math.ceil(stage.before - EPSILON)
+        if keeps_size and stage.name not in ("triggers", "grid"):
             passed.append(stage.name)
             continue
         flush()

@@ -67,10 +67,7 @@ def grid_of(sizes: Mapping[str, int]) -> Grid:
 
 
 class Work(NamedTuple):
-    """A matcher's utilisation, split into matching publications and applying subscription changes.
-
-    Both values assume that the partition has only one matcher.
-    """
+    """The utilisation of a partition's only matcher, split into matching and applying subscription changes."""
 
     matching: float
     changing: float

@@ -119,8 +119,8 @@ class NodePlanner:
         self._reserve = reserve
         self.window_s = window_s
         self.settle_s = settle_s
-        self._now_s = 0.0
-        self._clock_s = 0.0
+        self._now_s = 0.0  # the sum of the intervals so far; all times below are on this clock, except `_clock_s`
+        self._clock_s = 0.0  # Unix time, only for display
         self._acting = True
         self._serving: Sequence[FleetNode] = ()
         self._changed_s = 0.0
@@ -133,7 +133,7 @@ class NodePlanner:
         """Since when a released node has been waiting for Ray to remove it."""
         self._min_nodes = 0
         """A number of nodes below which Ray did not shrink, as with `min_workers`."""
-        self._unplaced = self._short_of_cores = 0
+        self._unplaced = self._short_of_cores = 0  # the waiting processes; see these fields of `Decision`
         self.demand: Demand | None = None
         self.decisions: deque[NodeDecision] = deque(maxlen=KEPT)
 

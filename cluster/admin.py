@@ -407,7 +407,7 @@ class Admin:
         """
         mute = Mute(secrets.token_hex(6), condition, dict(device or {}), until_s, by, note, scope, time.time())
         await self._mute_state(add=mute)
-        await asyncio.sleep(CACHED_S)
+        await asyncio.sleep(CACHED_S)  # until every sink's cached list of mutes has expired
         return mute
 
     async def unmute(self, id: str) -> None:
@@ -485,14 +485,16 @@ class Admin:
         discarded the rule's state, or the place is `gateways`, the result has the key `warning`.
         """
         action, sources = "replace" if replace else "define", [of] if isinstance(of, str) else list(of)
-        given = {"name": name, "text": text, "of": sources, "severity": severity, "if_revision": if_revision}
-        given["place"] = place
-        found = await self._change_condition(
-            {"action": action} | {key: one for key, one in given.items() if one is not None}
+        fields = {"name": name, "text": text, "of": sources, "severity": severity, "if_revision": if_revision}
+        fields["place"] = place
+        condition = await self._change_condition(
+            {"action": action} | {key: one for key, one in fields.items() if one is not None}
         )
-        if found is None or found["state"] != "running":
-            raise KittiwakeError(f"{name} does not run: {'it was removed' if found is None else found['reason']}")
-        return found
+        if condition is None or condition["state"] != "running":
+            raise KittiwakeError(
+                f"{name} does not run: {'it was removed' if condition is None else condition['reason']}"
+            )
+        return condition
 
     async def undefine(self, name: str) -> None:
         """Remove a condition with its state and retained results. Raises KittiwakeError if it does not exist."""
@@ -504,7 +506,7 @@ class Admin:
         With `condition`, only the state in that condition is deleted. Otherwise the device also leaves the console.
         """
         arguments: Document = {"action": "retire", "name": condition, "device": dict(device), "at_s": time.time()}
-        while (answer := await self._request("conditions", arguments))["rules"] is None:
+        while (answer := await self._request("conditions", arguments))["rules"] is None:  # None while in progress
             arguments["retirement"] = answer["retirement"]
             await asyncio.sleep(POLL_S)
         return int(answer["rules"])
@@ -516,14 +518,16 @@ class Admin:
     async def _change_condition(self, arguments: Document) -> Document | None:
         """Request a change to a condition, wait until it has taken effect, and return the condition if it exists."""
         answer = await self._request("conditions", arguments)
-        version, former = answer["version"], answer.get("former_generation")
+        version, former_generation = answer["version"], answer.get("former_generation")
         while True:
-            found = next((one for one in answer["conditions"] if one["name"] == arguments["name"]), None)
-            if answer["in_force"] >= version and (found is None or found["state"] != "starting"):
-                place = (found or {}).get("place", "")  # a cluster of an earlier release reports none
-                if found and (warning := definition_warning(found["name"], former, found["generation"], place)):
-                    found["warning"] = warning
-                return found
+            condition = next((one for one in answer["conditions"] if one["name"] == arguments["name"]), None)
+            if answer["in_force"] >= version and (condition is None or condition["state"] != "starting"):
+                place = (condition or {}).get("place", "")  # a cluster of an earlier release reports none
+                if condition and (
+                    warning := definition_warning(condition["name"], former_generation, condition["generation"], place)
+                ):
+                    condition["warning"] = warning
+                return condition
             await asyncio.sleep(POLL_S)
             answer = await self._request("conditions", {})
 

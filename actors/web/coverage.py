@@ -24,14 +24,14 @@ from cluster.interest.gaps import Box, find_gaps, region_of
 from cluster.language.geo import is_place
 from cluster.language.normal import NUMBER, Kinds
 
-LEVELS = 4
+LEVELS = 4  # the depth of the quadtree in which gaps are found, counting the area itself
 SOURCES_MAX = 1_000
 """The maximum number of sources in a response. All sources count for the gaps."""
-FRESH_S = 2.0
+FRESH_S = 2.0  # how long the list of sources is cached
 WAIT_LIMIT_S = 5.0
 REQUESTS_MAX = 8
 """Maximum concurrent requests. Further requests get status 503."""
-OLD_S_MIN = 120
+OLD_S_MIN = 120  # a reading is current for twice its station's interval, but at least this long
 MARGIN_DEGREES = 0.002
 
 
@@ -46,7 +46,7 @@ class Coverage:
         self._portal = portal
         self._names = names
         self._sources = sources
-        self._cards: list[SourceCard] = []
+        self._cards: list[SourceCard] = []  # a card is what a source has announced about its readings
         self._regions: dict[str, set[Box]] = {}
         """The regions of `_cards`, for each quantity that has been requested."""
         self._listed_s = -math.inf
@@ -87,7 +87,7 @@ class Coverage:
 
     def _document(self, query: MapQuery, stations: set[Box]) -> dict[str, object]:
         if query.quantity not in self._regions:
-            form = ((Kinds(query.quantity, NUMBER),),)
+            form = ((Kinds(query.quantity, NUMBER),),)  # the filter "QUANTITY is number" in normal form
             found = (
                 region_of(card, self._names.latitude, self._names.longitude)
                 for card in self._cards

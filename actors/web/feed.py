@@ -56,10 +56,10 @@ class Feed:
         self._state: ClusterState = "connecting"
         self._client: Client | None = None
         self._sources: tuple[Client, Sources] | None = None
-        self._pictures_changed = asyncio.Event()
+        self._pictures_changed = asyncio.Event()  # a picture is the result of one map query
         self.history_filled = asyncio.Event()
         """Set this to load the stored readings again, after the history has caught up."""
-        self._fills: dict[str, asyncio.Task[None]] = {}
+        self._fills: dict[str, asyncio.Task[None]] = {}  # the latest load of stored readings, by quantity
         self._incomplete: set[str] = set()
         """Measured quantities (such as NO2) for which recent readings may have been missed."""
         self._last_warning = ""
@@ -96,7 +96,7 @@ class Feed:
             self._tasks.create_task(self._fill_gaps())
             self._tasks.create_task(self._fill_again())
             changes = self._visitor.changes()
-            await anext(changes)
+            await anext(changes)  # the first item only marks the start
             while True:
                 following = self._tasks.create_task(self._follow())
                 await anext(changes)
@@ -136,12 +136,12 @@ class Feed:
                 self._client = None
         except* KittiwakeError as errors:
             error = errors.exceptions[0]
-            ended = isinstance(error, ConnectionLostError) and error.code not in ("unreachable", "connection")
-            self._state = "refused" if ended or isinstance(error, ConfigError) else "unreachable"
+            is_refused = isinstance(error, ConnectionLostError) and error.code not in ("unreachable", "connection")
+            self._state = "refused" if is_refused or isinstance(error, ConfigError) else "unreachable"
             if self._state == "refused":
                 self._warn(f"the map gets no readings: {error}")
             self._changed()
-            delay_s = REFUSED_RETRY_S if ended else RETRY_S
+            delay_s = REFUSED_RETRY_S if is_refused else RETRY_S
         await asyncio.sleep(delay_s)  # within `except*`, a cancellation would become an exception group
 
     async def _subscribe_all(self, client: Client) -> None:
@@ -205,10 +205,7 @@ class Feed:
                 self._portal.city[quantity].add(station, measurement, publisher, accepted_s)
 
     async def _fill_gaps(self) -> None:
-        """Periodically fill gaps in the map's data from the stored history.
-
-        This covers the quantities for which readings may have been missed, and those without live data.
-        """
+        """Periodically load the stored history of the quantities that may have missed readings or have no live data."""
         while True:
             incomplete, self._incomplete = self._incomplete, set()
             await asyncio.sleep(HISTORY_LAG_S + self._history.extra_lag_s)

@@ -23,10 +23,7 @@ if TYPE_CHECKING:
 
 ATTRIBUTE_COLUMNS = ["numbers", "integers", "strings", "flags", "nulls"]
 ROWS_AT_ONCE = 256
-"""Number of rows converted to Python objects in one step, small enough not to stall the event loop.
-
-A step takes about 3 ms.
-"""
+"""Number of rows converted to Python objects in one step, which blocks the event loop for about 3 ms."""
 
 _listings: dict[str, SharedListing] = {}
 """The listing of each output on object storage, by URI. All histories and the console share it, and its connection."""

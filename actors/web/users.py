@@ -55,12 +55,12 @@ class KnownUsers:
         self._reader = users_reader(config, cached_document)
         self._expected = config.users is not None or any(port.needs_users for port in config.ports.values())
         self._gate = Gate(secrets.token_bytes(32))
-        self._is_locked_out = False
-        self._again_s = float("-inf")
-        self._checked_s = float("-inf")
+        self._is_locked_out = False  # whether access is denied only because the store did not respond
+        self._again_s = float("-inf")  # when the file is next read even if it looks unchanged
+        self._checked_s = float("-inf")  # when the file was last examined
         self._reading = asyncio.Lock()
         self._hashing = asyncio.Lock()
-        self._pending: list[str] = []
+        self._pending: list[str] = []  # the address of each login in progress
         self._config = config
         self._failures: Counter[str] = Counter()
         """The failed logins that are not reported yet, by error code."""
@@ -83,7 +83,7 @@ class KnownUsers:
                     self._gate.install(Users(0, b""))  # the store responds again, and has no users
                     self._is_locked_out = self.are_unknown = False
             except KittiwakeError as error:  # `kittiwake up` and `kittiwake status` report the error
-                if self._gate.is_open:
+                if self._gate.is_open:  # no users were ever loaded, so the gate would admit everybody
                     self._install(UsersDocument())
                     self._is_locked_out, self.are_unknown = isinstance(error, StoreError), True
             self._checked_s = time.monotonic()

@@ -52,8 +52,8 @@ class Observer:
         self._interval_ms = interval_ms
         self._known: dict[Peer, _Known] = {}
         self._last_ms: int | None = None
-        self._operation: int | None = None
-        self._begun = False
+        self._operation: int | None = None  # the number of the last finished operation
+        self._begun = False  # an operation that had finished before the first call is not reported
 
     def signals(
         self, observed: Observed, *, placeable: int | None = None, cores: Mapping[str, float] | None = None
@@ -134,7 +134,7 @@ class Observer:
                     partition=partitions.get(peer),
                 )
             )
-        processes: dict[str, dict[int, float]] = {}
+        processes: dict[str, dict[int, float]] = {}  # shared process -> index in `slices` -> busy fraction
         for index, one in enumerate(slices):
             if (placed := observed.slices[Peer(one.layer, one.slot)]).in_process > 1 and one.useful_share is not None:
                 processes.setdefault(placed.process, {})[index] = one.useful_share
@@ -203,8 +203,9 @@ def _signals_of(peer: Peer, earlier: Report | None, report: Report) -> SliceSign
 def _load(earlier: Report | None, report: Report) -> _Load | None:
     if earlier is None or earlier.node is None or report.node is None or report.at_ms <= earlier.at_ms:
         return None
-    busy = (report.node[0] - earlier.node[0]) / (report.at_ms - earlier.at_ms) / 1000
-    return _Load(report.node[1], max(busy, 0.0), (rate((earlier, report), "cpu_us") or 0.0) / 1e6)
+    (busy_us, cores), (earlier_busy_us, _) = report.node, earlier.node
+    busy = (busy_us - earlier_busy_us) / (report.at_ms - earlier.at_ms) / 1000
+    return _Load(cores, max(busy, 0.0), (rate((earlier, report), "cpu_us") or 0.0) / 1e6)
 
 
 def _spread(earlier: Report | None, report: Report) -> Spread | None:
@@ -226,7 +227,7 @@ def _counted(earlier: Report, report: Report, key: str) -> tuple[int, int]:
 
 
 def _difference(earlier: Report | None, report: Report, key: str) -> Histogram | None:
-    now = report.histograms.get(key)
+    now = report.histograms.get(key)  # the bucket counts, followed by the sum of the samples
     before = None if earlier is None else earlier.histograms.get(key)
     if now is None or before is None:
         return None

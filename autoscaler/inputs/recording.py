@@ -173,33 +173,33 @@ def intervals_of(rows: Iterable[Row], name: str) -> Iterator[tuple[float, Signal
         if at_s is None or at_s <= last:
             raise RecordingError(f"{name}: {at_s} after {last}, the rows are not in time order")
         last = at_s
-        whole, *parts = group
-        if whole["layer"] != CLUSTER or any(part["layer"] not in LAYERS for part in parts):
+        cluster, *slice_rows = group
+        if cluster["layer"] != CLUSTER or any(part["layer"] not in LAYERS for part in slice_rows):
             raise RecordingError(f"{name}: at {at_s} the cluster's row does not come first, followed by slices")
-        sizes = {layer: whole[f"size_{layer}"] for layer in LAYERS}
+        sizes = {layer: cluster[f"size_{layer}"] for layer in LAYERS}
         if any(count is None or count < 1 for count in sizes.values()):
             raise RecordingError(f"{name}: at {at_s} a layer has no size")
-        if not (whole["interval_s"] or 0.0) > 0:
-            raise RecordingError(f"{name}: at {at_s} the interval is {whole['interval_s']} s long")
+        if not (cluster["interval_s"] or 0.0) > 0:
+            raise RecordingError(f"{name}: at {at_s} the interval is {cluster['interval_s']} s long")
         yield (
             at_s,
             Signals(
-                interval_s=whole["interval_s"],
-                epoch=whole["epoch"] or 0,
+                interval_s=cluster["interval_s"],
+                epoch=cluster["epoch"] or 0,
                 sizes=sizes,
-                transition=bool(whole["transition"]),
-                rebalancing=bool(whole.get("rebalancing")),
-                placeable=whole["placeable"],
-                cores=whole.get("cores"),
-                nodes=tuple(_nodes(whole, name, at_s)),
-                publications_per_s=whole["publications_per_s"],
-                notifications_per_s=whole["notifications_per_s"],
-                delay=_histogram(whole["delay_counts"], name, at_s),
-                publish_ack=_histogram(whole.get("publish_ack_counts"), name, at_s),
-                queue_age=_histogram(whole.get("queue_age_counts"), name, at_s),
-                subscribe_ack=_histogram(whole["subscribe_ack_counts"], name, at_s),
-                placement_s=whole["placement_s"],
-                slices=tuple(_slice(part, name, at_s) for part in parts),
+                transition=bool(cluster["transition"]),
+                rebalancing=bool(cluster.get("rebalancing")),
+                placeable=cluster["placeable"],
+                cores=cluster.get("cores"),
+                nodes=tuple(_nodes(cluster, name, at_s)),
+                publications_per_s=cluster["publications_per_s"],
+                notifications_per_s=cluster["notifications_per_s"],
+                delay=_histogram(cluster["delay_counts"], name, at_s),
+                publish_ack=_histogram(cluster.get("publish_ack_counts"), name, at_s),
+                queue_age=_histogram(cluster.get("queue_age_counts"), name, at_s),
+                subscribe_ack=_histogram(cluster["subscribe_ack_counts"], name, at_s),
+                placement_s=cluster["placement_s"],
+                slices=tuple(_slice(part, name, at_s) for part in slice_rows),
             ),
         )
 

@@ -33,10 +33,7 @@ from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 NOISE_FLOOR = 0.01
 NOISE_SHARE = 0.05
-"""The relative noise assumed in a utilisation measurement.
-
-The measurement's standard deviation is NOISE_FLOOR + NOISE_SHARE * the utilisation.
-"""
+"""A measured utilisation is assumed to have a standard deviation of NOISE_FLOOR + NOISE_SHARE * the utilisation."""
 
 OVERLOAD_NOISE = 0.2
 """The measurement noise (standard deviation) assumed for the utilisation of an overloaded layer."""
@@ -177,7 +174,7 @@ class CapacityModel:
         }
         self._skews = dict.fromkeys(LAYERS, 1.0)
         self._skewed = dict.fromkeys(LAYERS, 1)  # samples in `_skews`; the initial skew of 1 counts as one
-        self._misfits = dict.fromkeys(LAYERS, 1.0)
+        self._misfits = dict.fromkeys(LAYERS, 1.0)  # moving average of (prediction error / assumed noise) squared
 
     def observe(self, seen: Observation) -> None:
         """Update each layer's fitted costs and load imbalance (skew) with one interval's measurements."""
@@ -207,10 +204,7 @@ class CapacityModel:
         return {layer: dict(zip(NAMES[layer], self._fits[layer].solve(), strict=True)) for layer in LAYERS}
 
     def skew(self, layer: str, count: int) -> float:
-        """Return a layer's load imbalance: the load of its busiest process divided by the average.
-
-        `count` is the layer's number of processes. The result is at least 1.0.
-        """
+        """Return the load of the busiest of a layer's `count` processes divided by their average, at least 1."""
         return max(1.0, self._skews[layer]) if count > 1 else 1.0
 
     # Predictions for a size
@@ -218,7 +212,7 @@ class CapacityModel:
     def busy(self, layer: str, sizes: Sizes, load: Load) -> float:
         """Predict the utilisation of a layer's average process, including waking from idle. May exceed 1."""
         work = self.seconds(layer, sizes, load) * load.publications_per_s
-        waking = wakes(layer, sizes, load) * self._fits[layer].solve()[-1]
+        waking = wakes(layer, sizes, load) * self._fits[layer].solve()[-1]  # the last coefficient is `w`
         # For connection points, this solves busy = work + waking * (1 - busy).
         return max(work, (work + waking) / (1 + waking)) if layer == CONNECTION_POINT else work + waking
 
@@ -231,10 +225,7 @@ class CapacityModel:
         return sum(term * value for term, value in zip(row, self._fits[layer].solve(), strict=False))
 
     def work(self, partitions: int, load: Load) -> Work:
-        """Predict how busy a matcher is with matching and with subscription changes.
-
-        The prediction assumes one matcher per partition.
-        """
+        """Predict how busy a partition's only matcher is with matching and with subscription changes."""
         sizes, rate = {MATCHER: partitions}, load.publications_per_s
         matching = rate * self.seconds(MATCHER, sizes, load._replace(changes_per_s=0.0))
         return Work(matching, rate * self.seconds(MATCHER, sizes, load) - matching)
@@ -272,12 +263,13 @@ class CapacityModel:
         if layer == MATCHER:
             return self.grid_need(self.grids(Bounds(most=count_max), load), load, target)
         rate, skew = load.publications_per_s, self.skew(layer, 2)
-        one, two = (rate * self.seconds(layer, {**sizes, layer: count}, load) for count in (1, 2))
-        shared = 2 * (one - two)
-        fixed = one - shared
+        # The utilisation of n slices is fixed + shared / n, so the predictions for one and two give both terms.
+        busy_of_one, busy_of_two = (rate * self.seconds(layer, {**sizes, layer: count}, load) for count in (1, 2))
+        shared = 2 * (busy_of_one - busy_of_two)
+        fixed = busy_of_one - shared
         names = PLURAL[layer]
-        if one <= target:
-            return Need(1, _keep(1, one, load, target))
+        if busy_of_one <= target:
+            return Need(1, _keep(1, busy_of_one, load, target))
         if skew * fixed >= target:
             return Need(
                 None,
@@ -349,13 +341,13 @@ class CapacityModel:
         """
         step = sizes.get(PARTITIONS, 1)
         counts = range(step, max(count_max, sizes[MATCHER]) + 1, step)
-        found = {count: self.whole({**sizes, MATCHER: count}, load) for count in counts}
-        best = min(found, key=lambda count: (-round(found[count][0], 6), count))
-        capacity = found[best][0]
+        capacities = {count: self.whole({**sizes, MATCHER: count}, load) for count in counts}
+        best = min(capacities, key=lambda count: (-round(capacities[count][0], 6), count))
+        capacity, _ = capacities[best]
         if best == counts[-1]:
             return Need(best, f"up to {best} each matcher adds capacity")
-        after = found[best + step][1]
-        limit = "the cores that all slices share" if after == "cores" else f"the {PLURAL[after]}"
+        _, bottleneck = capacities[best + step]
+        limit = "the cores that all slices share" if bottleneck == "cores" else f"the {PLURAL[bottleneck]}"
         return Need(
             best,
             f"{best} carry {capacity:,.0f} publications/s; with more, {limit} would carry less or no more than that",

@@ -44,10 +44,7 @@ from cluster.errors import ConfigError
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 
 WAKES: Final = 1000.0
-"""A parameter for modelling how often a broker process wakes from idle.
-
-At this many publications per second, half of them find the process idle and cost it a wake-up.
-"""
+"""The publication rate per second at which half of the publications find a process idle and cost it a wake-up."""
 
 Sizes = Mapping[str, int]
 """The process count of every layer, plus the partition count under `grid.PARTITIONS` if matchers have copies."""
@@ -142,10 +139,7 @@ class Interest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def load(self) -> Load:
-        """This workload summary, converted to the capacity model's `Load` type.
-
-        It assumes the worst case of one notification per match.
-        """
+        """The workload as the model's input, assuming the worst case of one notification per match."""
         return Load(self.publications_per_second, self.subscriptions, self.matches_per_publication)
 
     def check(self) -> None:

@@ -38,7 +38,7 @@ STALE = 20
 MAX_CELLS = 64
 """Maximum number of cluster sizes (cells) with stored measurements. The one with the lowest weight is evicted first."""
 
-SLACK = 1e-9
+SLACK = 1e-9  # the allowance for floating-point error in the test for a minimum
 
 Floats = NDArray[np.float64]
 
@@ -47,15 +47,12 @@ Floats = NDArray[np.float64]
 class Cell:
     """The measurements taken at one cluster size, summed into the matrix and vector that least squares needs."""
 
-    products: Floats
-    targets: Floats
+    products: Floats  # X'X of the normal equations, where X has the scaled rows
+    targets: Floats  # X'y, where y has the scaled measurements
     rows: float = 0.0
     """Effective number of measurements at this cluster size, after decay."""
     touched: int = 0
-    """The sequence number of the latest measurement at this cluster size.
-
-    All cluster sizes share one sequence.
-    """
+    """The value of `LeastSquares.seen` when this cell last got a measurement."""
 
 
 @dataclass
@@ -69,11 +66,11 @@ class LeastSquares:
     floor: Sequence[float] = ()
     """Each coefficient's lower bound, relative to its prior. Defaults to 0."""
     cells: dict[Hashable, Cell] = field(default_factory=dict)
-    seen: int = 0
-    _solved: list[float] | None = None
-    _inverted: NDArray[np.floating] | None = None
-    _kept: tuple[int, ...] = ()
-    _since: int = 0
+    seen: int = 0  # the number of measurements in all cells
+    _solved: list[float] | None = None  # the cached result of `solve`
+    _inverted: NDArray[np.floating] | None = None  # the cached covariance matrix of phi
+    _kept: tuple[int, ...] = ()  # the indexes of the coefficients that were above their floors in the last solution
+    _since: int = 0  # measurements since the last solution
 
     def __post_init__(self) -> None:
         assert all(value > 0 for value in self.prior), "coefficients are worked with as multiples of their priors"
@@ -86,22 +83,22 @@ class LeastSquares:
         size = len(self.prior)
         assert len(row) == size, "a row has one entry a coefficient"
         self.seen += 1
-        held = self.cells.get(cell)
-        if held is None:
+        sums = self.cells.get(cell)
+        if sums is None:
             if len(self.cells) >= MAX_CELLS:
                 lightest = min(self.cells, key=lambda key: self._weight(self.cells[key]) * self.cells[key].rows)
                 del self.cells[lightest]
-            held = self.cells[cell] = Cell(np.zeros((size, size)), np.zeros(size))
-        keep = self._weight(held) if held.touched else 1.0
-        if held.rows * keep + 1 > RECENT:
-            keep *= (RECENT - 1) / (held.rows * keep)
+            sums = self.cells[cell] = Cell(np.zeros((size, size)), np.zeros(size))
+        decay = self._weight(sums) if sums.touched else 1.0
+        if sums.rows * decay + 1 > RECENT:
+            decay *= (RECENT - 1) / (sums.rows * decay)
         scaled = np.multiply(row, self.prior) / noise
-        held.products = held.products * keep + scaled[:, None] * scaled
-        held.targets = held.targets * keep + scaled * (target / noise)
-        held.rows = held.rows * keep + 1
-        held.touched = self.seen
+        sums.products = sums.products * decay + scaled[:, None] * scaled
+        sums.targets = sums.targets * decay + scaled * (target / noise)
+        sums.rows = sums.rows * decay + 1
+        sums.touched = self.seen
         self._since += 1
-        if self._since >= min(STALE, held.rows / 5):
+        if self._since >= min(STALE, sums.rows / 5):  # a cell with few rows changes quickly, so fit again sooner
             self._solved = self._inverted = None
 
     def _weight(self, cell: Cell) -> float:
@@ -125,7 +122,7 @@ class LeastSquares:
         return math.sqrt(max(0.0, scaled @ self._inverted @ scaled))
 
     def _sums(self) -> tuple[Floats, Floats]:
-        targets = 1.0 / np.square(self.spread)
+        targets = 1.0 / np.square(self.spread)  # the prior counts as one measurement of phi = 1 per coefficient
         products = np.diag(targets)
         for cell in self.cells.values():
             weight = self._weight(cell)

@@ -97,20 +97,20 @@ class Speedups:
 
     def results(self, model: CapacityModel) -> list[SizeResult]:
         """Return the capacity and speed-up of each measured cluster size, smallest first."""
-        found = []
-        for key, held in sorted(self._measured.items()):
+        results = []
+        for key, measured in sorted(self._measured.items()):
             sizes = dict(zip((*LAYERS, PARTITIONS), key, strict=True))
             single = {**sizes, MATCHER: 1}
-            other = self._measured.get(size_key(single))
-            near = other is not None and _alike(other.load.subscriptions, held.load.subscriptions)
-            base = other.capacity if near and other is not None else model.whole(single, held.load)[0]
-            count, capacity = sizes[MATCHER], held.capacity
+            baseline = self._measured.get(size_key(single))
+            near = baseline is not None and _alike(baseline.load.subscriptions, measured.load.subscriptions)
+            base = baseline.capacity if near and baseline is not None else model.whole(single, measured.load)[0]
+            count, capacity = sizes[MATCHER], measured.capacity
             speedup = capacity / base if base > 0 else float("inf")
-            found.append(
+            results.append(
                 SizeResult(
                     sizes,
-                    held.load.subscriptions,
-                    held.observations,
+                    measured.load.subscriptions,
+                    measured.observations,
                     capacity,
                     speedup,
                     speedup / count,
@@ -118,7 +118,7 @@ class Speedups:
                     "measured" if near else "predicted",
                 )
             )
-        return found
+        return results
 
 
 def predicted(model: CapacityModel, sizes: dict[str, int], load: Load) -> SizeResult:

@@ -52,10 +52,7 @@ OPERATION_S: Final = 5.0
 """The assumed duration of a resize if the recording contains none."""
 
 SPARE: Final = 0.75
-"""The highest utilisation at which a cluster counts as lightly loaded.
-
-While its busiest process stays within this, the latency is assumed to include no queueing.
-"""
+"""Up to this utilisation of its busiest process, a cluster is lightly loaded: its latency includes no queueing."""
 
 SATURATED: Final = 0.95
 OFF: Final = (0.5, 2.0)
@@ -98,16 +95,16 @@ class Fit:
     last_s: float
     intervals: int
     sizes: dict[str, int]
-    operation_s: float
-    operations: int
-    saturated_s: float
+    operation_s: float  # the median duration of a resize
+    operations: int  # the number of recorded resizes
+    saturated_s: float  # seconds in which some slice was saturated
     delays_s: float
     """Seconds of the recording that have latency histograms."""
 
     error: float
     """The capacity model's relative error at the recorded sizes, for the layer where it is largest."""
 
-    words: str
+    words: str  # the evidence behind `error`, as a sentence for the operator
 
 
 @dataclass
@@ -128,13 +125,16 @@ def fit(intervals: Intervals) -> Fit | None:
     capacity = FittedCapacity()
     first_s = last_s = saturated_s = delays_s = 0.0
     count = 0
-    sizes: dict[str, int] = {}
+    sizes: dict[str, int] = {}  # at the start of the recording
     placements = []
-    last: Signals | None = None
+    last_active: Signals | None = None
     for at_s, signals in intervals:
         if not count:
             first_s, sizes = at_s, signals.shape
-        count, last_s, last = count + 1, at_s, signals if signals.publications_per_s else last
+        count += 1
+        last_s = at_s
+        if signals.publications_per_s:
+            last_active = signals
         capacity.observe(at_s, signals)
         if signals.placement_s is not None:
             placements.append(signals.placement_s)
@@ -144,9 +144,11 @@ def fit(intervals: Intervals) -> Fit | None:
     if not count:
         return None
     error, words = math.inf, "nothing was learned: no interval has a rate, subscriptions and useful shares"
-    if last is not None:
-        load = capacity.load(last.publications_per_s or 1.0, last.subscriptions or 0)
-        found = [capacity.model.confidence(layer, last.shape, load) for layer in LAYERS if capacity.model.seen(layer)]
+    if last_active is not None:
+        load = capacity.load(last_active.publications_per_s or 1.0, last_active.subscriptions or 0)
+        found = [
+            capacity.model.confidence(layer, last_active.shape, load) for layer in LAYERS if capacity.model.seen(layer)
+        ]
         if found:
             worst = max(found, key=lambda one: one.error)
             error, words = worst.error, worst.words
@@ -156,12 +158,12 @@ def fit(intervals: Intervals) -> Fit | None:
         last_s,
         count,
         sizes,
-        median(placements) if placements else OPERATION_S,
-        len(placements),
-        saturated_s,
-        delays_s,
-        error,
-        words,
+        operation_s=median(placements) if placements else OPERATION_S,
+        operations=len(placements),
+        saturated_s=saturated_s,
+        delays_s=delays_s,
+        error=error,
+        words=words,
     )
 
 
@@ -188,6 +190,7 @@ def replay(
     """Simulate a policy on a recording, ignoring its `mode` and `paused` settings.
 
     Args:
+        plant: The model of the recorded cluster (the "plant" of control theory).
         yardstick: The policy whose objectives and prices are used for scoring.
     """
     forecast: Forecast = PolicyForecast(policy.forecast, policy.timezone, policy.look_back_period_s)
@@ -233,12 +236,12 @@ class _Cluster:
     def __init__(self, plant: Fit) -> None:
         self._model = plant.capacity.model
         self.resizing = Resizing(dict(plant.sizes))
-        self.ended = False
-        self.wait_s = 0.0
+        self.ended = False  # whether a resize finished in the last step
+        self.wait_s = 0.0  # the queueing time at the end of the last predicted step
         self._queues = Queues()
-        self._off = dict.fromkeys(LAYERS, 1.0)
-        self._healthy: dict[str, Histogram] = {}
-        self._spare_uses = dict.fromkeys(LAYERS, 0.0)
+        self._off = dict.fromkeys(LAYERS, 1.0)  # measured utilisation divided by predicted, within OFF
+        self._healthy: dict[str, Histogram] = {}  # the latencies of the last lightly loaded interval, by signal
+        self._spare_uses = dict.fromkeys(LAYERS, 0.0)  # the predicted utilisations in that interval
         self._subscriptions = 0
 
     def step(self, at_s: float, signals: Signals) -> tuple[Signals, bool]:
@@ -314,61 +317,58 @@ class _Cluster:
         return max(0, (signals.placeable or 0) + more)
 
     def _slices(self, layer: str, signals: Signals, load: Load, rate: float) -> list[SliceSignals]:
-        sizes, before = self.resizing.sizes, signals.of(layer)
-        count, then = sizes[layer], load.at(rate)
-        silent = sum(1 for one in before if one.useful_share is None)
-        silent = count if before and silent == len(before) else min(silent, count - 1)
-        work = self._model.seconds(layer, sizes, then) * rate
-        mean = self._model.busy(layer, sizes, then) * self._off[layer]
+        sizes, recorded_slices = self.resizing.sizes, signals.of(layer)
+        count, layer_load = sizes[layer], load.at(rate)
+        silent = sum(1 for one in recorded_slices if one.useful_share is None)  # slices that did not report stay silent
+        silent = count if recorded_slices and silent == len(recorded_slices) else min(silent, count - 1)
+        work = self._model.seconds(layer, sizes, layer_load) * rate
+        mean = self._model.busy(layer, sizes, layer_load) * self._off[layer]
         # Wake-up overhead decreases under load, so it alone must not saturate a slice.
         mean = min(mean, max(work * self._off[layer], 0.9))
         busiest = mean * self._model.skew(layer, count)
         others = mean if count == 1 else max(0.0, (mean * count - busiest) / (count - 1))
         ratio = self._slower(signals, load)
-        found = []
+        simulated = []
         for slot in range(count):
-            one = slice_of(layer, slot, sizes, then)
+            one = slice_of(layer, slot, sizes, layer_load)
             if slot >= count - silent:
-                found.append(silenced(one))
+                simulated.append(silenced(one))
                 continue
             waiting = self._queues.waiting[layer] / count
-            found.append(
+            simulated.append(
                 msgspec.structs.replace(
                     one,
                     useful_share=min(1.0, busiest if slot == 0 else others),
                     backlog_messages=round(waiting),
-                    backlog_bytes=round(waiting * _bytes(before)),
-                    match_ms=_together(before, ratio),
-                    connections=_shared(before, "connections", count),
-                    rss_bytes=_shared(before, "rss_bytes", len(before) or 1),
+                    backlog_bytes=round(waiting * _bytes(recorded_slices)),
+                    match_ms=_together(recorded_slices, ratio),
+                    connections=_shared(recorded_slices, "connections", count),
+                    rss_bytes=_shared(recorded_slices, "rss_bytes", len(recorded_slices) or 1),
                 )
             )
-        return found
+        return simulated
 
     def _slower(self, signals: Signals, load: Load) -> float:
-        """Return how many times longer matching takes in the simulated cluster than in the recorded one.
-
-        Only the difference in their partition counts is considered.
-        """
+        """Return how many times longer matching takes with the simulated partition count than with the recorded one."""
         recorded, now = (
             self._model.work(grid_of(one).partitions, load) for one in (signals.shape, self.resizing.sizes)
         )
         return now.matching / recorded.matching if recorded.matching > 0 else 1.0
 
     def _delays(
-        self, name: str, counts: Histogram | None, uses: dict[str, float], passed: Passed, values: int | None
+        self, name: str, counts: Histogram | None, uses: dict[str, float], passed: Passed, samples: int | None
     ) -> Histogram | None:
         if counts is None:
             return None
-        values = sum(counts) if values is None else values
+        samples = sum(counts) if samples is None else samples
         healthy = self._healthy.get(name)
         if healthy is None:
-            return delays(list(uses.values()), passed.wait_s, values)
+            return delays(list(uses.values()), passed.wait_s, samples)
         extra = 0.0
         for layer, use in uses.items():
-            then = WORK_MS / (1 - min(use, 0.999)) - WORK_MS / (1 - min(self._spare_uses[layer], 0.999))
-            extra += max(0.0, then)
-        return spread_over(values, later(healthy, passed.wait_s, extra))
+            added_ms = WORK_MS / (1 - min(use, 0.999)) - WORK_MS / (1 - min(self._spare_uses[layer], 0.999))
+            extra += max(0.0, added_ms)
+        return spread_over(samples, later(healthy, passed.wait_s, extra))
 
 
 def _nodes(signals: Signals, slices: Iterable[SliceSignals]) -> tuple[NodeSignals, ...]:

@@ -28,7 +28,7 @@ class Scorecard:
     steps: int = 0
     oscillations: int = 0
     seconds: float = 0.0
-    values: int = 0
+    values: int = 0  # the number of notification latencies
     replica_hours: dict[str, float] = field(default_factory=lambda: dict.fromkeys(LAYERS, 0.0))
     missed_minutes: dict[str, float] = field(default_factory=dict)
     late: dict[str, float] = field(default_factory=dict)
@@ -36,10 +36,10 @@ class Scorecard:
 
     def __post_init__(self) -> None:
         self._sizes: dict[str, int] | None = None
-        self._turns: dict[str, tuple[float, int]] = {}
+        self._turns: dict[str, tuple[float, int]] = {}  # the time and size change of each layer's last resize
         self._minute: int | None = None
-        self._delays: dict[str, Histogram | None] = {}
-        self._of_minute = 0.0
+        self._delays: dict[str, Histogram | None] = {}  # the current minute's latencies, by objective
+        self._of_minute = 0.0  # the seconds of the current minute that have been added
         for objective in self.policy.slo:
             self.missed_minutes[objective.name] = 0.0
             self.late[objective.name] = 0.0

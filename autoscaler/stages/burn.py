@@ -19,13 +19,15 @@ from autoscaler.inputs.signals import BUCKETS, DELAY_BOUNDS_MS, Histogram, Signa
 from autoscaler.policy import Burn, Objective
 from cluster.metrics.histogram import quantile
 
-SHORT: Final = 12
+SHORT: Final = 12  # an alert's whole window is this many times as long as its short one
 FEW: Final = 20
 """Minimum number of latency samples for a burn rate alert. With fewer, one slow sample would weigh too much."""
 ROUTING, PUBACK, QUEUES = "routing", "PUBACK", "subscriber queues"
 
 
 class Level(NamedTuple):
+    """How well a latency objective is being met."""
+
     burning: str | None
     """Which error budget burn rate alert is firing (`fast` or `slow`), or None."""
     fast: float | None
@@ -102,14 +104,14 @@ class Watch:
 
 
 def _as_prompt(counts: Histogram | None) -> Histogram:
-    return (sum(counts or ()), *[0] * (BUCKETS - 1))
+    return (sum(counts or ()), *[0] * (BUCKETS - 1))  # all samples move to the fastest bucket
 
 
 class _WaitWatch:
     def __init__(self, objective: Objective) -> None:
         self.objective = objective
         rates = objective.burn_rate
-        self._own = Window(objective.window_s)
+        self._own = Window(objective.window_s)  # for the objective's quantile; the others are for the alerts
         self._windows = {
             word: (burn, Window(burn.window_s), Window(burn.window_s / SHORT))
             for word, burn in (("fast", rates.fast), ("slow", rates.slow))
@@ -124,16 +126,13 @@ class _WaitWatch:
             short.add(now_s, counts)
 
     def unsettled(self) -> None:
-        """Clear the short windows of the burn rate alerts.
-
-        This is done during a resize, so that the latencies measured then do not trigger a second resize.
-        """
+        """Clear the alerts' short windows, so that the latencies during a resize do not trigger a second resize."""
         for _, _, short in self._windows.values():
             short.clear()
 
     def level(self) -> Level:
         burning = next((word for word, parts in self._windows.items() if self._alarms(*parts)), None)
-        fast, slow = (self._rate(parts[1]) for parts in self._windows.values())
+        fast, slow = (self._rate(long) for _, long, _ in self._windows.values())
         value = quantile(self._own.counts, DELAY_BOUNDS_MS, self.objective.quantile)
         missed = value is not None and value > self.objective.target
         left = None if slow is None else 1 - slow

@@ -26,10 +26,7 @@ from autoscaler.stages.triggers import BUSY, Scene
 from cluster.messages import CONNECTION_POINT
 
 BLOCKS_MAX = 16
-"""The maximum backoff after repeated scale-outs that did not help, as a multiple of the initial backoff.
-
-The initial backoff is the policy's `block_s`.
-"""
+"""The longest block after repeated ineffective scale-outs, as a multiple of the policy's `block_s`."""
 CHANGED = 2.0
 
 
@@ -53,9 +50,9 @@ class ScaleOutTrial(NamedTuple):
 
 
 class Block(msgspec.Struct, frozen=True, kw_only=True):
-    """A temporary ban on growing a layer, imposed after a scale-out that did not help.
+    """A temporary block on growing a layer, imposed after a scale-out that did not help.
 
-    `times` counts the consecutive ineffective scale-outs. The size and load are those at the start of the ban.
+    `times` counts the consecutive ineffective scale-outs. The size and load are those at the start of the block.
     """
 
     since_s: float
@@ -77,10 +74,7 @@ class Effectiveness:
         self._guards = guards
         self._trials: dict[str, ScaleOutTrial] = {}
         self.blocks: dict[str, Block] = {}
-        """The scale-out bans by layer, imposed when adding processes did not help.
-
-        Expired bans are included. The bans survive restarts.
-        """
+        """The blocks by layer, including expired ones. They survive restarts."""
 
     def begin(self, now_s: float, layer: str, targets: Mapping[str, int], scene: Scene) -> None:
         """Record the measurements before a scale-out, to compute its gain later.
@@ -116,7 +110,7 @@ class Effectiveness:
         """
         notes = self._reset(now_s, scene)
         for layer, trial in list(self._trials.items()):
-            if settled_s is None or settled_s < trial.begun_s:
+            if settled_s is None or settled_s < trial.begun_s:  # the scale-out has not finished yet
                 continue
             if not matured and (trial.done is not None or not scene.overloaded(layer)):
                 continue  # a newly overloaded layer gives no usable measurement, so it does not wait
@@ -143,9 +137,7 @@ class Effectiveness:
         return notes
 
     def _reset(self, now_s: float, scene: Scene) -> list[str]:
-        """Reset the scale-out backoff of each layer whose load or size has changed, and return notes for the
-        operator.
-        """
+        """Reset the backoff of each layer whose load or size has changed, and return notes for the operator."""
         notes = []
         for layer, block in list(self.blocks.items()):
             why = self._obsolete_because(layer, block, scene)
@@ -162,7 +154,7 @@ class Effectiveness:
         return notes
 
     def _obsolete_because(self, layer: str, block: Block, scene: Scene) -> str:
-        """Return what has changed in the layer's load or size since its growth was banned, or "" if little has."""
+        """Return what has changed in the layer's load or size since its growth was blocked, or "" if little has."""
         size, rate, subscriptions = scene.sizes[layer], scene.rate, scene.history.last.subscriptions
         if size < block.size:
             return f"it has shrunk from {block.size} to {size}"

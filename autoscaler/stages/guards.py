@@ -45,7 +45,7 @@ class GrowthLimit(NamedTuple):
     """Limits a load-driven scale-out to `headroom` more processes. The other fields explain the limit."""
 
     stage: str
-    word: str
+    word: str  # the reason code; see `Stage.blocked`
     reason: str
     headroom: int = 0
 
@@ -63,8 +63,8 @@ def free_cores(guards: Guards, cores: float | None, scene: Scene) -> GrowthLimit
     nodes, used = scene.history.nodes(), scene.history.used()
     if nodes:
         taken = sum(one.slices or 0.0 for one in nodes)
-        each = min(1.0, taken / used) if taken and used else 1.0
-        free = sum(_headroom(one.cores, one.busy or 0.0, each) for one in nodes)
+        cores_per_slice = min(1.0, taken / used) if taken and used else 1.0
+        free = sum(_headroom(one.cores, one.busy or 0.0, cores_per_slice) for one in nodes)
     elif cores is not None and used is not None:
         free = _headroom(cores, used)
     else:
@@ -122,7 +122,7 @@ def affordable(
     Returns:
         The reduced targets, and a reason code and explanation for each layer that was limited.
     """
-    moving, headroom = disruption.max_replicas_moving, placeable
+    moves_left, headroom = disruption.max_replicas_moving, placeable
     reached = dict(sizes)
     cut: dict[str, tuple[str, str]] = {}
     for layer, target in targets.items():
@@ -131,29 +131,29 @@ def affordable(
         # A layer grows one allowed size at a time, together with the slices that its ratios require. Wherever a limit
         # stops the growth, those slices have been added too.
         while reached[layer] < target:
-            by = ladder.up(reached[layer] + 1) - reached[layer]
-            steps = {layer: by} | _with(layer, by, reached, targets, floors)
+            growth = ladder.up(reached[layer] + 1) - reached[layer]
+            steps = {layer: growth} | _with(layer, growth, reached, targets, floors)
             count = sum(steps.values())
             if headroom is not None and count > headroom:
                 cut[layer] = ("placeable", f"there is room for {before} more, {target - size} are wanted")
                 break
             # A grid step is indivisible, so allow one even if it exceeds the whole disruption budget.
-            if count > moving and not (by > 1 and moving == disruption.max_replicas_moving):
+            if count > moves_left and not (growth > 1 and moves_left == disruption.max_replicas_moving):
                 cut[layer] = ("disruption", f"max_replicas_moving {disruption.max_replicas_moving}")
                 break
-            moving = max(0, moving - count)
+            moves_left = max(0, moves_left - count)
             headroom = None if headroom is None else headroom - count
             for one, more in steps.items():
                 reached[one] += more
         # Shrinking uses the disruption budget too. It adds no headroom for the other layers of this resize.
         if target < size:
-            least = max(target, ladder.up(size - moving))
+            least = max(target, ladder.up(size - moves_left))
             # As for growth, one grid step is allowed even if it exceeds the whole budget.
-            if least == size and moving == disruption.max_replicas_moving:
+            if least == size and moves_left == disruption.max_replicas_moving:
                 least = ladder.down(size - 1)
             if least > target:
                 cut[layer] = ("disruption", f"max_replicas_moving {disruption.max_replicas_moving}")
-            moving = max(0, moving - (size - least))
+            moves_left = max(0, moves_left - (size - least))
             reached[layer] = least
     # A layer must not shrink below its ratio to another layer, whose own shrinking may have been cut above. This only
     # takes back a reduction, and never adds a slice.

@@ -26,10 +26,7 @@ FLOORS = (ConnectionCount, MemoryUse, Ratio)
 DEPENDENT = (Ratio, Utilization)
 """Triggers whose proposal depends on the sizes of other layers."""
 STEPS = ("slo ", "split_merge")
-"""The scaling triggers that propose a single step up or down.
-
-Their proposals are exempt from the policy's tolerance, which ignores small changes.
-"""
+"""The triggers that propose a single step up or down, which the policy's tolerance must not suppress."""
 MISSING = "no trigger has its signals; never fewer while signals are missing"
 
 
@@ -39,11 +36,11 @@ class LayerMachine:
     def __init__(self, layer: str, policy: LayerPolicy, whole: ScalingPolicy, peaks: Peaks, rise: Rise) -> None:
         self._layer = layer
         self._policy = policy
-        self._whole = whole
+        self._whole = whole  # the complete policy, of which `policy` is this layer's section
         self._stabilization = Stabilization(policy, peaks, rise)
         self._delay = Delay(policy)
         self._rates = Rates(policy)
-        self._misses = 0
+        self._misses = 0  # consecutive evaluations in which a trigger lacked its signals
         self._least = policy.min_size
         self.ratios = [trigger for trigger in policy.triggers if isinstance(trigger, Ratio)]
         self.wanted = 0
@@ -70,23 +67,9 @@ class LayerMachine:
         policy = self._policy
         proposals = tuple(propose(trigger, self._layer, policy, scene) for trigger in policy.triggers)
         missing = tuple(one.trigger for one in proposals if one.wanted is None)
-        held = bool(missing) or any(one.partial for one in proposals)
-        floor = max(
-            (
-                one.wanted
-                for one, trigger in zip(proposals, policy.triggers, strict=True)
-                if isinstance(trigger, FLOORS) and one.wanted is not None
-            ),
-            default=0.0,
-        )
-        slo = max(
-            (
-                one.wanted
-                for one, trigger in zip(proposals, policy.triggers, strict=True)
-                if isinstance(trigger, Slo) and one.wanted is not None
-            ),
-            default=0.0,
-        )
+        held = bool(missing) or any(one.partial for one in proposals)  # if so, the layer must not shrink
+        floor = self._largest_of(FLOORS, proposals)  # the size that is needed whatever the load
+        slo = self._largest_of((Slo,), proposals)  # the size up to which an objective may override the cost gates
         ladder = scene.ladder(self._layer)
         most = ladder.down(policy.max_replicas)
         least = min(ladder.up(self._least), most)
@@ -113,7 +96,7 @@ class LayerMachine:
         if most > policy.max_replicas:
             reason = f"{reason}; max_group_share allows no fewer than {most} at once"
         trace.step("limits", wanted, reason, "disruption" if most > policy.max_replicas else None)
-        fewest, reason = scene.history.last.floor
+        fewest, reason = scene.history.last.floor  # the connection points that the present sessions and queues need
         if self._layer == CONNECTION_POINT and self.wanted < (fewest := min(fewest, size)):
             self.wanted = fewest
             trace.step("budgets", max(trace.whole, fewest), reason)
@@ -129,6 +112,12 @@ class LayerMachine:
             why_not_more=more,
             why_not_less=less,
         )
+
+    def _largest_of(self, kinds: tuple[type, ...], proposals: tuple[Proposal, ...]) -> float:
+        """Return the largest size that triggers of these kinds propose, or 0."""
+        pairs = zip(self._policy.triggers, proposals, strict=True)
+        sizes = [proposal.wanted for trigger, proposal in pairs if isinstance(trigger, kinds)]
+        return max((size for size in sizes if size is not None), default=0.0)
 
     def _windows(self, now_s: float) -> str:
         one = self._stabilization
@@ -192,25 +181,25 @@ class LayerMachine:
     def _gate(self, trace: _Trace, scene: Scene, floor: float, slo: float, against: GrowthLimit | None) -> None:
         wanted, size, ladder = trace.whole, trace.size, trace.ladder
         if wanted > size and against is not None:
-            kept = min(wanted, max(ladder.down(size + against.headroom), ladder.up(floor)))
-            if kept < wanted:
-                trace.step(against.stage, float(kept), against.reason, against.word)
-                wanted = kept
+            allowed = min(wanted, max(ladder.down(size + against.headroom), ladder.up(floor)))
+            if allowed < wanted:
+                trace.step(against.stage, float(allowed), against.reason, against.word)
+                wanted = allowed
         if wanted > size:
             most = min(wanted, max(size, self._policy.max_replicas))  # the limits stage caps larger sizes anyway
             gated = gate(self._whole.cost, self._layer, most, scene, free=ladder.up(floor))
-            kept, reason = gated.size, gated.reason
-            if self._whole.cost.on_conflict == "slo" and kept < min(wanted, ladder.up(slo)):
-                kept = min(wanted, ladder.up(slo))
+            allowed, reason = gated.size, gated.reason
+            if self._whole.cost.on_conflict == "slo" and allowed < min(wanted, ladder.up(slo)):
+                allowed = min(wanted, ladder.up(slo))
                 reason = f"{reason}; the SLO takes precedence (on_conflict: slo)"
             if gated.word is not None:
-                trace.step("gates", float(kept), reason, gated.word if kept < wanted else None)
+                trace.step("gates", float(allowed), reason, gated.word if allowed < wanted else None)
                 return
         elif wanted < size:
             least = max(wanted, min(ladder.up(self._least), size))  # the limits stage raises smaller sizes anyway
-            kept, reason = caught_up(self._whole.guards, self._layer, least, scene)
-            if kept > least:
-                trace.step("gates", float(kept), reason, "catch_up")
+            allowed, reason = caught_up(self._whole.guards, self._layer, least, scene)
+            if allowed > least:
+                trace.step("gates", float(allowed), reason, "catch_up")
                 return
         trace.step("gates", trace.wanted, "passed")
 
@@ -279,10 +268,7 @@ class _Trace:
         self.size = ladder.size
         self.wanted = float(ladder.size)
         self.exact = False
-        """Whether the proposed size change applies even if it is within the policy's tolerance.
-
-        This is set when a trigger asks for a single step up or down.
-        """
+        """Whether one of the STEPS triggers proposed the size, so that the tolerance does not apply."""
         self.stages: list[Stage] = []
 
     @property

@@ -114,10 +114,7 @@ class Scene:
         return replace(self, wanted={}, decided={})
 
     def then(self, layer: str, busy: float) -> float:
-        """Predict a layer's utilisation after the other layers have been resized as planned.
-
-        `busy` is its utilisation now.
-        """
+        """Predict what a layer's present utilisation `busy` becomes once the other layers are resized as planned."""
         planned, rate, subscriptions = self.planned, self.rate, self.history.last.subscriptions
         if rate is None or subscriptions is None or all(planned[one] == self.sizes[one] for one in planned):
             return busy
@@ -198,7 +195,8 @@ def useful_points(policy: LayerPolicy, scene: Scene, times: float = 1.0) -> tupl
     shares = scene.history.shares(CONNECTION_POINT) or [0.0]
     mean = sum(shares) / len(shares)
     readings = scene.history.sum_of(CONNECTION_POINT, lambda one: one.divided_per_s).value or 0.0
-    cores, most = READING_S * readings * times, size
+    cores = READING_S * readings * times  # the CPU load of the divided conditions
+    most = size
     while cores / most - cores / (most + 1) >= RELIEF:
         most += 1
     obstacle = _empty_point(scene) or (_hot_point(scene) if min(shares) <= high else "")
@@ -307,15 +305,15 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
 
     During a surge the latest intervals replace the mean, so that one scale-out suffices.
     """
-    busy, whole = scene.history.busiest(layer)
+    busy, all_reported = scene.history.busiest(layer)
     if busy is None:
         return _missing("utilization", "useful_share")
     target, surge = trigger.target, scene.history.surge()
-    asked = busy * surge
+    demand = busy * surge
     if surge > 1:
         busy = max(busy, scene.history.busiest_of_late(layer) or 0.0)
         # A saturated layer's utilisation understates the demand, so the mean is scaled by the surge instead.
-        asked = asked if busy >= OVERLOADED else busy
+        demand = demand if busy >= OVERLOADED else busy
     reason = f"busiest {layer} {_percent(busy)}, target {_percent(target)}"
     use = busy_in(trigger, layer, policy, scene, busy)
     if _percent(use.share) != _percent(busy):
@@ -325,11 +323,11 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
         reason = f"{reason}: within {_percent(use.low)} to {_percent(use.high)}"
         if not use.low <= use.share <= use.high:
             reason = f"{reason} in the long run, {_percent(use.long_run)}"
-        return _partial("utilization", float(size), size, reason, whole)
+        return _partial("utilization", float(size), size, reason, all_reported)
     # From here on, the utilisation is the one that is expected once the other layers have their planned sizes.
-    asked *= use.share / busy if busy else 1.0
+    demand *= use.share / busy if busy else 1.0
     busy, high = use.share, use.high
-    wanted = size * max(asked, busy) / target
+    wanted = size * max(demand, busy) / target
     rate = scene.rate
     if rate is not None and busy > high and surge > 1:
         rate *= surge
@@ -341,7 +339,7 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
         wanted = max(wanted if busy > high else size * busy / high, float(sizing.best))
     # Keep the size if the model and the measurements disagree on the direction.
     wanted = max(wanted, float(size)) if busy > high else min(wanted, float(size))
-    return _partial("utilization", wanted, size, reason, whole)
+    return _partial("utilization", wanted, size, reason, all_reported)
 
 
 class Use(NamedTuple):
@@ -353,7 +351,7 @@ class Use(NamedTuple):
     """The busiest process's utilisation, averaged over many look-back periods."""
     low: float
     high: float
-    inside: bool
+    inside: bool  # whether the layer counts as within the range; see `busy_in`
 
 
 def busy_in(
@@ -391,13 +389,10 @@ def _slo(trigger: Slo, layer: str, size: int, scene: Scene) -> Proposal:
     name = f"slo {trigger.name}"
     if level.fast is None and level.missing:
         return _missing(name, "its histogram")
-    stay = Proposal(trigger=name, wanted=0.0, reason="no budget burns too fast")
     if level.burning is None:
-        return (
-            stay
-            if not level.missing
-            else Proposal(trigger=name, wanted=float(size), reason="its histogram is missing", partial=True)
-        )
+        if level.missing:
+            return Proposal(trigger=name, wanted=float(size), reason="its histogram is missing", partial=True)
+        return Proposal(trigger=name, wanted=0.0, reason="no budget burns too fast")  # the other triggers decide
     rate = level.fast if level.burning == "fast" else level.slow
     reason = f"budget burns {rate:.3g} times too fast ({level.burning} window)"
     blame, why = bottleneck(scene, level)
@@ -405,7 +400,8 @@ def _slo(trigger: Slo, layer: str, size: int, scene: Scene) -> Proposal:
     if scene.history.rising:
         blame, why = None, "the load is rising, so waiting for the next interval"
         busy = scene.history.busiest_of_late(layer)
-    wanted = size + 1 if blame == layer else size if busy is None or busy >= IDLE else 0
+    floor = size if busy is None or busy >= IDLE else 0  # only an idle layer may shrink during an alert
+    wanted = size + 1 if blame == layer else floor
     return Proposal(trigger=name, wanted=float(wanted), reason=f"{reason}; {why}")
 
 

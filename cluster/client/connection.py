@@ -73,7 +73,7 @@ class Callbacks(NamedTuple):
 class Bursting(NamedTuple):
     """Lets a client follow a referral to a partner cluster."""
 
-    subscribes_only: bool
+    subscribes_only: bool  # whether the application has promised never to publish
     ways: Callable[[str], Ways]
     """Returns the connectors for a partner's URL. Raises ConfigError if the client must not connect there."""
 
@@ -108,7 +108,7 @@ class ClientConnection:
         """The URL of the partner cluster to which the client is connected or connecting."""
         self._ticket: ClientConnection | None = None
         """While a partner serves the client, an idle connection to its own cluster, which meters the partner by it."""
-        self._stays_home = False
+        self._stays_home = False  # whether the client follows no more referrals; "home" is its own cluster
         self._channel = channel
         self._protocol = channel.protocol
         if bursting is not None:
@@ -116,7 +116,7 @@ class ClientConnection:
             channel.stay_home = self._stay_home
         self._notices = notices
         self._callbacks = callbacks
-        self._given = self._connectors = connectors
+        self._given = self._connectors = connectors  # `learn` adds the broker's addresses to `_connectors` only
         self._resolve = resolve
         self._credentials = credentials
         self._password = ""
@@ -201,7 +201,8 @@ class ClientConnection:
 
     async def _supervise(self) -> None:
         loop = asyncio.get_running_loop()
-        attempts = hopeless = 0
+        attempts = 0  # selects the next connector
+        hopeless = 0  # consecutive failures that a retry cannot fix
         while True:
             silent, until = self._silent
             if loop.time() < until and self._connectors[attempts % len(self._connectors)] == silent:
@@ -251,6 +252,7 @@ class ClientConnection:
             await asyncio.sleep(self._backoff.next_delay_s(loop.time(), self._bye))
 
     def _offer(self, bursting: Bursting, declined: list[str]) -> None:
+        """Let the next login accept a referral to any partner except the declined ones."""
         self._protocol.referral = None if self._stays_home else Referral(bursting.subscribes_only, declined)
 
     def _stay_home(self) -> None:
@@ -287,7 +289,7 @@ class ClientConnection:
         except ConfigError as error:
             return False, str(error)
         home = self._given, self._connectors, self._resolve, self._named, self._former_named
-        protocol = ClientProtocol(self._protocol.client_id, self._protocol.instance, 1)
+        protocol = ClientProtocol(self._protocol.client_id, self._protocol.instance, receive_window=1)
         protocol.referral = Referral(served_by=referred.address)
         ticket = self._ticket = ClientConnection(
             *(Channel(protocol), Notices(protocol), _IGNORED, self._connectors, self._resolve, self._credentials),
@@ -295,11 +297,9 @@ class ClientConnection:
             backoff_s=(0.05, 5.0),
             rng=random.Random(),
         )
-        self.partner, self._resolve, self._protocol.referral = (
-            referred.address,
-            resolve,
-            Referral(referrer=referred.cluster),
-        )
+        self.partner = referred.address
+        self._resolve = resolve
+        self._protocol.referral = Referral(referrer=referred.cluster)
         try:
             opened, trouble = await self._connection(random.choice(connectors), PARTNER_TIMEOUT_S)
             while self._addresses and not self._stays_home:

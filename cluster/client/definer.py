@@ -64,7 +64,7 @@ class DefiningClient:
         """
         sources = [of] if isinstance(of, str) else list(of)
         frame = Define(
-            0,
+            0,  # `Requests` assigns the request id
             "replace" if replace else "define",
             name,
             filter_text(filter, rule),

@@ -1,6 +1,4 @@
-"""The warnings that a client writes to the "kittiwake" logger about lost connections, lost sessions and unread
-streams.
-"""
+"""A client's warnings to the "kittiwake" logger about lost connections, lost sessions and unread streams."""
 
 from __future__ import annotations
 

@@ -45,7 +45,8 @@ class SelectingSubscription(Subscription):
     ) -> None:
         super().__init__(channel, streams, policy)
         rule = dict(keywords)
-        per = (rule.get if rule.keys() & (set(RULES) - {"lifetime"}) else rule.pop)("per", None) or "all"
+        rule_uses_per = bool(rule.keys() & (set(RULES) - {"lifetime"}))  # otherwise `per` is only for the selection
+        per = (rule.get("per") if rule_uses_per else rule.pop("per", None)) or "all"
         self._selection = Selection(
             rule.pop("sources"),
             per if isinstance(per, str) else ", ".join(per),
@@ -53,12 +54,12 @@ class SelectingSubscription(Subscription):
             seconds_of(rule.pop("rotate", ROTATE_S), "rotate"),
             rule.pop("identify", None),
         )
-        self._base, self._rule = _split(filter_text(filter, rule))
+        self._base, self._rule = _split(filter_text(filter, rule))  # the application's filter, and its rule
         self._searched: tuple[str, str] | None = None
         """The filter and the context for which `_sources` was created."""
         self._sent = ""
         """The filter that was last requested, without the rule."""
-        self._newest: Notification | None = None
+        self._newest: Notification | None = None  # the last notification that was reported to `_selection`
         self._warned: set[str] = set()
         self._lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None

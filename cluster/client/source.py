@@ -61,16 +61,16 @@ class Source:
         self._state = sources.channel.protocol.sources
         self._frame = frame
         self._fresh_s = fresh_s
-        self._fresh_due_s = -math.inf if fresh_s else math.inf
-        self._attributes: dict[str, Any] = {}
-        self._fixed: dict[str, Any] = {}
+        self._fresh_due_s = -math.inf if fresh_s else math.inf  # when a reading is next sent even if unwanted
+        self._attributes: dict[str, Any] = {}  # the announced attributes
+        self._fixed: dict[str, Any] = {}  # those with a single value, which `publish` adds to each reading
         self._announcement: Announcement | None = None
-        self._answer: InterestChanged | None = None
+        self._answer: InterestChanged | None = None  # the broker's frame from which `_interest` was computed
         self._interest = Interest()
         self._warning = ""
         self._changed = asyncio.Event()
         self._withheld = 0
-        self._details: dict[str, Any] = {}
+        self._details: dict[str, Any] = {}  # the values of `describe`; encoded, they are the frame's `card`
 
     @property
     def interest(self) -> Interest:
@@ -237,10 +237,8 @@ class Source:
 
         filter = Filter.from_tree(described(attributes))
         optional = [name for name, value in attributes.items() if is_varying(value)]
-        self._attributes, self._fixed = (
-            attributes,
-            {name: attributes[name] for name in attributes if name not in optional},
-        )
+        self._attributes = attributes
+        self._fixed = {name: attributes[name] for name in attributes if name not in optional}
         self._announcement = Announcement(filter.normal_form, optional, is_open=self._frame.others)
         self._frame = msgspec.structs.replace(self._frame, filter=filter.text, optional=optional)
         self._state.advertise(self._frame)

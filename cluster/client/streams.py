@@ -107,7 +107,7 @@ class Stream(abc.ABC):
         while not queue:
             await self._arrival()
         notification = queue.popleft()
-        if notification.position:
+        if notification.position:  # only durable notifications have one
             self._hand((notification,))
             return notification
         # Delivery.took is inlined here, because the call would cost a fifth of the whole path.
@@ -298,7 +298,7 @@ class _Subscribed(Stream):
         welcome = protocol.welcome
 
         def check() -> None:
-            if protocol.state == "open" and protocol.welcome is welcome:
+            if protocol.state == "open" and protocol.welcome is welcome:  # same connection, so the broker will end it
                 self._lifetime_handle = loop.call_later(LIFETIME_CHECK_S, check)
             else:
                 self._streams.pop(self._inbox, None)
@@ -426,10 +426,8 @@ class Subscription(_Subscribed):
             ConnectionLostError: The client has ended.
         """
         self._channel.check_open()
-        protocol, seconds = (
-            self._channel.protocol,
-            min(max(0, seconds_of(timeout, "timeout")), 1.5 * LEASE_MS_MAX / 1000),
-        )
+        protocol = self._channel.protocol
+        seconds = min(max(0, seconds_of(timeout, "timeout")), 1.5 * LEASE_MS_MAX / 1000)
         if self._end is not None or not protocol.requests.closable(self.id):
             raise RefusedError(f"subscription {self.id} is closed", code="closed")
         if protocol.welcome is not None and not protocol.welcome.interest:

@@ -347,7 +347,7 @@ class SubscribingClient:
     def _with_resumable(self, filters: list[str], policy: str, valid: bool) -> Iterator[tuple[str, int | None]]:
         """Yield each filter with the number of the earlier program's subscription that it resumes, or with None.
 
-        A subscription is resumed if it has the same policy and, apart from its start in the past, the same filter.
+        A subscription is resumed if it has the same policy and, apart from the start of its lifetime, the same filter.
         """
         left_behind = {
             (without_start(filter), kept): number for number, (filter, kept) in self._protocol.left_behind.items()
@@ -375,6 +375,7 @@ class SubscribingClient:
 
     def _opened(self, welcome: Welcome) -> None:
         inboxes, cursor_of = self._streams, self._protocol.delivery.cursor_of
+        # Only a subscription with a cursor (`since`) catches up on what was published while disconnected.
         misses = any(not inbox.numbers or not all(map(cursor_of, inbox.numbers)) for inbox in inboxes)
         self._notices.opened(welcome.resumed, has_streams=misses)
         if self._protocol.left_behind:
@@ -453,9 +454,7 @@ class SubscribingClient:
     # Consumption reports
 
     def _report_later(self) -> None:
-        """Schedule a consumption report in REPORT_S seconds. It repeats while notifications are unread or
-        unreported.
-        """
+        """Schedule a consumption report, which repeats while notifications are unread or unreported."""
         if self._report_handle is None and self._channel.failure is None:
             self._report_handle = asyncio.get_running_loop().call_later(REPORT_S, self._report)
 

@@ -79,10 +79,7 @@ def read_definition(name: str, text: str, of: Iterable[str], limits: FilterLimit
 
 
 def shared_definition(text: str, receives: str, limits: FilterLimits) -> Definition:
-    """Return the definition of an internal rule that runs once for all clients that subscribe to the same `shared`
-    rule.
-
-    Raises FilterError if the text is invalid.
+    """Return the internal condition that runs a `shared` rule once for all its subscribers. Raises FilterError.
 
     `receives` is the subscriber's receive permission. It is hashed into the condition's name, so only users with the
     same permission share state.
@@ -99,7 +96,7 @@ def shared_definition(text: str, receives: str, limits: FilterLimits) -> Definit
 def _without_carried(filter: str) -> str:
     """Return the filter without the MQTT subscription options that are embedded in it.
 
-    A persistent MQTT session stores its subscription options in that branch (`mqtt/subscribing.py`), and they must not
+    A persistent MQTT session stores them in a last, never true `or` branch (`mqtt/subscribing.py`). They must not
     prevent it from sharing rule state with other subscribers.
     """
     match tree_of_text(filter, WIDEST_LIMITS):

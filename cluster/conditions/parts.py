@@ -3,6 +3,7 @@
 A rule's keys hash into BUCKETS buckets (`cluster/rules/keys.py`). A *part* is a durable session that runs the rule for
 some of them. Part 0 is the session with which the condition started. All parts publish as `condition/NAME`, each with
 its own publisher instance. `connection_point/rules/conditions/divisions.py` has the protocol that creates a part.
+A set of buckets is an integer with one bit for each.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def first_buckets(buckets: int, count: int) -> int:
     """Return the lowest `count` of these buckets."""
     rest = buckets
     for _ in range(count):
-        rest &= rest - 1
+        rest &= rest - 1  # clears the lowest set bit
     return buckets ^ rest
 
 

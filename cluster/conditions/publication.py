@@ -69,9 +69,7 @@ class ResultPublication(NamedTuple):
 
 
 class ResultWriter:
-    """Converts one condition's results to publications. The constructor raises FilterError if the rule exceeds a
-    limit.
-    """
+    """Converts one condition's results to publications. Raises FilterError if the rule exceeds a limit."""
 
     def __init__(self, definition: Definition, limits: ResultLimits) -> None:
         self._definition = definition
@@ -89,35 +87,35 @@ class ResultWriter:
 
         `payload` and `accepted_us` come from the reading that caused the result, or from the rule's report.
         """
-        own = _attributes(payload)
+        reading = _attributes(payload)
         valid_for_ms = self._valid_for_ms(facts, accepted_us, now_us)
-        if facts.what == "retired" and NOTE_ATTRIBUTE in own:
+        if facts.what == "retired" and NOTE_ATTRIBUTE in reading:
             valid_for_ms = min(valid_for_ms, 60_000)  # an evicted key must free its retained result too
-        key = self._replacing_key(facts, own) if valid_for_ms else ""
-        keyed = self._key_attributes(facts)
+        key = self._replacing_key(facts, reading) if valid_for_ms else ""
+        key_values = self._key_attributes(facts)
         if self._definition.kind != "shared":
-            take_content(own)  # otherwise MQTT subscribers would get the sensor's raw payload instead of the result
-            own = keyed | own
+            take_content(reading)  # otherwise MQTT subscribers would get the sensor's raw payload instead of the result
+            reading = key_values | reading
         added = fact_attributes(self._definition.name, self._scope, facts)
         if self._definition.severity:
             added[SEVERITY_ATTRIBUTE] = self._definition.severity
         if self._per:
-            added[PER_ATTRIBUTE] = ""
-        kept = ((name, value) for name, value in own.items() if name not in self._reserved)
+            added[PER_ATTRIBUTE] = ""  # reserves a place within the attribute limit; the value is set below
+        kept = ((name, value) for name, value in reading.items() if name not in self._reserved)
         attributes = dict(islice(kept, max(0, self._limits.attributes - len(added)))) | added
-        sound = {name: self._publishable(value) for name, value in attributes.items()}
+        published = {name: self._publishable(value) for name, value in attributes.items()}
         if self._per:
             # List only intact key attributes: the publication limits may have truncated or dropped one.
-            intact = (name for name in self._per if name in sound and sound[name] == keyed.get(name))
+            intact = (name for name in self._per if name in published and published[name] == key_values.get(name))
             proven = self._notice_per if facts.what in STATE_NOTICES else intact
-            sound[PER_ATTRIBUTE] = self._publishable(per_text(*proven))
-        return ResultPublication(_encode(sound), key, valid_for_ms)
+            published[PER_ATTRIBUTE] = self._publishable(per_text(*proven))
+        return ResultPublication(_encode(published), key, valid_for_ms)
 
     def _publishable(self, value: Any) -> Any:
         """Make a value publishable: replace a non-finite float with null, and truncate a string to the size limit."""
         if type(value) is float and not math.isfinite(value):
             return None
-        if type(value) is str and 4 * len(value) > self._limits.string_bytes:
+        if type(value) is str and 4 * len(value) > self._limits.string_bytes:  # UTF-8 takes up to 4 bytes a character
             return value.encode()[: self._limits.string_bytes].decode(errors="ignore")
         return value
 
@@ -147,10 +145,10 @@ class ResultWriter:
             valid_for_ms = max(1, (accepted_us + query.within - now_us) // 1000)
         return min(valid_for_ms, self._limits.valid_ms_max)
 
-    def _replacing_key(self, facts: Facts, own: dict[str, Any]) -> str:
+    def _replacing_key(self, facts: Facts, attributes: dict[str, Any]) -> str:
         query, what = self._query, REPLACES.get(facts.what, facts.what)
-        if what in ("retired", "full") and "state" in own:
-            what = own["state"]
+        if what in ("retired", "full") and "state" in attributes:
+            what = attributes["state"]
         elif what == "retired":
             return ""  # the device was only counted by `how_many`
         if query.top is not None and what == "entered":
@@ -158,9 +156,9 @@ class ResultWriter:
         if query.top is not None and (query.distinct or query.latest) is None and what == "reading":
             return ""
         values = [what, *(facts.key or ())] if what != "full" else [what]
-        apart = query.distinct or query.latest
-        if apart is not None and own.get(apart) is not None:
-            values.append(own[apart])
+        device_attribute = query.distinct or query.latest
+        if device_attribute is not None and attributes.get(device_attribute) is not None:
+            values.append(attributes[device_attribute])
         return f"{KEY_PREFIX}{self._definition.generation}/{digest(key_of_values(tuple(values)))}"
 
 
@@ -170,17 +168,17 @@ def ending_of(retained: bytes, note: str, now_us: int, attributes_max: int) -> b
     It keeps the result's attributes, so that it reaches the same subscribers. A silence ends with "retired", because
     "back" would claim that the device has reported.
     """
-    own = _attributes(retained)
-    if own.get("what") not in ("entered", "silent"):
+    attributes = _attributes(retained)
+    if attributes.get("what") not in ("entered", "silent"):
         return None
-    added = {"what": "left"} if own["what"] == "entered" else {"what": "retired", "state": "silent"}
+    added = {"what": "left"} if attributes["what"] == "entered" else {"what": "retired", "state": "silent"}
     added |= {NOTE_ATTRIBUTE: note}
-    own.pop("late", None)
-    own |= added | {"at": now_us / 1e6, "since": now_us / 1e6}
-    spare = [name for name in own if name not in reserved_names("") and name not in added]
-    while len(own) > attributes_max and spare:
-        del own[spare.pop()]
-    return _encode(own)
+    attributes.pop("late", None)
+    attributes |= added | {"at": now_us / 1e6, "since": now_us / 1e6}
+    droppable = [name for name in attributes if name not in reserved_names("") and name not in added]
+    while len(attributes) > attributes_max and droppable:
+        del attributes[droppable.pop()]
+    return _encode(attributes)
 
 
 def restricted_attributes(receives: str) -> frozenset[str]:

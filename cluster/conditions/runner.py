@@ -30,7 +30,7 @@ OF_READINGS, OF_RESULTS = 0, 1
 """The subscription id that a named rule uses: 0 if its input is readings, 1 if it is other rules' results."""
 PAUSED: Final = "none"
 """The permission of the results that a paused alarm computes. They are not published."""
-TIME_BITS: Final = 36
+TIME_BITS: Final = 36  # an instance id has the time in milliseconds in these low bits, and the generation above
 FRAME_RESULTS: Final = 64
 FRAME_BYTES: Final = 32 << 10
 """Target payload size of one Publish frame. The last result in the frame may exceed it."""
@@ -65,8 +65,8 @@ def generation_of(instance: int) -> int:
 class QueuedResult(NamedTuple):
     """A rule's result that waits to be published. If it reports that the rule has ended, `failure` is the reason."""
 
-    number: int
-    position: int
+    number: int  # the rule's number for the result, which becomes the publication's sequence number
+    position: int  # in the durable session's queue
     publication: ResultPublication
     failure: str | None
 
@@ -121,7 +121,7 @@ class ConditionRunner:
         match frame:
             case frames.Welcome():
                 self._window, self._window_bytes = frame.publish_window, frame.publish_window_bytes
-                if not frame.held:
+                if not frame.held:  # the session has no subscription yet
                     number = OF_RESULTS if self.definition.of else OF_READINGS
                     return [frames.Subscribe(1, number, self._text, "block", again=self.definition.restarted)]
                 self.report = ConditionReport(name, generation, "running")
@@ -162,7 +162,8 @@ class ConditionRunner:
             failure = msgspec.msgpack.decode(payload)["reason"] if facts.what == "ended" else None
             receives = self.definition.receives if self._receives_at is None else self._receives_at(facts.number)
             if receives != PAUSED:
-                publication = self._writer_of(receives).write(facts, payload, frame.runs[run][2], now_us)
+                _, _, accepted_us = frame.runs[run]
+                publication = self._writer_of(receives).write(facts, payload, accepted_us, now_us)
                 self._waiting.append(QueuedResult(facts.number, position, publication, failure))
                 self._paused_position = 0
             elif failure is None:

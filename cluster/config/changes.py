@@ -64,6 +64,7 @@ def values_by_key(document: Mapping[str, Any]) -> dict[str, Any]:
         if key == "mqtt.listeners":
             for index, listener in enumerate(value):
                 yield from flatten(f"{key}[{index}]", listener, 1)
+        # A section is split one level deep. A client port's `tls` is split too, because its files can be reloaded.
         elif isinstance(value, dict) and (depth or _CERTIFICATE.fullmatch(f"{key}.key")):
             for name, inner in value.items():
                 yield from flatten(f"{key}.{name}", inner, 0)

@@ -45,34 +45,35 @@ def pasted(line: str, config: Config) -> SeenPublication:
 async def find(text: str, before: Mapping[int, int], config: Config) -> Document:
     """Search the output log backwards for publications that match a filter, or equal one that was pasted in.
 
+    `before` has an offset for each exit point's slot; only earlier rows are searched.
     The result's `before` is the position from which to continue, or None if the start of the output was reached.
 
     Raises:
         FilterError, RejectedError: The text is invalid.
         OutputError: The output cannot be read.
     """
-    wanted = pasted(text, config) if text.lstrip().startswith("{") else None
-    parsed, rule = read_text(text if wanted is None and text.strip() else "true", config)
+    example = pasted(text, config) if text.lstrip().startswith("{") else None
+    parsed, rule = read_text(text if example is None and text.strip() else "true", config)
     if rule is not None:
         raise FilterError("a search takes a filter without a rule behind 'then'")
     found: list[SeenPublication] = []
-    stopped, examined, until_s = dict(before), 0, math.inf
+    offsets, examined, until_s = dict(before), 0, math.inf
 
     def answer(resume_at: Mapping[int, int] | None) -> Document:
         shown = [one.shown(parsed.attributes) for one in sorted(found, key=lambda one: -one.accepted_us)]
-        return {"found": shown, "examined": examined, "before": resume_at, "pasted": wanted and wanted.shown()}
+        return {"found": shown, "examined": examined, "before": resume_at, "pasted": example and example.shown()}
 
     async for page, _ in pages_backwards(config, before):
         until_s = min(until_s, time.monotonic() + SEARCH_S)  # the time counts from the first page
         async for publication in in_turns(page):
             assert publication.row is not None, "it comes from the output"
             slot, offset = publication.row
-            stopped[slot] = offset
+            offsets[slot] = offset
             examined += 1
-            if parsed.matches(publication.attributes) if wanted is None else _is_same(wanted, publication):
+            if parsed.matches(publication.attributes) if example is None else _is_same(example, publication):
                 found.append(publication)
             if len(found) >= FOUND_MAX or time.monotonic() > until_s:
-                return answer(stopped)
+                return answer(offsets)
     return answer(None)
 
 
@@ -117,7 +118,7 @@ async def _likeliest(
     client: Document, publication: SeenPublication, recipients: Recipients | None, config: Config
 ) -> int:
     for subscription in () if recipients is None else recipients.subscriptions:
-        if subscription >> SUBSCRIPTION_BITS == client["client"]:
+        if subscription >> SUBSCRIPTION_BITS == client["client"]:  # an id has the client above the number
             return subscription & SUBSCRIPTION_MASK
     ranked = [
         (_distance(one["filter"], publication, config), int(one["number"])) async for one in in_turns(client["filters"])

@@ -35,10 +35,10 @@ class Track(NamedTuple):
 def past_of(index: HistoryIndex, quantity: str, span_ms: int, most: int) -> dict[str, StationPast]:
     """Return each station's recent readings (see `HistoryIndex.recent`), and its newest state."""
     timelines = index.timelines
-    found: defaultdict[str, StationPast] = defaultdict(lambda: StationPast([], []))
+    pasts: defaultdict[str, StationPast] = defaultdict(lambda: StationPast([], []))
     for station, _, value, time_s, latitude, longitude in index.recent(quantity, span_ms, most):
-        found[station or ""].measurements.append(Measurement(time_s, value, *valid_place(latitude, longitude)))
-    for station, (measurements, times_s) in found.items():
+        pasts[station or ""].measurements.append(Measurement(time_s, value, *valid_place(latitude, longitude)))
+    for station, (measurements, times_s) in pasts.items():
         times_s += [time_ms / 1000 for time_ms in index.last_times(station, quantity, RECENT_TIMES)]
         # A late upload must not move a station back to where it was earlier.
         for _, (latitude, longitude) in timelines.newest(Timeline("position", "", station)):
@@ -47,13 +47,13 @@ def past_of(index: HistoryIndex, quantity: str, span_ms: int, most: int) -> dict
             measurements[-1] = measurements[-1]._replace(groups=tuple(groups))
     for station in timelines.stations("state", quantity):
         if reports := timelines.newest(Timeline("state", quantity, station), RECENT_TIMES):
-            (time_ms, state), (measurements, times_s) = reports[-1], found[station]
+            (time_ms, state), (measurements, times_s) = reports[-1], pasts[station]
             times_s += [report.time_ms / 1000 for report in reports]
             if not measurements or measurements[-1].time_s < time_ms / 1000:
                 places = timelines.newest(Timeline("position", "", station), 1, time_ms)
                 latitude, longitude = places[0].value if places else (None, None)
                 measurements.append(Measurement(time_ms / 1000, 0, latitude, longitude, state))
-    return found
+    return pasts
 
 
 def changes_of(index: HistoryIndex, station: str, quantity: str, days: int, until_ms: int | None) -> list[Report]:
@@ -83,27 +83,28 @@ def crossings_of(
     Single readings are read only for the hours whose extremes allow a crossing, and only until `most` are found.
     """
     start_ms = hour_end(until_ms) - ALARM_HOURS * HOUR_MS
-    candidates: defaultdict[int, list[tuple[str, int]]] = defaultdict(list)
+    candidates: defaultdict[int, list[tuple[str, int]]] = defaultdict(list)  # (station, series) by hour end
     for station, bounds in stations.items():
         if (series := index.series(station, quantity)) is None:
             continue
-        before: set[int] = set()
+        before: set[int] = set()  # the values of `Bounds.side` in the previous hour
         for hour in index.hours(series, start_ms, hour_end(until_ms)):
             sides = {bounds.side(hour.low), bounds.side(hour.high)}
             if len(sides) > 1 or sides != before:
                 candidates[hour.time_ms].append((station, series))
             before = sides
-    found: list[Crossing] = []
+    crossings: list[Crossing] = []
     for end_ms in sorted(candidates, reverse=True):
         for station, series in candidates[end_ms]:
             bounds, earlier = stations[station], index.value_at(series, end_ms - HOUR_MS)
             # The first reading of all may cross a limit. The first one that a visitor may see is no evidence of that.
-            was = bounds.side(earlier) if earlier is not None else None if index.hides(start_ms) else 0
+            initial_side = None if index.hides(start_ms) else 0  # unknown, or within the bounds
+            previous_side = initial_side if earlier is None else bounds.side(earlier)
             for time_ms, value, *_ in index.readings(series, end_ms - HOUR_MS, end_ms):
                 side = bounds.side(value)
-                if was is not None and side != was:
-                    found.append(Crossing(time_ms / 1000, station, side != 0, value))
-                was = side
-        if len(found) >= most:
+                if previous_side is not None and side != previous_side:
+                    crossings.append(Crossing(time_ms / 1000, station, side != 0, value))
+                previous_side = side
+        if len(crossings) >= most:
             break
-    return heapq.nlargest(most, found)
+    return heapq.nlargest(most, crossings)

@@ -54,10 +54,7 @@ IDLE_AFTER_S, IDLE_POLLS = 10.0, 4
 STEP_ROWS = 50_000
 """Rows read from one exit point's log before moving on to the next one's."""
 RECENT_MAX: Final = 300
-"""Maximum number of raw readings loaded per station. Above it, hourly means are loaded instead.
-
-300 is enough for a day of 5-minute readings.
-"""
+"""Maximum raw readings loaded per station, enough for a day of 5-minute readings. Above it, hourly means are loaded."""
 STATION_CHARACTERS: Final = 256
 VALUE_MAX: Final = 1e300
 """Readings with larger values are not indexed, because their sums could overflow."""
@@ -199,7 +196,7 @@ class History:
                     if output is None or not await self._step(output, path, permission):
                         break
             except sqlite3.DatabaseError as error:
-                if error.sqlite_errorcode & 0xFF not in DAMAGED:
+                if error.sqlite_errorcode & 0xFF not in DAMAGED:  # the low byte is the primary result code
                     raise
                 self._warn(f"is damaged and is being rebuilt; its file is kept as {path.replace(f'{path}.damaged')}")
             self.filling = True
@@ -218,13 +215,13 @@ class History:
             self._prepared = path
         positions = await asyncio.to_thread(_run, path, HistoryIndex.positions)
         more = False
-        for slot, there in output.slots().items():
-            first = max(resume_at(output, slot, positions.get(slot)), there.first)
-            offsets = range(first, min(first + STEP_ROWS, there.next))
+        for slot, stored in output.slots().items():
+            first = max(resume_at(output, slot, positions.get(slot)), stored.first)
+            offsets = range(first, min(first + STEP_ROWS, stored.next))
             if offsets:
                 self._added_s = time.monotonic()
                 await self._add(output, slot, offsets, path, permission)
-            more |= offsets.stop < there.next
+            more |= offsets.stop < stored.next
         return more
 
     def _indexed(self) -> list[str]:
@@ -258,10 +255,7 @@ class History:
         found: defaultdict[tuple[str, str], NewReadings],
         reports: defaultdict[Timeline, dict[int, object]],
     ) -> None:
-        """Extract the readings from a table of log rows, and add them to `found` and `reports`.
-
-        Readings that visitors may not see are skipped.
-        """
+        """Add the rows that the visitor may see: numbers to `found`, and states, positions and groups to `reports`."""
         times = microseconds_in(table, "time_accepted"), microseconds_in(table, "time_published")
         rows = zip(attributes_in(table, with_content=True), table["publisher"].to_pylist(), *times, strict=True)
         async for attributes, publisher, accepted_us, published_us in in_turns(rows):

@@ -104,7 +104,7 @@ def transaction(path: Path, *, writes: bool = False, after_ms: int | None = None
         database.execute("pragma synchronous = normal")
         database.execute("begin immediate" if writes else "begin")
         if _check_format(database, path) < FORMAT:  # not yet upgraded by `prepare`
-            for table in timelines.SCHEMA.split(";")[:2]:
+            for table in timelines.SCHEMA.split(";")[:2]:  # empty stand-ins for its two tables, without the index
                 database.execute(table.replace("create table", "create temp table"))
         if after_ms is not None:
             _hide_before(database, after_ms)
@@ -113,7 +113,7 @@ def transaction(path: Path, *, writes: bool = False, after_ms: int | None = None
 
 def _hide_before(database: sqlite3.Connection, after_ms: int) -> None:
     """Restrict all queries of a connection to later data, by temporary views that shadow the tables."""
-    edge_ms = hour_end(after_ms)
+    edge_ms = hour_end(after_ms)  # this hour is only partly visible, so it is aggregated again from its readings
     database.execute(f"create temp view reading as select * from main.reading where time > {after_ms:d}")
     database.execute(f"create temp view if not exists report as select * from main.report where time > {after_ms:d}")
     database.execute(

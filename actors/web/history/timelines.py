@@ -23,6 +23,7 @@ create table if not exists report (
 create index if not exists change on report (timeline, time, value) where changed;
 """
 
+# Flips each wrong `changed` flag of timeline ?1, from time ?2 up to the first report after time ?3.
 _MARK: Final = """
 update report set changed = not changed
 where timeline = ?1 and time >= ?2

@@ -34,7 +34,7 @@ class AlarmResult(NamedTuple):
 
     condition: str
     key: str
-    what: str
+    what: str  # a key of STARTS or ENDS
     at_s: float
     sequence: int
     """Orders results with the same time. With the fields above, it identifies the result."""
@@ -48,6 +48,10 @@ class AlarmResult(NamedTuple):
 
     def attributes(self) -> dict[str, Any]:
         return msgspec.msgpack.decode(self.payload, type=dict[str, Any])
+
+    @property
+    def identity(self) -> tuple[str, str, str, float, int]:
+        return self.condition, self.key, self.what, self.at_s, self.sequence
 
     @property
     def activation(self) -> Activation:
@@ -66,7 +70,7 @@ class Alarm(msgspec.Struct):
     """An alarm as sent to browsers. Times are Unix seconds, and None if unknown."""
 
     condition: str
-    kind: str
+    kind: str  # "when" or "silent"
     station: str | None
     key: str | None
     since: float | None
@@ -99,7 +103,7 @@ class AlarmLog:
         self.overflowed = False
 
     def add(self, result: AlarmResult) -> None:
-        self._results.setdefault(result[:5], result)
+        self._results.setdefault(result.identity, result)
         if len(self._results) > RESULTS_MAX:
             del self._results[next(iter(self._results))]
             self.overflowed = True
@@ -107,7 +111,7 @@ class AlarmLog:
     def ended(self, active: ActiveAlarms, now_s: float) -> list[Alarm]:
         """Return the alarms that are no longer active and have a result in the last PERIOD_S, newest first."""
         started: dict[tuple[str, str, str], AlarmResult] = {}
-        pairs: list[tuple[AlarmResult | None, AlarmResult]] = []
+        pairs: list[tuple[AlarmResult | None, AlarmResult]] = []  # (start, end), or the start twice if no end is known
         for result in sorted(self._results.values(), key=lambda one: (one.at_s, one.sequence)):
             start = started.pop(result.alarm, None)
             if result.what in ENDS:
@@ -116,8 +120,8 @@ class AlarmLog:
                 started[result.alarm] = result
                 if start is not None:
                     pairs.append((start, start))
-        current = {start[:5] for start in active.starts.values()}
-        pairs += [(start, start) for start in started.values() if start[:5] not in current]
+        current = {start.identity for start in active.starts.values()}
+        pairs += [(start, start) for start in started.values() if start.identity not in current]
         pairs.sort(key=lambda pair: -pair[1].at_s)
         return [_alarm(start, last) for start, last in pairs if now_s - last.accepted_s <= PERIOD_S]
 
@@ -128,7 +132,8 @@ def alarms_of(starts: Iterable[AlarmResult]) -> list[Alarm]:
 
 
 def _alarm(start: AlarmResult | None, last: AlarmResult) -> Alarm:
-    alarm = Alarm(last.condition, last.alarm[2], last.station, last.key, None, None, None, {})
+    condition, key, kind = last.alarm
+    alarm = Alarm(condition, kind, last.station, key, since=None, raised=None, until=None, values={})
     if last.what == "back":
         alarm.since, alarm.until = last.since_s, last.at_s
     elif last.what == "left":

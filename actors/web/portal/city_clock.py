@@ -31,8 +31,10 @@ class CityClock:
         """Update the clock with a station's newest reading, which the cluster accepted at `accepted_s`."""
         time_s = series.newest.time_s
         clock_s = time_s if self.time_s is None else self.time_s
+        # An old reading is merely late, unless its series has restarted or the clock itself is in the future.
         may_be_right = started_again or series.name in self._dissenters or clock_s > accepted_s + CURRENT_S
-        if (may_be_right and time_s < clock_s - RESTART_S) or time_s > max(clock_s, accepted_s) + CURRENT_S:
+        is_far_ahead = time_s > max(clock_s, accepted_s) + CURRENT_S
+        if (may_be_right and time_s < clock_s - RESTART_S) or is_far_ahead:
             self._dissenters.add(series.name)
         else:
             self._dissenters.discard(series.name)

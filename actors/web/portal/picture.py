@@ -19,19 +19,13 @@ from actors.web.portal.stations import Stations
 
 
 class Picture:
-    """The result of one map query: the stations that match it.
-
-    `city` maps each measured quantity to all of its stations.
-    """
+    """The stations that match one map query. `city` maps each measured quantity to all of its stations."""
 
     def __init__(self, number: int, query: MapQuery, city: Mapping[str, Stations], now_ms: int) -> None:
         self.number = number
         self.query = query
         self.whole = False
-        """Whether the query result is ready to be shown.
-
-        It is ready once its subscription has delivered all retained readings, or has failed.
-        """
+        """Whether the picture can be shown: its subscription has delivered all retained readings, or has failed."""
         self.refused = False
         self.version = 0
         self.wanted_ms = now_ms
@@ -71,7 +65,7 @@ class Picture:
             return self._new_frame
         if self._all_frame is None:
             others = {
-                name: row[:3]
+                name: row[:3]  # name, latitude, longitude
                 for stations in self._city.values()
                 for name, row in stations.rows.items()
                 if name not in self._stations.rows and self.query.covers(row.latitude, row.longitude)

@@ -23,10 +23,7 @@ HOUR_S = 3600
 ALARM_HOURS = 24
 """How many hours back the map lists the times at which a station crossed a pollution limit."""
 KEPT_HOURS = ALARM_HOURS + 24
-"""Hours of data kept per station.
-
-This covers ALARM_HOURS, plus the 24 hours needed to compute a daily mean at the start of that period.
-"""
+"""Hours of data kept per station: ALARM_HOURS, plus the 24 that the first daily mean of that period needs."""
 RESTART_S = 3 * HOUR_S
 """A backward jump in a station's timestamps of this size resets its data, if the publisher has changed too."""
 
@@ -111,14 +108,14 @@ class StationSeries:
         None if that reading came from the history, or if no subscription covers the station any more. Only then may the
         history replace it.
         """
-        self._accepted_s = 0.0
-        self._hours: dict[int, _Hour] = {}
-        self._times_s = [first.time_s]
+        self._accepted_s = 0.0  # when the cluster accepted `newest`
+        self._hours: dict[int, _Hour] = {}  # by the hour's end, in hours since 1970
+        self._times_s = [first.time_s]  # the last RECENT_TIMES timestamps, ascending
         _add(self._hours, first)
 
     def add(self, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> None:
         """Add a live reading, which the cluster accepted at `accepted_s`."""
-        behind_s = self.newest.time_s - reading.time_s
+        behind_s = self.newest.time_s - reading.time_s  # negative if the reading is newer
         came_later = accepted_s >= self._accepted_s
         if publisher != self.publisher and abs(behind_s) > RESTART_S:
             if behind_s < 0 and not came_later:
@@ -126,9 +123,9 @@ class StationSeries:
             if behind_s > 0 and came_later:
                 self._hours.clear()
                 self._times_s.clear()
-                behind_s = -math.inf
+                behind_s = -math.inf  # the series restarts, so this reading becomes the newest
         if behind_s == 0 and came_later and reading.state is None and self.newest.state is None:
-            self._hours[_hour_of(reading.time_s)].total += reading.value - self.newest.value
+            self._hours[_hour_of(reading.time_s)].total += reading.value - self.newest.value  # a corrected value
         if behind_s < 0 or (behind_s == 0 and came_later):
             self.newest, self.publisher, self._accepted_s = reading, publisher, accepted_s
         _add(self._hours, reading)

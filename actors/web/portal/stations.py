@@ -42,7 +42,7 @@ class Stations:
         self._within: OrderedDict[str, None] = OrderedDict()
         self._beyond: OrderedDict[str, None] = OrderedDict()
         """The stations within all limits, and those beyond one, each with the least recently updated first."""
-        self._touched: dict[str, None] = {}
+        self._touched: dict[str, None] = {}  # an ordered set of the stations changed since `take_changes`
 
     def add(self, name: str, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> None:
         """Add a live reading to a station's series, and advance the time that the map shows."""
@@ -124,7 +124,7 @@ class Stations:
                     mean = series.current_mean(hours, self._needed) if hours > 1 else None
                     if limit.excess(newest.value if mean is None else mean) > 0:
                         return True
-                    break
+                    break  # only the first applicable limit of a family counts
         return False
 
     def _evict(self) -> None:

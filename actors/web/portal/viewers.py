@@ -87,7 +87,7 @@ class Portal:
         self._quota = quota or Quota(settings.viewers)
         self._numbers = itertools.count(1)
         self._status = b""
-        self._completed: dict[Picture, bool] = {}
+        self._completed: dict[Picture, bool] = {}  # ready since the last refresh; True if the cluster refused it
 
     def join(self, address: str, user: str = "") -> Viewer:
         """Admit a viewer. Raises RefusedError at the address's limit, or at the user's share of the total."""

@@ -57,7 +57,7 @@ class _Recipient:
 
     phone: Phone
     host: _Host
-    waiting: int = 0
+    waiting: int = 0  # the number of alarms whose state is WAITING for this phone
     task: asyncio.Task[None] | None = None
     failing_s: float | None = None
     """Since when every attempt has failed."""
@@ -172,7 +172,7 @@ class PushOutbox(Destination):
 
     def _count_phone(self, phone: Phone, change: int) -> None:
         self._used_places[phone.place] += change
-        self._quota.release(phone.owner.user, -change)
+        self._quota.release(phone.owner.user, -change)  # a negative release takes a share without checking the limit
         self._networks[phone.network] += 0 if phone.owner.user else change
         if not self._networks[phone.network]:
             del self._networks[phone.network]
@@ -195,14 +195,16 @@ class PushOutbox(Destination):
 
     async def _add(self, tag: str, result: Notification) -> bool:
         """Queue the message about a result, and return whether any phone is concerned."""
-        former, is_start = self._alarms.get(tag), result.what in STARTS
+        former = self._alarms.get(tag)
+        is_start = result.what in STARTS
         active = former.start if former and not former.ended_s else None
         start = self.audience.start_of(result) if is_start else active
         if start is None or (is_start and active and active.occurrence == start.occurrence):
-            return False
+            return False  # a ranking, the end of an unknown alarm, or a repeated start
         selects = self.audience.selector(start, result) if is_start else lambda _: False
         # A phone that shows the former message, or has yet to get it, needs the one that replaces it.
-        needs_update, chosen = (WAITING, SENT) if active else (WAITING,), []
+        needs_update = (WAITING, SENT) if active else (WAITING,)
+        chosen = []
         async for recipient in in_turns(list(self._recipients.values())):
             if selects(recipient.phone) or (former and former.state_of(recipient.phone) in needs_update):
                 chosen.append(recipient)

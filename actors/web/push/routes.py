@@ -72,7 +72,7 @@ class _Routes:
         self._files, self._settings = site.files, site.config.web
         self._runner = runner
         self._tests, self._minute, self._logged_minute = Quota(TESTS_MAX), 0.0, 0.0
-        self._requests, self._addresses = Quota(PER_MINUTE), Counter[str]()
+        self._requests, self._addresses = Quota(PER_MINUTE), Counter[str]()  # both start again every minute
 
     async def manifest(self, _: web.Request) -> web.Response:
         icon = {"src": f"{self._files.digest}/icon.svg", "sizes": "any", "type": "image/svg+xml"}

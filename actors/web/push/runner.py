@@ -39,7 +39,7 @@ from cluster.health.verdict import PUSH_SINK
 
 TICK_S = 1.0
 """Interval for storing which messages are sent, reading the users, reporting, and starting again."""
-WINDOW = 256
+WINDOW = 256  # the session's receive window, in results
 
 log = logging.getLogger("kittiwake")
 
@@ -53,7 +53,7 @@ class PushRunner:
         self._users = users
         self._progress, self._reading = Progress(), Progress()  # of the messages, and of the session's results
         self._last_healthy_s = time.monotonic()
-        self._held = 0
+        self._held = 0  # the number of alarms that mutes are holding back
         self._record_failure = partial(self._progress.record_failure, f"sink {PUSH_SINK}")
 
     def report(self) -> dict[str, Any]:

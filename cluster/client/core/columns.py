@@ -40,7 +40,7 @@ def columns_of(
     Raises:
         CodecError: The columns are inconsistent.
     """
-    count = len(frame.run) // 4
+    count = len(frame.run) // 4  # one uint32 per notification: its index in `frame.runs`
     try:
         runs = struct.unpack(f"<{count}I", frame.run)
         sequences = struct.unpack(f"<{count}Q", frame.sequence)
@@ -65,21 +65,21 @@ def without(
     payload: bytes,
 ) -> tuple[list[Run], tuple[int, ...], tuple[int, ...], tuple[int, ...], bytes, bytes]:
     """Return a batch's parallel arrays (columns) without the notifications at the indices in `duplicates`."""
-    kept = [place for place in range(len(of_run)) if place not in duplicates]
+    kept = [index for index in range(len(of_run)) if index not in duplicates]
     payloads = []
     ids = []
-    at = first = 0
-    for place, (length, match) in enumerate(zip(lengths, matches, strict=True)):
-        if place not in duplicates:
-            payloads.append(payload[at : at + length])
-            ids.append(numbers[first : first + 4 * match])
-        at += length
-        first += 4 * match
+    payload_start = numbers_start = 0
+    for index, (length, match_count) in enumerate(zip(lengths, matches, strict=True)):
+        if index not in duplicates:
+            payloads.append(payload[payload_start : payload_start + length])
+            ids.append(numbers[numbers_start : numbers_start + 4 * match_count])
+        payload_start += length
+        numbers_start += 4 * match_count
     return (
-        [of_run[place] for place in kept],
-        tuple(sequences[place] for place in kept),
-        tuple(lengths[place] for place in kept),
-        tuple(matches[place] for place in kept),
+        [of_run[index] for index in kept],
+        tuple(sequences[index] for index in kept),
+        tuple(lengths[index] for index in kept),
+        tuple(matches[index] for index in kept),
         b"".join(ids),
         b"".join(payloads),
     )
@@ -89,10 +89,11 @@ def split(frame: Notify) -> list[ReceivedNotification]:
     """Split a frame into individual notifications. Raises CodecError if its columns are inconsistent."""
     of_run, sequences, lengths, matches = columns_of(frame)
     result = []
-    at = first = 0
-    for run, sequence, length, match in zip(of_run, sequences, lengths, matches, strict=True):
-        payload, numbers = frame.payload[at : at + length], frame.numbers[first : first + 4 * match]
+    payload_start = numbers_start = 0
+    for run, sequence, length, match_count in zip(of_run, sequences, lengths, matches, strict=True):
+        payload = frame.payload[payload_start : payload_start + length]
+        numbers = frame.numbers[numbers_start : numbers_start + 4 * match_count]
         result.append(ReceivedNotification(run, sequence, payload, numbers))
-        at += length
-        first += 4 * match
+        payload_start += length
+        numbers_start += 4 * match_count
     return result

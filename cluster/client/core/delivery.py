@@ -5,7 +5,8 @@ inboxes have handed it out or were closed. The broker sends at most `window` not
 consumed, which bounds the client's memory. Unread streams are set aside so that they do not use up the window
 (`unread.py`).
 
-There are three dispatch paths:
+A frame has parallel columns (`columns.py`): notification i has the header `of_run[i]`, the next `lengths[i]` bytes of
+`payload`, and the next `matches[i]` subscription numbers, of 4 bytes each. There are three dispatch paths:
 
     alone    one inbox receives everything, so subscription numbers are not decoded
     many     subscription numbers are looked up as bytes, so each distinct set of matches is decoded once
@@ -42,7 +43,7 @@ from cluster.wire.sequences import Watermarks
 
 KEPT_WINDOWS = 4
 """The buffer limit of a stream that the application does not read, as a multiple of the receive window."""
-_KEYS_KEPT = 4096
+_KEYS_KEPT = 4096  # the capacity of the routing cache `Delivery._keys`
 _PUBLISHERS_KEPT = 100_000
 """Maximum publishers tracked for deduplication, at about 200 bytes each."""
 
@@ -68,18 +69,18 @@ class Delivery:
         self.window = window
         """The receive window (maximum unconsumed notifications) that the client requested at its last login."""
         self._window_full = window
-        self._step = max(1, window // 4)
+        self._step = max(1, window // 4)  # the number of consumed notifications between two reports
         self.received = 0
         """The number of notifications received on this connection."""
         self.taken = 0
         """The number of notifications on this connection that the application has read or the client has discarded."""
-        self.reported = 0
+        self.reported = 0  # the value of `taken` at the last report
         self.report_at = self._step
         """The count of consumed notifications (`taken`) at which the client next reports it to the broker."""
         self.dropped: Counter[str] = Counter()
         self.duplicates = 0
         self.watermarks = Watermarks(_PUBLISHERS_KEPT)
-        self.wide: Inbox | None = None
+        self.wide: Inbox | None = None  # the inbox of `Client.notifications`, while that stream is open
         self._served: dict[int, Served] = {}
         """For each subscription with initial="valid", the retained messages that it has received."""
         self._served_in_context = ServedInContext()
@@ -88,10 +89,7 @@ class Delivery:
         self.positions: Positions | None = None
         """The acknowledgement state of a durable session, or None in other sessions."""
         self.left_behind: Inbox | None = None
-        """The queue for restored subscriptions that the application has not resumed yet.
-
-        An earlier run of the application opened them in the same durable session.
-        """
+        """The inbox for an earlier program's durable subscriptions that this program has not resumed yet."""
         self.failures: dict[int, KittiwakeError] = {}
         """The errors of restored subscriptions that failed before the application resumed them, by number."""
         self._inboxes: dict[int, Inbox] = {}
@@ -100,30 +98,23 @@ class Delivery:
         self._detached: list[Inbox] = []
         """The queues of ended streams that still hold unread notifications."""
         self._stale = True
-        """Whether the routing caches must be rebuilt.
-
-        The caches are `_alone`, `_alone_numbers` and `_keys`. They are rebuilt lazily, because thousands of
-        subscriptions can open at once.
-        """
-        self._alone: Inbox | None = None
-        self._alone_numbers: tuple[int, ...] | None = None
+        """Whether `_derive` must rebuild the three caches below. It runs lazily, as subscriptions open by thousands."""
+        self._alone: Inbox | None = None  # the inbox that receives everything, if there is one
+        self._alone_numbers: tuple[int, ...] | None = None  # set if the client has only one subscription
         self._keys: dict[bytes, tuple[tuple[int, ...], tuple[Inbox, ...], int]] = {}
         """A cache of the destination queues for each set of matching subscriptions.
 
         Maps encoded subscription numbers to (their ids, their queues, the number of flow-controlled queues).
         """
-        self.set_aside_any = False
-        self._heavy = False
+        self.set_aside_any = False  # whether some inbox may be set aside as unread
+        self._heavy = False  # the result of the last call of `weigh`
         self._received_before = 0
         """The value of `received` at the previous call of `weigh`."""
 
     # Inboxes
 
     def open(self, number: int, inbox: Inbox, *, valid: bool = False) -> None:
-        """Route a subscription's notifications to the inbox.
-
-        With `valid`, the retained messages that it receives are deduplicated too.
-        """
+        """Route a subscription's notifications to the inbox. With `valid`, deduplicate its retained messages too."""
         if valid:
             self._served[number] = Served()
         self._inboxes[number] = inbox
@@ -211,7 +202,7 @@ class Delivery:
         self._alone = self.wide
         self._alone_numbers = None
         numbers = self._inboxes
-        if self._stray:
+        if self._stray:  # their notifications must be discarded, so every number has to be looked up
             return
         if self._alone is None and numbers:
             first = next(iter(numbers.values()))
@@ -224,10 +215,7 @@ class Delivery:
 
     @property
     def inboxes(self) -> list[Inbox]:
-        """The notification queues of all streams.
-
-        `left_behind` is included while its notifications are being returned to the broker.
-        """
+        """The inboxes of all streams, including `left_behind` while it is returning notifications to the broker."""
         inboxes = dict.fromkeys(self._inboxes.values())
         if self.left_behind is not None and self.left_behind.returned is not None:
             inboxes[self.left_behind] = None
@@ -258,9 +246,10 @@ class Delivery:
 
         Summing their sizes is slow, so it is done only if nothing has arrived since the last call.
         """
-        still, self._received_before = self.received == self._received_before, self.received
+        nothing_arrived = self.received == self._received_before
+        self._received_before = self.received
         self._heavy = False
-        if still and self._unread_count:
+        if nothing_arrived and self._unread_count:
             shared = (inbox for inbox in self.inboxes if not inbox.aside)
             size = sum(len(notification.payload) for inbox in shared for notification in inbox.queue)
             self._heavy = 2 * size >= flight_bytes
@@ -337,7 +326,7 @@ class Delivery:
         queued: set[int] = set()
         for inbox in inboxes:
             for notification in inbox.queue:
-                notification._holders = 0
+                notification._holders = 0  # it uses none of the new connection's credit
                 if not inbox.aside:
                     queued.add(id(notification))
         self.window = max(1, min(self._window_full, 2 * self._window_full - len(queued)))
@@ -485,8 +474,8 @@ class Delivery:
         if self._stale:
             self._derive()
         touched: set[Inbox] = set()
-        at = first = 0
-        for run, sequence, length, match, position, again, facts in zip(
+        start = first = 0
+        for run, sequence, length, match, position, flags, facts in zip(
             of_run,
             sequences,
             lengths,
@@ -496,11 +485,11 @@ class Delivery:
             frame.facts or repeat(None, count),
             strict=True,
         ):
-            end, last = at + length, first + 4 * match
+            end, last = start + length, first + 4 * match
             if not positions.arrived(position):
                 self.taken += 1
             elif facts is not None and facts.what == "ended":
-                touched |= self._end_rule(frame.numbers[first:last], frame.payload[at:end])
+                touched |= self._end_rule(frame.numbers[first:last], frame.payload[start:end])
                 self.taken += 1
                 positions.pass_over(position)
             else:
@@ -508,18 +497,18 @@ class Delivery:
                 ids, inboxes, _ = self._keys.get(key) or self._look_up(key)
                 if self.wide is not None:
                     inboxes = (self.wide,)
-                payload = frame.payload[at:end]
+                payload = frame.payload[start:end]
                 notification = Notification(
                     run,
                     sequence,
                     payload,
                     ids,
-                    len(inboxes),
-                    None,
+                    len(inboxes),  # _holders
+                    None,  # _decoded
                     position,
-                    bool(again & REDELIVERED),
+                    bool(flags & REDELIVERED),
                     positions,
-                    bool(again & GIVEN) if facts is None else facts.initial,
+                    bool(flags & GIVEN) if facts is None else facts.initial,  # initial
                     facts,
                 )
                 for inbox in inboxes:
@@ -528,7 +517,7 @@ class Delivery:
                 if not inboxes:
                     self.taken += 1
                     positions.pass_over(position)
-            at, first = end, last
+            start, first = end, last
         if not touched:
             # No stream wakes up to report these, and a replay waits for the space that they take in the broker's queue.
             self.report_at = self.taken
@@ -545,7 +534,7 @@ class Delivery:
             number = struct.pack("<I", frame.number)
         except struct.error as error:
             raise CodecError(f"retained messages for subscription {frame.number}") from error
-        ones = b"\1\0\0\0" * count
+        ones = b"\1\0\0\0" * count  # a uint32 column: each message matches one subscription
         columns = Notify(frame.runs, frame.run, frame.sequence, frame.lengths, ones, number * count, frame.payload)
         of_run, sequences, lengths, _ = columns_of(columns)
         served = self._served.get(frame.number)
@@ -584,7 +573,7 @@ class Delivery:
             )
         inbox = own if self.wide is None else self.wide
         holders = int(counted and not inbox.aside)
-        self.taken += len(of_run) * (counted - holders)
+        self.taken += len(of_run) * (counted - holders)  # a set-aside inbox consumes them at once
         ids, initial, at = (frame.number,), not past.is_caught_up, 0
         for run, sequence, length in zip(of_run, sequences, lengths, strict=True):
             inbox.queue.append(Notification(run, sequence, payload[at : at + length], ids, holders, initial=initial))
@@ -598,11 +587,11 @@ class Delivery:
 
         A rule may emit an old publication, or the same one twice, so watermarks do not apply.
         """
-        ones = split(frame)
-        if len(frame.facts) != len(ones):
+        results = split(frame)
+        if len(frame.facts) != len(results):
             raise CodecError("a notification without the facts that the others have")
         touched: set[Inbox] = set()
-        for one, facts in zip(ones, frame.facts, strict=True):
+        for one, facts in zip(results, frame.facts, strict=True):
             if facts.what == "ended":
                 touched |= self._end_rule(one.numbers, one.payload)
                 self.taken += counted

@@ -25,10 +25,7 @@ class DurableInboxes:
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery
         self._heirs: list[tuple[Inbox, Collection[int]]] = []
-        """Resumed subscriptions that are waiting for their backlog to be returned to the broker.
-
-        Each entry is (new queue, subscription numbers).
-        """
+        """The new inbox and the numbers of subscriptions that were resumed while `left_behind` was giving back."""
 
     def session_began(self, positions: Positions) -> None:
         """Start a new durable session, in which every stream takes part in flow control again."""
@@ -126,7 +123,7 @@ class DurableInboxes:
         unread: dict[int, Notification] = {}
         for inbox in self._delivery.inboxes:
             for notification in inbox.queue:
-                notification._holders -= id(notification) in unread
+                notification._holders -= id(notification) in unread  # several inboxes become one holder
                 unread[id(notification)] = notification
             inbox.queue.clear()
             inbox.head = None
@@ -136,20 +133,20 @@ class DurableInboxes:
 
     def _hand_on(self, former: Inbox, numbers: Collection[int], inbox: Inbox) -> None:
         """Move these subscriptions' notifications from `former` to the inbox, in position order."""
-        rest = []
-        came = list(inbox.queue)
-        known = set(map(id, came))  # a notification for several subscriptions can be in both queues
+        staying = []
+        merged = list(inbox.queue)
+        known = set(map(id, merged))  # a notification for several subscriptions can be in both queues
         for notification in former.queue:
             ids = notification.subscription_ids
             if not former.numbers.isdisjoint(ids):
-                rest.append(notification)
+                staying.append(notification)
             else:
                 notification._holders -= 1
             if id(notification) not in known and any(number in numbers for number in ids):
                 notification._holders += 1
-                came.append(notification)
+                merged.append(notification)
         inbox.queue.clear()
-        inbox.queue.extend(sorted(came, key=lambda one: one.position))
+        inbox.queue.extend(sorted(merged, key=lambda one: one.position))
         former.queue.clear()
-        former.queue.extend(rest)
+        former.queue.extend(staying)
         former.head = None  # so that the move does not count as reading

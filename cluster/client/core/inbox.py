@@ -9,10 +9,7 @@ from cluster.errors import KittiwakeError, PolicyError
 from cluster.language.queue_policy import BLOCK, DISCONNECT, DROP_NEWEST, DROP_OLDEST, LATEST_PER_KEY, policy_of
 
 UNREAD = "unread"
-"""The drop reason for notifications that overflow a stream that nobody reads.
-
-It applies to streams with the policy `block`.
-"""
+"""The drop reason for notifications that overflow an unread stream with the policy `block`."""
 
 
 class Inbox:
@@ -34,20 +31,8 @@ class Inbox:
     """
 
     __slots__ = (
-        *(
-            "aside",
-            "attribute",
-            "closed",
-            "dropped",
-            "head",
-            "idle",
-            "failure",
-            "numbers",
-            "overflows",
-            "idle_limit",
-            "policy",
-        ),
-        *("queue", "returned", "skipped", "warned", "was_read"),
+        *("aside", "attribute", "closed", "dropped", "head", "idle", "failure", "numbers", "overflows", "idle_limit"),
+        *("policy", "queue", "returned", "skipped", "warned", "was_read"),
     )
 
     def __init__(self, policy: str = BLOCK) -> None:
@@ -92,7 +77,7 @@ class Inbox:
             while len(queue) > most:
                 queue.popleft()
                 self._count(totals, reason)
-        self.head = queue[0]
+        self.head = queue[0]  # so that dropping does not count as reading
 
     def _outdate(self, totals: Counter[str]) -> None:
         """Keep only the newest notification for each value of the key attribute."""

@@ -52,11 +52,11 @@ class FormerSession:
     def __init__(self, reader: FrameReader, delivery: Delivery, unwritten: Iterable[bytes] = ()) -> None:
         self._reader = reader
         self._delivery = delivery
-        self._held: dict[Key, ReceivedNotification] = {}
+        self._held: dict[Key, ReceivedNotification] = {}  # this and the next two buffer the new connection's data
         self._held_retained: list[NotifyValid] = []
         self._held_results: list[Notify] = []
-        self._arrived = delivery.received
-        self.over = False
+        self._arrived = delivery.received  # the number of notifications received on the old connection
+        self.over = False  # whether the old connection has ended, for any reason
         self.is_whole = False
         """Whether the old connection was read to its orderly end, the broker's Bye frame."""
         self.successor: int | None = None
@@ -91,7 +91,7 @@ class FormerSession:
                         touched |= self._notify(frame)
                     case NotifyValid():
                         touched |= self._delivery.notify_retained(frame, counted=False)
-                        self._count_arrived(len(frame.run) // 4)
+                        self._count_arrived(len(frame.run) // 4)  # one uint32 per notification
                     case NotifyPast():
                         touched |= self._delivery.notify_past(frame, counted=False)
                         self._count_arrived(len(frame.rows.run) // 4)
@@ -112,14 +112,14 @@ class FormerSession:
             self._count_arrived(len(frame.facts))
             return self._delivery.notify_results(frame, counted=False)
         touched: set[Inbox] = set()
-        ones = split(frame)
-        for one in ones:
+        notifications = split(frame)
+        for one in notifications:
             if self._delivery.watermarks.raise_to(one.run[:2], one.sequence):
                 touched |= self._delivery.deliver(one.run, one.sequence, one.payload, one.numbers, counted=False)
-            other = self._held.pop(one.key, None)
-            if other is not None and other.counted:
+            held_copy = self._held.pop(one.key, None)
+            if held_copy is not None and held_copy.counted:
                 self._delivery.pass_over()
-        self._count_arrived(len(ones))
+        self._count_arrived(len(notifications))
         return touched
 
     def _count_arrived(self, count: int) -> None:

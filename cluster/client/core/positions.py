@@ -60,7 +60,7 @@ class Positions:
         self._rejected: list[tuple[int, str]] = []  # those that are not yet reported on this connection
         self._seen: set[int] = set()  # outstanding, and handed to the application since their last arrival
         self._handed: set[int] = set()  # those in `_seen` that are not yet reported
-        self._reported = 0
+        self._reported = 0  # the last cumulative position reported on this connection
         self.queued = 0
         """The number of notifications that have arrived and that the application has not consumed yet."""
 

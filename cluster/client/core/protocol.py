@@ -145,20 +145,17 @@ class ClientProtocol:
         self.sessions = 0
         """The number of distinct durable sessions that this client has used. More than one means that one was lost."""
         self.left_behind: dict[int, tuple[str, str]] = {}
-        """The subscriptions of a restored session that the application has not resumed yet.
-
-        Maps each subscription number to (filter, policy).
-        """
-        self._session: int | None = None
+        """The (filter, policy), by number, of an earlier program's subscriptions that this one has not resumed yet."""
+        self._session: int | None = None  # the broker's id of the durable session
         self.session_change = ""
         """What happened to the previous durable session, if the client has had more than one."""
         self._greeted: Welcome | None = None  # a Welcome whose Held frames are still arriving
-        self._listed: list[tuple[int, str, str]] = []
+        self._listed: list[tuple[int, str, str]] = []  # (number, filter, policy) from the Held frames so far
         self._reader = FrameReader(SERVER_FRAME_BYTES_MAX)
         self._output: list[bytes] = []
         self._silent_ticks = 0
         self._refused_logins = 0
-        self._restored_reported = False
+        self._restored_reported = False  # whether this connection has produced the outcome `Restored`
         self._sent_set_aside = False
         """Whether the client has ever asked the broker to pause unread subscriptions (a SetAside request)."""
         self._read_since = False
@@ -169,7 +166,7 @@ class ClientProtocol:
         """During a migration, the session at the old connection point."""
         self.referral: Referral | None = None
         """The referral to send with the next login, or None if the client must stay at this cluster."""
-        self.byes: Counter[str] = Counter()
+        self.byes: Counter[str] = Counter()  # the number of Bye frames, by code
         self.asked: list[str] = []
         """The addresses of a second migration that was requested while the first was still in progress."""
 
@@ -324,7 +321,7 @@ class ClientProtocol:
             # During a migration, the old connection may still deliver earlier notifications. Those of the new one are
             # buffered until it has closed, but already count against the receive window.
             if self.former is not None:
-                self.delivery.hold(len(frame.run) // 4)
+                self.delivery.hold(len(frame.run) // 4)  # one uint32 per notification
                 self.former.hold(frame)
                 return
             touched = self.delivery.notify(frame)
@@ -568,7 +565,7 @@ class ClientProtocol:
     def part(self) -> FormerSession:
         """Start a migration: detach from the current connection, and return the state machine that drains it."""
         assert self.former is None, "a client has one former session"
-        # left from the previous migration
+        # The previous migration's MoveOver may still be unsent, and belongs on the connection that is being left.
         unwritten = [frame for frame in self._output if frame in _MOVE_OVER.values()]
         self.former = FormerSession(self._reader, self.delivery, unwritten)
         self.is_last_connection = False

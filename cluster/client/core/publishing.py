@@ -30,19 +30,7 @@ FRAME_OVERHEAD = 64
 
 
 class Offer:
-    """The encoded publications of one publish call or batch.
-
-    They are admitted to the flow control window together.
-
-    Attributes:
-        first_sequence: The first publication's sequence number, or 0 until the offer is admitted.
-        time_us: The publication time in Unix microseconds, or 0. Offers merged into one frame use the first one's.
-        rejected: (sequence, reason) of the publications that the cluster rejected or did not retain.
-        settled: Whether all are acknowledged or rejected. With `ack="none"`, whether the offer is admitted.
-        lost: Whether the client ended before the offer was settled.
-        original: The message that the publications were split from (`frames.Original`), or no bytes.
-        changed: A callback for when the offer is admitted after waiting, settled, or lost.
-    """
+    """The encoded publications of one publish call or batch, which enter the flow control window together."""
 
     __slots__ = (
         "acknowledge",
@@ -167,9 +155,9 @@ class Publishing:
         self._size = 0
         """The bytes of all publications that have a sequence number and are not acknowledged yet."""
         self._in_flight_size = 0
-        self._offers: deque[Offer] = deque()
-        self._waiting: deque[_Chunk] = deque()
-        self._sent: deque[_Chunk] = deque()
+        self._offers: deque[Offer] = deque()  # offered, but not admitted
+        self._waiting: deque[_Chunk] = deque()  # admitted, but not sent
+        self._sent: deque[_Chunk] = deque()  # sent, but not acknowledged
         self._unsettled: deque[Offer] = deque()
         """The publish calls (offers) that have sequence numbers and await an acknowledgement, in sequence order."""
 
@@ -190,6 +178,7 @@ class Publishing:
     # Calls from the application
 
     def offer(self, offer: Offer) -> bool:
+        """Return True if the offer is admitted at once. Otherwise it waits for space in the window."""
         if not self._offers and self._fits_window(offer):
             self._admit(offer)
             return True
@@ -258,7 +247,7 @@ class Publishing:
         while self._waiting and self._connected:
             chunk = self._waiting[0]
             if chunk.original and not (self._fits(chunk.count, chunk.size) and self._fits(0, len(chunk.original))):
-                chunk.original = b""
+                chunk.original = b""  # too large for a frame, so the readings are sent without it
             count = self._credit(chunk)
             if count == 0:
                 break
@@ -384,7 +373,7 @@ class Publishing:
         return max(capacity, 0)
 
     def _fits(self, count: int, size: int) -> bool:
-        return size + 4 * count + FRAME_OVERHEAD <= self.frame_bytes
+        return size + 4 * count + FRAME_OVERHEAD <= self.frame_bytes  # each length is a uint32
 
     def _drop_acknowledged(self, chunks: deque[_Chunk], upto: int) -> int:
         """Drop the publications up to sequence number `upto` from the queue, and return their size in bytes."""

@@ -107,10 +107,11 @@ class Request:
         self.filter = filter
         self.policy = policy
         self.settled = settled
-        self.instance: int | None = None
+        self.instance: int | None = None  # this and the next two are the fields of an Unpublish frame
         self.sequence = 0
         self.key = ""
-        self.values: dict[str, ContextValue | None] = {}
+        self.values: dict[str, ContextValue | None] = {}  # the variables of a SetContext frame
+        # For SetAside: the subscriptions to pause, and the positions that the client keeps.
         self.numbers = self.kept = b""
         self.frame: Define | ListSources | AwaitSources | None = None
         self.sources: SourcesListed | None = None
@@ -137,10 +138,10 @@ class Requests:
     """The state machine for a client's subscriptions and other requests."""
 
     def __init__(self) -> None:
-        self._entries: dict[int, _Entry] = {}
+        self._entries: dict[int, _Entry] = {}  # the subscriptions, by number
         self._pending: dict[int, Request] = {}
         """Unanswered requests by id, in the order in which they were made."""
-        self._restoring: set[int] = set()
+        self._restoring: set[int] = set()  # the ids of the restore requests in flight
         self._to_restore: deque[int] = deque()
         """The numbers of subscriptions that still have to be resent to the broker after a reconnect."""
         self.context: dict[str, ContextValue] = {}
@@ -150,7 +151,7 @@ class Requests:
         self._next_id = 1
         self._next_number = 0
         self._connected = False
-        self._waiting = False
+        self._waiting = False  # whether a migration defers requests until `finish_move`
         self._output: list[bytes] = []
 
     @property

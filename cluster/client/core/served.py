@@ -26,9 +26,9 @@ class Served:
     __slots__ = ("_given", "_live", "_whole", "complete")
 
     def __init__(self) -> None:
-        self._given = Watermarks(PUBLISHERS_KEPT)
-        self._live: Watermarks | None = None
-        self._whole = False
+        self._given = Watermarks(PUBLISHERS_KEPT)  # each publisher's last retained message received
+        self._live: Watermarks | None = None  # each publisher's last live publication on an earlier connection
+        self._whole = False  # the value of `complete` on the previous connection
         self.complete = False
         """Whether all retained messages have arrived on the current connection."""
 
@@ -70,10 +70,7 @@ class ServedPast:
 
 
 class ServedInContext:
-    """A duplicate filter for subscriptions whose filters contain variables.
-
-    It is used only for subscriptions that request retained messages.
-    """
+    """A duplicate filter for subscriptions that request retained messages and whose filters contain variables."""
 
     def __init__(self) -> None:
         self.numbers: set[int] = set()

@@ -42,7 +42,8 @@ class Sources:
         self.changed: Callable[[], None] = lambda: None
         """Called when the result of `reply` or `interest` may have changed. `renew` must then be called soon."""
         self._entries: dict[int, _Entry] = {}
-        self._version = self._generation = 0
+        self._version = 0  # counts announcements, so that a reply to a replaced one is ignored
+        self._generation = 0  # counts connections
         self._is_supported: bool | None = None
         """Whether the broker reports interest; None while disconnected."""
         self._renewed_s = -math.inf
@@ -58,7 +59,7 @@ class Sources:
         self._send(entry)
 
     def set_card(self, number: int, card: bytes) -> None:
-        """Replace a source's card, which leaves the interest in the source as it is."""
+        """Replace a source's card (the encoded details of `Source.describe`). The interest in it stays as it is."""
         entry = self._entries[number]
         entry.frame = replace(entry.frame, card=card)
         if self._is_supported:
@@ -83,7 +84,7 @@ class Sources:
         """Renew the lease if that is due. Return the seconds until the next call, or None to wait for `changed`."""
         restricted = [entry for entry in self._entries.values() if entry.is_restricted]
         now_s = self.clock()
-        times = [self._since_s(entry, leases=1) for entry in restricted]
+        times = [self._since_s(entry, leases=1) for entry in restricted]  # when the leases end
         if restricted and self._renewing_s is None:
             times.append(min(self._since_s(entry, leases=1 / RENEWALS_PER_LEASE) for entry in restricted))
             if times[-1] <= now_s:
@@ -101,7 +102,7 @@ class Sources:
                 self._renewed_s, self._renewing_s = self._renewing_s, None
         elif (entry := self._entries.get(frame.number)) is not None and entry.frame.version == frame.version:
             entry.reply = frame
-            if frame.round:
+            if frame.round:  # the broker asks for a confirmation
                 self._output.append(encode_frame(InterestHeard(frame.number, frame.round)))
         self.changed()
 
