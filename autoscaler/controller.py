@@ -227,7 +227,7 @@ class Controller:
         entry.outcome, entry.reason = outcome, reason
         targets = _request_of(entry.decision).shape
         count = self._failure.count + 1 if self._failure is not None and self._failure.sizes == targets else 1
-        pause_s = min(PAUSE_S * 2 ** (count - 1), PAUSE_S_MAX)
+        pause_s = min(PAUSE_S * 2 ** min(count - 1, 30), PAUSE_S_MAX)
         self._failure = Failure(dict(targets), reason, self._now_s + pause_s, count)
 
     # Operator commands
