@@ -38,6 +38,7 @@ from cluster.wire.frames import (
     NotifyValid,
     Ping,
     Pong,
+    Skipped,
 )
 
 
@@ -97,6 +98,8 @@ class FormerSession:
                         self._count_arrived(len(frame.rows.run) // 4)
                     case Dropped():
                         self._delivery.drop(frame)
+                    case Skipped():
+                        self._delivery.skip(frame)
                     case Ping():
                         self._output.append(encode_frame(Pong()))
                     case Bye():
