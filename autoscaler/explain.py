@@ -172,8 +172,8 @@ def _stages(stages: Sequence[Stage]) -> list[str]:
             passed.clear()
 
     for stage in stages:
-        keeps_size = math.ceil(stage.after - EPSILON) == math.ceil(stage.before - EPSILON)
-        if keeps_size and stage.name not in ("triggers", "grid"):
+        is_always_shown = stage.name in ("triggers", "grid")
+        if not is_always_shown and math.ceil(stage.after - EPSILON) == math.ceil(stage.before - EPSILON):
             passed.append(stage.name)
             continue
         flush()

@@ -87,8 +87,9 @@ class SplitMessages:
         rows: list[_Row] = []
         for message, group in groupby(incoming, lambda row: places[row[0]].get(row[1])):
             readings = list(group)
-            matched = b"".join([numbers for _, _, numbers, _ in readings])
-            original = None if message is None else self._original(session, message, matched)
+            original = None
+            if message is not None:
+                original = self._original(session, message, b"".join([numbers for _, _, numbers, _ in readings]))
             # The original takes the run and the sequence number of the last reading that has matched.
             # The message's last number would be wrong: a migrating session is deduplicated by those that have matched.
             rows += readings if original is None else [(*readings[-1][:2], *original)]
