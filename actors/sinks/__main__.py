@@ -46,7 +46,7 @@ async def _serve() -> None:
                 for name, runner in runners.items():
                     runner.has_backlog = "has_backlog" in answer["sinks"][name]
                     if name in answer["retry"]:
-                        runner.retry.now()
+                        runner.retry.end_delays()
             await asyncio.sleep(STARTING_REPORT_S if any(r["state"] == "starting" for r in rows.values()) else REPORT_S)
 
     async with asyncio.TaskGroup() as tasks:

@@ -41,13 +41,13 @@ class AlertmanagerDestination(WebhookDestination):
     def __init__(self, sink: str, settings: AlertmanagerSink, zone: tzinfo = UTC) -> None:
         super().__init__(sink, msgspec.convert(settings, WebhookSink, from_attributes=True), zone)
         self._url = (self._url / PATH).with_query(self._url.query)
-        self._own = settings  # `_settings` has only the part that a webhook shares
+        self._alert_settings = settings  # `_settings` has only the part that a webhook shares
         self._firing: dict[str, Alert] = {}  # the alerts that Alertmanager may have as firing, by `alarm_of`
         self._severities: dict[object, str] = {}
         """The conditions' present severities, which can differ from those in their earlier results."""
-        self._written: set[str] = set()
+        self._changed_this_round: set[str] = set()
         """The alarms that have started or ended since the latest round began. Its search may be out of date."""
-        self._unlisted: dict[str, Notification] = {}
+        self._unretained_starts: dict[str, Notification] = {}
         """The starts that no search has found yet. A start is never found if there was no space to retain it."""
         self._is_first_round = True
         self._posting = asyncio.Lock()
@@ -60,40 +60,43 @@ class AlertmanagerDestination(WebhookDestination):
             return SKIPPED
         else:
             async with self._posting:
-                self._written.add(name)
+                self._changed_this_round.add(name)
                 if result.what in STARTS:
                     self._severities.pop(result.attributes[NAME_ATTRIBUTE], None)  # this result may be newer
-                    self._unlisted[name] = result
+                    self._unretained_starts[name] = result
                 else:  # an earlier run of the sink may have fired it
                     self._firing.setdefault(name, self._alert(result))
-                    self._unlisted.pop(name, None)
-                await self._change({name: self._unlisted.get(name)})
+                    self._unretained_starts.pop(name, None)
+                await self._fire_or_resolve({name: self._unretained_starts.get(name)})
         return 1
 
     async def resend(self, source: AlarmSource, muting: MutingDestination) -> None:
         """Post all active alarms, and resolve those that are muted or whose end was missed. Raises KittiwakeError."""
-        # A result is delivered before it is retained, so the search can miss a recent start or end.
-        recent, self._written = self._written, set()
+        # A result is delivered before it is retained, so the search can miss a start or end of this round or the last.
+        changed_last_round, self._changed_this_round = self._changed_this_round, set()
         self._severities = {one["name"]: one["severity"] for one in await (await source.admin()).conditions()}
         active = await source.active()
-        for name in self._unlisted.keys() - self._written:
-            if name in active or (source.misses_ends and name not in recent):
-                del self._unlisted[name]
-        unmuted = await muting.unmuted(active | self._unlisted, self._firing)
+        for name in self._unretained_starts.keys() - self._changed_this_round:
+            is_presumed_ended = source.misses_ends and name not in changed_last_round  # its end may never arrive
+            if name in active or is_presumed_ended:
+                del self._unretained_starts[name]
+        unmuted = await muting.unmuted(active | self._unretained_starts, self._firing)
         if self._is_first_round:  # an earlier run of the sink may have fired alarms that have been muted since
             for name in active.keys() - unmuted.keys():
                 if name not in muting.held or muting.held[name].may_be_sent:
                     self._firing.setdefault(name, self._alert(active[name]))
             self._is_first_round = False
-        names = [*(self._firing.keys() | (unmuted.keys() - recent))]
+        # An alarm that changed lately and is not firing may have just ended, even if the search still lists it.
+        names = [*(self._firing.keys() | (unmuted.keys() - changed_last_round))]
         for first in range(0, len(names), ALERTS_PER_REQUEST):
             async with self._posting:
                 batch = names[first : first + ALERTS_PER_REQUEST]
-                await self._change({name: unmuted.get(name) for name in batch if name not in self._written})
+                unchanged = [name for name in batch if name not in self._changed_this_round]
+                await self._fire_or_resolve({name: unmuted.get(name) for name in unchanged})
         if not names:
             await self._post([])  # so that an outage is noticed before the first alarm
 
-    async def _change(self, starts: dict[str, Notification | None]) -> None:
+    async def _fire_or_resolve(self, starts: dict[str, Notification | None]) -> None:
         """Fire the alarms that have a start, and resolve those with None."""
         firing = {name: self._alert(one) for name, one in starts.items() if one is not None}
         end = iso_time(time.time() - SKEW_S)
@@ -118,10 +121,10 @@ class AlertmanagerDestination(WebhookDestination):
             "kind": "silent" if kind_of(result) == "silent" else "when",
         }
         return {
-            "labels": self._own.labels | {name: str(value) for name, value in labels.items() if value != ""},
-            "annotations": {"summary": message_text(self._own.text, self._sink, result, zone=self._zone)},
+            "labels": self._alert_settings.labels | {name: str(value) for name, value in labels.items() if value != ""},
+            "annotations": {"summary": message_text(self._alert_settings.text, self._sink, result, zone=self._zone)},
             "startsAt": iso_time(min(max(result.since or result.at, 0), now_s)),  # a device's clock can be wrong
-            "endsAt": iso_time(now_s + self._own.expires_s, "milliseconds"),
+            "endsAt": iso_time(now_s + self._alert_settings.expires_s, "milliseconds"),
         }
 
     async def _post(self, alerts: list[Alert]) -> None:

@@ -11,8 +11,9 @@ whether the destination or the head causes a failure, a later one is written as 
 earlier notification arrives after all, the probe is written again in its own place. That does not help a receiver that
 discards duplicates, so `Destination.outdated_by` keeps each alarm in order.
 
-The consumer reads `Client.notifications`. The SDK never sets that stream aside, so a notification keeps its position
-however long a destination is down.
+A notification's *position* is its number in the durable session. It never changes, because the SDK never sets the
+stream `Client.notifications` aside. Position 0 marks an alarm that `muting.py` has queued after its mute. It is no
+longer in the session, so it is neither acknowledged nor made a dead letter.
 """
 
 from __future__ import annotations
@@ -113,8 +114,6 @@ class DestinationGoneError(DeliveryError):
 
 
 class Destination(abc.ABC):
-    """The receiver of a consumer's notifications."""
-
     batch_size = 1
     """Maximum notifications per call of `write`. It must be 1 if `order_key` is overridden."""
     give_up_s = math.inf
@@ -145,7 +144,6 @@ class Destination(abc.ABC):
         return
 
     async def close(self) -> None:
-        """Release the destination's connections."""
         return
 
     async def __aenter__(self) -> Self:
@@ -156,8 +154,6 @@ class Destination(abc.ABC):
 
 
 class Progress(msgspec.Struct):
-    """The state and the counters of a consumer."""
-
     state: Literal["starting", "running", "retrying", "paused", "failed", "disabled"] = "starting"
     delivered: int = 0
     skipped: int = 0
@@ -196,25 +192,24 @@ class Retry:
 
     def __init__(self) -> None:
         self.evidence = Evidence()
-        self._asked = asyncio.Event()
+        self._delays_ended = asyncio.Event()
 
-    def now(self) -> None:
+    def end_delays(self) -> None:
         """End the delays, because the destination has accepted something, such as a test."""
         self.evidence.record_arrival()
-        self._asked.set()
-        self._asked.clear()
+        self._delays_ended.set()
+        self._delays_ended.clear()
 
     async def wait(self, delay_s: float) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(delay_s):
-                await self._asked.wait()
+                await self._delays_ended.wait()
 
 
 class Consumer:
     """Writes all notifications of a client to one destination.
 
     Args:
-        name: The consumer's name in log lines.
         client: A connected client with `durable=True`, `manual_ack=True` and `max_deliver=MAX_DELIVER`. The caller
             opens its subscriptions, and closes the client and the destination.
     """
@@ -238,20 +233,19 @@ class Consumer:
         """For each lane, the probe that has arrived. It stays in the lane until it is the head."""
         self._outdated: set[int] = set()
         """The positions of the queued notifications that must not follow a probe that has arrived."""
-        self._moved_s: dict[int, float] = {}
+        self._advanced_s: dict[int, float] = {}
         """When each lane last started or advanced, on the monotonic clock."""
-        self._written: deque[Notification] = deque()
-        """The notifications that are written and not acknowledged yet."""
+        self._to_acknowledge: deque[Notification] = deque()
         self._has_written = asyncio.Event()
         self._tasks = asyncio.TaskGroup()
         self._writers: dict[int, asyncio.Task[None]] = {}  # the task that drains each lane
         self.retry = Retry()
-        self._failing: set[int] = set()  # the lanes that are retrying
-        self._dropped = self._gaps = 0  # the client's counts that `progress` already includes
+        self._retrying_lanes: set[int] = set()
+        self._counted_drops = self._counted_gaps = 0  # the client's counts that `progress` already includes
         self.expects_gap = False
         """Whether a gap before the next write is no loss: after a restore, a new output.path or a new `since`."""
         self.resumed_s = 0.0  # what was queued before this time can precede the expected gap
-        self._written_times: dict[int, float] = {}
+        self._last_written_s: dict[int, float] = {}
         """For each subscription, when the cluster accepted its notification that was written last."""
 
     async def run(self) -> None:
@@ -289,7 +283,7 @@ class Consumer:
         runs = groupby(notifications, self._destination.order_key) if is_keyed else [(None, notifications)]
         for key, run in runs:
             if (lane := hash(key) % LANES) not in self._lanes:
-                self._lanes[lane], self._moved_s[lane] = deque(), time.monotonic()
+                self._lanes[lane], self._advanced_s[lane] = deque(), time.monotonic()
                 self._writers[lane] = self._tasks.create_task(self._drain(lane))
             self._lanes[lane].extend(run)
 
@@ -309,10 +303,10 @@ class Consumer:
 
     async def _acknowledge(self, flush: Callable[[], Awaitable[None]]) -> None:
         self._has_written.clear()
-        count = len(self._written)  # the flush may not cover what is written meanwhile
+        count = len(self._to_acknowledge)  # the flush may not cover what is written meanwhile
         await flush()
         for _ in range(count):
-            if (one := self._written.popleft()).position:
+            if (one := self._to_acknowledge.popleft()).position:
                 await one.ack()
 
     def refresh(self) -> None:
@@ -320,31 +314,36 @@ class Consumer:
         progress, counts = self.progress, self._client.dropped
         gaps = counts.get("incomplete", 0)
         dropped = sum(counts.values()) - counts.get("rejected", 0) - gaps  # rejected ones count as dead letters
-        if dropped > self._dropped or (gaps > self._gaps and not self.expects_gap):
+        if dropped > self._counted_drops or (gaps > self._counted_gaps and not self.expects_gap):
             progress.last_loss = time.time()
-        progress.dropped += dropped - self._dropped
-        progress.gaps += gaps - self._gaps
-        self._dropped, self._gaps = dropped, gaps
-        progress.stalled_s = max((time.monotonic() - self._moved_s[lane] for lane in self._lanes), default=0.0)
-        progress.lag_s = max(0.0, time.time() - self._oldest_time())
+        progress.dropped += dropped - self._counted_drops
+        progress.gaps += gaps - self._counted_gaps
+        self._counted_drops, self._counted_gaps = dropped, gaps
+        progress.stalled_s = max((time.monotonic() - self._advanced_s[lane] for lane in self._lanes), default=0.0)
+        progress.lag_s = max(0.0, time.time() - self._oldest_queued_s())
 
-    def _oldest_time(self) -> float:
+    def _oldest_queued_s(self) -> float:
         return min((queue[0].time or queue[0].at for queue in self._lanes.values() if queue), default=math.inf)
 
     async def catch_up(self, subscription: Subscription, has_backlog: Callable[[], bool]) -> None:
-        """Wait until all that a subscription has matched so far is written, from the queue or the stored output."""
+        """Wait until all that a subscription has matched so far is written, from the queue or the stored output.
+
+        The broker does not mark the end of a backlog. The wait therefore ends when a newer notification is written and
+        no older one is queued, or else after enough periods of IDLE_S without an old notification.
+        """
         begun_s = time.time()
         has_passed = False  # whether a notification of this subscription from after `begun_s` has been written
-        idle_periods, needed = 0, 1  # if no such notification comes, enough periods without old ones end the wait
+        idle_periods, needed = 0, 1
         while idle_periods < needed:
             await asyncio.sleep(IDLE_S)
-            written, self._written_times = self._written_times, {}
+            written, self._last_written_s = self._last_written_s, {}
             # Another subscription's notifications prove nothing, because they can overtake those in the output.
             has_passed = has_passed or written.get(subscription.id, 0) >= begun_s
-            if has_passed and self._oldest_time() >= begun_s:
+            if has_passed and self._oldest_queued_s() >= begun_s:
                 return
             recent_s = max(begun_s, time.time() - 2 * IDLE_S)
-            if self._client.connected and min([self._oldest_time(), *written.values()]) >= recent_s:
+            oldest_seen_s = min([self._oldest_queued_s(), *written.values()])
+            if self._client.connected and oldest_seen_s >= recent_s:
                 # Silence proves nothing while the broker cannot read the output, as on a full disk.
                 idle_periods = 0 if has_backlog() else idle_periods + 1
             else:
@@ -365,9 +364,9 @@ class Consumer:
             except DeliveryError as error:
                 await self._handle_failure(lane, policy, batch, error)
             else:
-                skipped, count = (1, 1) if count == SKIPPED else (0, count)
-                progress.skipped += skipped
-                if skipped:
+                if is_skipped := count == SKIPPED:
+                    count = 1
+                    progress.skipped += 1
                     policy.removed()
                 else:
                     policy.accepted(count)
@@ -378,9 +377,9 @@ class Consumer:
                 if destination.batch_size > 1:
                     await batch[count - 1].ack(upto=True)  # there is one lane, so nothing earlier is outstanding
                 else:
-                    self._written.append(batch[0])
+                    self._to_acknowledge.append(batch[0])
                     self._has_written.set()
-                self._record_progress(lane, batch[count - 1], count - skipped)
+                self._record_progress(lane, batch[count - 1], 0 if is_skipped else count)
         del self._lanes[lane]
 
     async def _write(self, batch: list[Notification]) -> int:
@@ -413,19 +412,11 @@ class Consumer:
             self._record_progress(lane, batch[0], len(error.arrived))
         decision = policy.failed(error.failure, len(failed), time.monotonic(), error.retry_after_s)
         if decision.is_dead_letter:
-            reason = str(error) if isinstance(error, UndeliverableError) else f"gave up: {error}"
-            if (head := queue.popleft()).position:
-                self._outdated.discard(head.position)
-                await head.reject(reason)
-                progress.dead_letters += 1
-            else:
-                self._destination.take_back(head)
-            progress.record_failure(self._name, f"{'dead letter' if head.position else 'held again'}: {reason}")
-            progress.last_loss = time.time()
-            self._record_progress(lane, failed[0], 0)
+            await self._give_up(queue.popleft(), error)
+            self._record_progress(lane, failed[0], delivered=0)
         elif decision.delay_s:
             progress.record_failure(self._name, error)
-            self._failing.add(lane)
+            self._retrying_lanes.add(lane)
             if progress.state == "running":
                 progress.state = "retrying"
             if policy.is_in_doubt:
@@ -433,8 +424,23 @@ class Consumer:
             else:
                 await self.retry.wait(decision.delay_s)
 
+    async def _give_up(self, head: Notification, error: DeliveryError) -> None:
+        reason = str(error) if isinstance(error, UndeliverableError) else f"gave up: {error}"
+        if is_in_session := bool(head.position):
+            self._outdated.discard(head.position)
+            await head.reject(reason)
+            self.progress.dead_letters += 1
+        else:
+            self._destination.take_back(head)
+        self.progress.record_failure(self._name, f"{'dead letter' if is_in_session else 'held again'}: {reason}")
+        self.progress.last_loss = time.time()
+
     async def _probe(self, lane: int, policy: FailurePolicy, delay_s: float, failure: Failure) -> None:
-        """Write the lane's untried notifications until one arrives. If none does, wait for the head's next attempt."""
+        """Write the lane's untried notifications until one arrives. If none does, wait for the head's next attempt.
+
+        `policy.tried` is the index of the next probe. Any arrival, also in another lane, is *evidence* that the
+        destination works, and ends the probing and the wait.
+        """
         queue, has_stalled = self._lanes[lane], False
         while policy.tried < len(queue) and not (has_stalled or policy.has_evidence or self.progress.state == "paused"):
             probe = queue[policy.tried]
@@ -460,7 +466,7 @@ class Consumer:
                 return self.retry.evidence.record_arrival()
             del queue[policy.tried]  # a skipped probe is finished, but proves nothing about the destination
             self.progress.skipped += 1
-            self._written.append(probe)
+            self._to_acknowledge.append(probe)
             self._has_written.set()
         # A new notification ends the delay. The head goes first, so that a recovered destination gets them in order.
         while delay_s > 0 and (has_stalled or policy.tried >= len(queue)) and not policy.has_evidence:
@@ -481,10 +487,10 @@ class Consumer:
         progress = self.progress
         if self.expects_gap:
             self.refresh()  # so that the gaps so far are not taken for losses
-            self.expects_gap = not self._gaps and (latest.time or latest.at) < self.resumed_s
-        self._moved_s[lane] = time.monotonic()
+            self.expects_gap = not self._counted_gaps and (latest.time or latest.at) < self.resumed_s
+        self._advanced_s[lane] = time.monotonic()
         for number in latest.subscription_ids:
-            self._written_times[number] = latest.time or latest.at
+            self._last_written_s[number] = latest.time or latest.at
         if delivered:
             progress.delivered += delivered
             progress.last_success = time.time()
@@ -493,7 +499,7 @@ class Consumer:
             progress.record_failure(self._name, f"the destination has lost up to {lost} notifications that it accepted")
             progress.dropped += lost
             progress.last_loss = time.time()
-        if lane in self._failing:
-            self._failing.remove(lane)
-            if not self._failing and progress.state == "retrying":
+        if lane in self._retrying_lanes:
+            self._retrying_lanes.remove(lane)
+            if not self._retrying_lanes and progress.state == "retrying":
                 progress.state = "running"

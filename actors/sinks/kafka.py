@@ -35,8 +35,10 @@ DEFAULTS = {
     "partitioner": "murmur2_random",  # as in the Java client
     "topic.metadata.propagation.max.ms": 5000,  # a missing topic is then named before the delivery timeout
 }
-WRITE_BYTES = (16_000, 900_000)
+WRITE_BYTES_MIN, WRITE_BYTES_MAX = 16_000, 900_000
 """The initial and the maximum size of a write. The maximum is below librdkafka's limit for a record batch."""
+GROWTH_MAX = 8  # the factor by which the size may grow from one write to the next
+TIME_S_MAX = 1e15  # a device's clock can be wrong, and a timestamp in milliseconds must fit into 64 bits
 RECORD_BYTES = 100
 """The size of a record without its key, its value and its publisher."""
 REFUSALS = (
@@ -65,9 +67,9 @@ class KafkaDestination(Destination):
             self._timeout_s = float(options.get("message.timeout.ms", options["delivery.timeout.ms"])) / 1000 or 15.0
         except ValueError:
             raise ConfigError("kafka.options: the delivery timeout must be a number") from None
-        # The records wait for `flush`, which ends the lingering at once.
+        # The records wait for `flush`, which ends the lingering at once. It is at most half the delivery timeout.
         self._options: dict[str, Any] = {"linger.ms": int(min(1000, self._timeout_s * 500))} | options
-        self._write_bytes = WRITE_BYTES[0]  # the size limit of the next write, which adapts to the broker's speed
+        self._write_bytes = WRITE_BYTES_MIN  # the size limit of the next write, which adapts to the broker's speed
         if settings.password_file is not None:
             self._options["sasl.password"] = read_setting(settings.password_file)
         self._connection_error = ""
@@ -113,16 +115,14 @@ class KafkaDestination(Destination):
                     settings.topic,
                     value,
                     key or None,
-                    timestamp=int(min(max(self.time_of(notification), 0), 1e15) * 1000),
+                    timestamp=int(min(max(self.time_of(notification), 0), TIME_S_MAX) * 1000),
                     headers={"id": message_id(self._sink, notification), "publisher": notification.publisher},
                     on_delivery=partial(reported, notification.position),
                 )
             except (BufferError, KafkaException) as error:
                 if not count:  # otherwise this record begins the next write
-                    is_full = isinstance(error, BufferError)
-                    errors[notification.position] = (
-                        KafkaError(KafkaError.MSG_SIZE_TOO_LARGE) if is_full else error.args[0]
-                    )
+                    too_large = KafkaError(KafkaError.MSG_SIZE_TOO_LARGE)  # it does not fit into an empty buffer
+                    errors[notification.position] = too_large if isinstance(error, BufferError) else error.args[0]
                 break
         begun_s = time.monotonic()
         try:
@@ -133,15 +133,18 @@ class KafkaDestination(Destination):
         except KafkaException as error:  # a fatal error of the producer
             outage = error.args[0]
         if outage is not None:
-            self._producer, self._write_bytes = self._new_producer(), WRITE_BYTES[0]
+            self._producer, self._write_bytes = self._new_producer(), WRITE_BYTES_MIN
             reason = f"topic {settings.topic}: {outage.str()} {self._connection_error}".strip()
             raise DeliveryError(reason, arrived=arrived)
         if errors:
             raise UndeliverableError(next(iter(errors.values())).str(), arrived=arrived)
-        # A write that outlasts the delivery timeout is stored and repeated, so aim at a quarter of that time.
-        fitting = int(min(size, self._write_bytes) * self._timeout_s / 4 / max(time.monotonic() - begun_s, 1e-3))
-        self._write_bytes = max(WRITE_BYTES[0], min(fitting, 8 * self._write_bytes, WRITE_BYTES[1]))
+        self._adapt_write_size(min(size, self._write_bytes), time.monotonic() - begun_s)
         return len(arrived)
+
+    def _adapt_write_size(self, written_bytes: int, elapsed_s: float) -> None:
+        """Aim at a quarter of the delivery timeout, because a write that outlasts it is stored and yet repeated."""
+        fitting = int(written_bytes * self._timeout_s / 4 / max(elapsed_s, 1e-3))
+        self._write_bytes = max(WRITE_BYTES_MIN, min(fitting, GROWTH_MAX * self._write_bytes, WRITE_BYTES_MAX))
 
     async def close(self) -> None:
         self._is_closed = True

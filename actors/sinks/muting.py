@@ -3,6 +3,8 @@
 A muted alarm's start moves from the sink's queue to the coordinator's stored state, so it delays nothing behind it.
 If the alarm's end arrives meanwhile, neither is sent. Otherwise the start returns to the consumer when the mute ends.
 
+A start is *held* until it has been sent or discarded, and is *released* while it is back in the consumer's queue.
+
 A crash may repeat a message, but loses none. A start is stored before it is acknowledged, and is marked as possibly
 sent before it is sent, so that its end is not withheld. When in doubt, an alarm is sent: a mute that the coordinator
 cannot report, or has no space for, has no effect.
@@ -56,14 +58,14 @@ class MutingDestination(Destination):
         self._next_save_s = -math.inf
         self._released: dict[str, Notification] = {}
         """The held starts that are back in the consumer's queue."""
-        self._checked: list[Mute] | None = None
+        self._compared_mutes: list[Mute] | None = None
         """The mutes with which all held alarms were last compared. None forces a new comparison."""
         self._asking, self._saving = asyncio.Lock(), asyncio.Lock()
 
     async def load(self) -> None:
         """Read the alarms that earlier runs have held. Raises KittiwakeError."""
         try:
-            self._state = await self._ask(sink=self._sink)
+            self._state = await self._ask_coordinator(sink=self._sink)
         except KittiwakeError:
             if self._source.selects_alarms:  # other sinks need not wait for a coordinator
                 raise
@@ -77,12 +79,12 @@ class MutingDestination(Destination):
         if notification.what in STATE_NOTICES:  # the rule has lost its state, so its alarms may never end
             self._source.expect_missing_ends()
             for stale in [*self.held] if self._source.has_rule else ():
-                self._set(stale, None)
-        if (name := alarm_of(notification)) and await self._withholds(name, notification):
+                self._discard(stale)
+        if (name := alarm_of(notification)) and await self._track_and_withhold(name, notification):
             return SKIPPED
         count = await self._inner.write(batch)
         if name and self._released.get(name) is notification:
-            self._set(name, None)
+            self._discard(name)
         return count
 
     async def outdated_by(self, probe: Notification, earlier: Iterable[Notification]) -> list[Notification] | None:
@@ -94,20 +96,20 @@ class MutingDestination(Destination):
         starts = sum(one.what in STARTS for one in same_alarm)
         if probe.what not in STARTS:
             return None if starts else []
-        await self._refresh()
+        await self._refresh_mutes()
         if related and (name in self.held or self._is_muted(probe)):
             return None  # a retry of the earlier end or notice would discard the held start
         return same_alarm if starts <= 1 else None  # a recovery during the probe must not outdate a long history
 
-    async def _withholds(self, name: str, result: Notification) -> bool:
+    async def _track_and_withhold(self, name: str, result: Notification) -> bool:
         """Update the held alarms with a start or an end, and return whether that result must not be sent now."""
-        if not result.position:  # a released start, which its end may have overtaken
+        if not result.position:  # only a released start has none; its end may have discarded it since
             return self._released.get(name) is not result
         if result.what not in STARTS:
             held = self.held.get(name)
-            self._set(name, None)
+            self._discard(name)
             return held is not None and not held.may_be_sent and result.what != "full"  # a loss of state is always sent
-        await self._refresh()
+        await self._refresh_mutes()
         # An alarm is held already after a redelivery, or after an end that the sink's filter does not select.
         if (held := self.held.get(name)) is None:
             if not self._is_muted(result):
@@ -117,9 +119,9 @@ class MutingDestination(Destination):
                 return False
         payload = result.payload if result.content is None else result._payload
         may_be_sent = held.may_be_sent if held else result.redelivered
-        self._set(name, HeldAlarm(result._run, result.sequence, payload, result._rule_facts, may_be_sent))
-        if held or self._checked != self._in_force():
-            self._check_again(name)
+        self._hold(name, HeldAlarm(result._run, result.sequence, payload, result._rule_facts, may_be_sent))
+        if held or self._compared_mutes != self._current_mutes():  # an earlier comparison does not cover this start
+            self._hold_again(name)
         return True
 
     def _is_muted(self, start: Notification) -> bool:
@@ -130,15 +132,15 @@ class MutingDestination(Destination):
     def _mutes_of(self, start: Notification) -> list[Mute]:
         assert start._rule_facts is not None, "an alarm without a rule"
         attributes = fact_attributes("", "", start._rule_facts) | start.attributes  # for the key of a sink's own rule
-        return [mute for mute in self._in_force() if mute.covers(attributes)]
+        return [mute for mute in self._current_mutes() if mute.covers(attributes)]
 
-    def _in_force(self) -> list[Mute]:
+    def _current_mutes(self) -> list[Mute]:
         now_s = time.time()
         return [] if self._ignores_mutes else [mute for mute in self._state.mutes if mute.until_s > now_s]
 
     async def unmuted(self, starts: dict[str, Notification], sent: Container[str]) -> dict[str, Notification]:
         """Return the alarms that no mute covers, except the unsent ones that are still held."""
-        await self._refresh()
+        await self._refresh_mutes()
         return {
             name: one
             async for name, one in in_turns(starts.items())
@@ -146,16 +148,17 @@ class MutingDestination(Destination):
         }
 
     def take_back(self, notification: Notification) -> None:
-        asyncio.get_running_loop().call_later(RELEASE_AGAIN_S, self._check_again, str(alarm_of(notification)))
+        asyncio.get_running_loop().call_later(RELEASE_AGAIN_S, self._hold_again, str(alarm_of(notification)))
 
-    def _check_again(self, name: str) -> None:
+    def _hold_again(self, name: str) -> None:
         self._released.pop(name, None)
-        self._checked = None
+        self._compared_mutes = None
 
-    def _set(self, name: str, alarm: HeldAlarm | None) -> None:
-        if alarm is not None:
-            self.held[name] = self._unsaved[name] = alarm
-        elif self.held.pop(name, None):
+    def _hold(self, name: str, alarm: HeldAlarm) -> None:
+        self.held[name] = self._unsaved[name] = alarm
+
+    def _discard(self, name: str) -> None:
+        if self.held.pop(name, None):
             self._unsaved[name] = None
             self._released.pop(name, None)
 
@@ -166,22 +169,22 @@ class MutingDestination(Destination):
             await asyncio.sleep(max(0, self._next_save_s - time.monotonic()))
             changes, self._unsaved, begun_s = self._unsaved, {}, time.monotonic()
             try:
-                self._state.is_full = (await self._ask(sink=self._sink, changes=changes)).is_full
+                self._state.is_full = (await self._ask_coordinator(sink=self._sink, changes=changes)).is_full
             except BaseException:
                 self._unsaved = changes | self._unsaved
                 raise
             # Each save rewrites the coordinator's whole state, so take only about a tenth of the coordinator's time.
             self._next_save_s = time.monotonic() + min(1.0, 9 * (time.monotonic() - begun_s))
 
-    async def _ask(self, **request: object) -> MuteState:
+    async def _ask_coordinator(self, **request: object) -> MuteState:
         return await (await self._source.admin())._mute_state(**request)
 
-    async def _refresh(self) -> None:
+    async def _refresh_mutes(self) -> None:
         async with self._asking:
             if (asked_s := time.monotonic()) >= self._fresh_until_s:
                 try:
                     async with asyncio.timeout(ASK_S):
-                        self._state, self._fresh_until_s = await self._ask(), asked_s + CACHED_S
+                        self._state, self._fresh_until_s = await self._ask_coordinator(), asked_s + CACHED_S
                 except (KittiwakeError, TimeoutError):  # the coordinator is being replaced
                     self._fresh_until_s = time.monotonic() + ASK_AGAIN_S
 
@@ -190,36 +193,37 @@ class MutingDestination(Destination):
         while True:
             await asyncio.sleep(POLL_S)
             try:
-                if self.held and (due := await self._due()):
-                    await self._release(due, consumer, catch_up)
+                if self.held and (unmuted := await self._no_longer_muted()):
+                    await self._release(unmuted, consumer, catch_up)
             except KittiwakeError as error:
-                self._checked = None
+                self._compared_mutes = None
                 self._report(f"muted alarms cannot be released yet: {error}")
 
-    async def _due(self) -> dict[str, HeldAlarm]:
+    async def _no_longer_muted(self) -> dict[str, HeldAlarm]:
         """Return the held alarms that no mute covers any longer."""
-        await self._refresh()
-        if self._checked == (mutes := self._in_force()):
+        await self._refresh_mutes()
+        if self._compared_mutes == (mutes := self._current_mutes()):
             return {}
-        self._checked = mutes
+        self._compared_mutes = mutes
         waiting = [(name, one) for name, one in self.held.items() if name not in self._released]
         return {name: one async for name, one in in_turns(waiting) if not self._mutes_of(_start_of(one))}
 
     async def _release(
-        self, due: dict[str, HeldAlarm], consumer: Consumer, catch_up: Callable[[], Awaitable[None]]
+        self, unmuted: dict[str, HeldAlarm], consumer: Consumer, catch_up: Callable[[], Awaitable[None]]
     ) -> None:
         await catch_up()  # an alarm's end may still be in the queue
         active = await self._source.active() if self._source.misses_ends else None
-        await self._refresh()
+        await self._refresh_mutes()
         starts = {}
-        async for name, held in in_turns(due.items()):
+        async for name, held in in_turns(unmuted.items()):
             if self.held.get(name) is not held or self._mutes_of(start := _start_of(held)):
-                self._checked = None
-                continue
-            if active is None or name in active:  # otherwise the alarm has ended unnoticed, and is discarded
+                self._compared_mutes = None  # it was replaced, ended or muted again during the waits above
+            elif active is not None and name not in active:  # it has ended, and the sink did not receive the end
+                self._discard(name)
+            else:
                 starts[name] = self._released[name] = start if active is None else active[name]
-            self._set(name, msgspec.structs.replace(held, may_be_sent=True) if name in starts else None)
-        await consumer.flush()
+                self._hold(name, msgspec.structs.replace(held, may_be_sent=True))
+        await consumer.flush()  # stores `may_be_sent` before anything is sent
         consumer.add(list(starts.values()))
 
 

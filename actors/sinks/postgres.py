@@ -72,12 +72,7 @@ log = logging.getLogger("kittiwake")
 
 
 class PostgresDestination(Destination):
-    """The constructor raises ConfigError.
-
-    Args:
-        session: Identifies the durable session, whose positions start at 1.
-        is_trial: Roll back every transaction.
-    """
+    """Writes the notifications of one durable session. A trial rolls them back. The constructor raises ConfigError."""
 
     batch_size = 4096
 

@@ -8,9 +8,12 @@ notifications, and skips a notification only if its own fingerprint is there.
     SESSION         the highest written  0               {}              locked by each transaction
     SESSION/SLOT    0                    a page number   fingerprints    one of PAGES rows, which are reused in turn
 
-The pages use the existing columns, so that a sink needs no privilege to alter the table or to create another. Earlier
-releases wrote only the first row, with the latest acceptance time in `newest`. Such a row decides until the sink has
-passed its position.
+A *page* has the fingerprints of PAGE consecutive positions, and SLOT is its number modulo PAGES. Position 300, for
+example, has index 44 in page 2, in the row SESSION/2. A later page with the same SLOT overwrites that row.
+
+The columns' names do not fit the pages. They are reused so that a sink needs no privilege to alter the table. Earlier
+releases wrote only the first row, with the latest acceptance time in `newest`, and the positions that were not written
+in `rejected`. Until the sink has passed such a row's position, `lock` converts what the row covers to fingerprints.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ PAGE = 128
 PAGES = 2048
 
 _FINGERPRINT = struct.Struct("<BII")
-"""The place in the page, the low bits of the acceptance time, and a checksum. Nine bytes need no padding in base64."""
+"""The index in the page, the low bits of the acceptance time, and a checksum. Nine bytes need no padding in base64."""
 
 _LOCK = """
 INSERT INTO {0} AS stored (sink, session) VALUES (%s, %s)
@@ -81,8 +84,8 @@ class Ledger:
             # The row is replaced by the next write, and these may be redelivered after that.
             earlier = [one for one in covered if one.time <= newest and (one.redelivered or not is_behind)]
             await self.record(connection, earlier)
-        slots = [self._slot(page) for page in {one.position // PAGE for one in batch}]
-        cursor = await connection.execute(_READ.format(self._table), (self._sink, slots))
+        row_keys = [self._row_key(page) for page in {one.position // PAGE for one in batch}]
+        cursor = await connection.execute(_READ.format(self._table), (self._sink, row_keys))
         written: set[tuple[int, bytes]] = set()
         for page, text in await cursor.fetchall():
             data, size = b64decode(text), _FINGERPRINT.size
@@ -98,13 +101,14 @@ class Ledger:
             page = batch[begin].position // PAGE
             end = bisect_left(batch, (page + 1) * PAGE, begin, key=attrgetter("position"))
             # A batch with a large gap can need a slot twice, and one statement cannot update a row twice.
-            pages[self._slot(page)] = self._slot(page), page, b64encode(b"".join(fingerprints[begin:end])).decode()
+            key = self._row_key(page)
+            pages[key] = key, page, b64encode(b"".join(fingerprints[begin:end])).decode()
             begin, last = end, batch[end - 1].position
         encoded = msgspec.json.encode(list(pages.values())).decode()
         values = {"sink": self._sink, "session": self._session, "last": last, "pages": encoded}
         await connection.execute(_RECORD.format(self._table), values)
 
-    def _slot(self, page: int) -> str:
+    def _row_key(self, page: int) -> str:
         return f"{self._session}/{page % PAGES}"
 
 

@@ -19,8 +19,6 @@ SELECT relkind = 'v' OR row_security_active(oid), pg_get_partkeydef(oid) FROM pg
 
 
 class Table(NamedTuple):
-    """A table that is ready for rows."""
-
     statement: sql.Composed
     """COPY, or the INSERT of one row."""
     needs_insert: bool

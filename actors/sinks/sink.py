@@ -1,4 +1,9 @@
-"""Runs one sink: connects its durable client, opens its subscription, and starts again after any failure."""
+"""Runs one sink: connects its durable client, opens its subscription, and starts again after any failure.
+
+The durable session keeps the subscriptions of earlier runs, and closing one discards its queue. After the sink's filter
+has changed, `_covering_subscription` therefore first ensures that the new filter's matches are queued too.
+`_finish_filter_change` narrows or closes the old subscriptions only once their queues are delivered.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +16,7 @@ import zlib
 from collections.abc import Awaitable, Callable
 from datetime import UTC
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
 
@@ -48,11 +53,7 @@ def client_id_of(name: str, settings: Sink, prefix: str = SESSION_PREFIX) -> str
 
 
 def open_destination(name: str, settings: Sink, session: str | None) -> Destination:
-    """Create a sink's destination, without connecting to it. Raises ConfigError.
-
-    Args:
-        session: The id of the sink's durable session, or None for a trial.
-    """
+    """Create a sink's destination without connecting. A trial has no durable `session`. Raises ConfigError."""
     destination = _new_destination(name, settings, session)
     if settings.time == "accepted":
         destination.time_of = lambda notification: notification.at
@@ -89,8 +90,6 @@ def _new_destination(name: str, settings: Sink, session: str | None) -> Destinat
 
 
 class SinkRunner:
-    """Keeps one sink running."""
-
     def __init__(self, config: Config, name: str, settings: Sink, retry_s: tuple[float, float] = RETRY_S) -> None:
         self._config = config
         self._name = name
@@ -102,7 +101,7 @@ class SinkRunner:
         """Whether the broker has reported that it has yet to read the output for this sink."""
         self._has_queue = False
         """Whether the durable session has the configured subscription."""
-        self._failing_since_s, self._finished = time.monotonic(), 0
+        self._failing_since_s, self._finished_before_failing = time.monotonic(), 0
         """Since when the sink has been unable to start, and how many notifications it had finished by then."""
         self._retry_s = retry_s
         self._progress = Progress("starting" if settings.enabled else "disabled")
@@ -145,7 +144,7 @@ class SinkRunner:
         while self._settings.enabled:
             begun_s = time.monotonic()
             try:
-                async with self._client() as client:
+                async with self._durable_client() as client:
                     await self._deliver(client)
             except Exception as error:  # one sink's failure must not end the others
                 if not isinstance(error, KittiwakeError):
@@ -155,15 +154,15 @@ class SinkRunner:
             finished = self._progress.delivered + self._progress.dead_letters
             if has_lasted := time.monotonic() - begun_s > RESTART_S_MAX:
                 delay_s = self._retry_s[0]
-            if has_lasted or finished != self._finished:
-                self._failing_since_s, self._finished = time.monotonic(), finished
+            if has_lasted or finished != self._finished_before_failing:
+                self._failing_since_s, self._finished_before_failing = time.monotonic(), finished
             await self.retry.wait(delay_s)
             delay_s = min(2 * delay_s, RESTART_S_MAX)
 
     def _record_failure(self, error: object) -> None:
         self._progress.record_failure(f"sink {self._name}", error)
 
-    def _client(self) -> Client:
+    def _durable_client(self) -> Client:
         return self._connect(
             SESSION_PREFIX,
             receive_window=WINDOWS[self._settings.kind],
@@ -185,21 +184,23 @@ class SinkRunner:
             await client.set_context({SESSION_VARIABLE: secrets.token_hex(8)})
         session = str(client.context[SESSION_VARIABLE])
         # Subscribe first, so that the queue fills even if the destination's settings are wrong.
-        held = [await client.take_up(number) for number in client.held]  # the subscriptions of earlier runs
-        current = await self._covering_subscription(client, held)
-        output, past = zlib.crc32(str(self._config.output.path).encode()), split_past(self._text)[1]
-        if is_new_output := client.context.get(OUTPUT_VARIABLE) != output:
-            await client.set_context({OUTPUT_VARIABLE: output})
+        earlier = [await client.take_up(number) for number in client.held]  # the subscriptions of earlier runs
+        current = await self._covering_subscription(client, earlier)
+        is_resumed = current in earlier
+        output_id, past = zlib.crc32(str(self._config.output.path).encode()), _parts(self._text).past
+        if is_new_output := client.context.get(OUTPUT_VARIABLE) != output_id:
+            await client.set_context({OUTPUT_VARIABLE: output_id})
         # A gap is no loss if a resumed subscription reads another output, or a new one asks for more than is stored.
-        expects_gap = is_new_output if current in held else past is not None and past.since != NOW
-        self._has_queue, self.has_previous_filter = True, not self._is_configured(current) or len({current, *held}) > 1
+        expects_gap = is_new_output if is_resumed else past is not None and past.since != NOW
+        self._has_queue = True
+        self.has_previous_filter = not self._is_configured(current) or len({current, *earlier}) > 1
         async with open_destination(self._name, self._settings, session) as destination:
             jobs = await self._open_alarms(destination)
             target = self._muting or destination
             self._consumer = Consumer(f"sink {self._name}", client, target, self._progress, self._retry_s)
             self._consumer.retry, self._subscription = self.retry, None
-            self._consumer.expects_gap, self._consumer.resumed_s = expects_gap, time.time() if current in held else 0
-            following = self._follow_filter(client, self._consumer, current, held)
+            self._consumer.expects_gap, self._consumer.resumed_s = expects_gap, time.time() if is_resumed else 0
+            following = self._finish_filter_change(client, self._consumer, current, earlier)
             tasks = [asyncio.create_task(self._consumer.run()), asyncio.create_task(following)]
             tasks += [asyncio.ensure_future(job()) for job in jobs]
             try:
@@ -246,10 +247,10 @@ class SinkRunner:
                 self._resend_failed_s = self._resend_failed_s or time.monotonic()
             else:
                 self._resend_failed_s = None
-                self.retry.now()  # the queue need not wait for its own next attempt
+                self.retry.end_delays()  # the queue need not wait for its own next attempt
             await self.retry.wait(period_s)
 
-    async def _covering_subscription(self, client: Client, held: list[Subscription]) -> Subscription:
+    async def _covering_subscription(self, client: Client, earlier: list[Subscription]) -> Subscription:
         """Return a subscription that matches at least what the sink asks for, without waiting for the destination.
 
         One with the same rule is reused whatever its policy and `since` clause, because a second one would duplicate
@@ -257,7 +258,7 @@ class SinkRunner:
         """
         policy, (filter, rule, past) = self._settings.policy, _parts(self._text)
         # Try those with the configured policy and `since` clause first.
-        for old in sorted(held, key=lambda old: (old.policy, split_past(old.filter)[1]) != (policy, past)):
+        for old in sorted(earlier, key=lambda old: (old.policy, _parts(old.filter).past) != (policy, past)):
             old_filter, old_rule, old_past = _parts(old.filter)
             if old_rule != rule or (old_past is not None and self._config.output.path is None):
                 continue  # without an output, the broker has ended it
@@ -273,22 +274,19 @@ class SinkRunner:
     def _is_configured(self, subscription: Subscription) -> bool:
         return (subscription.policy, _parts(subscription.filter)) == (self._settings.policy, _parts(self._text))
 
-    async def _follow_filter(
-        self, client: Client, consumer: Consumer, current: Subscription, held: list[Subscription]
+    async def _finish_filter_change(
+        self, client: Client, consumer: Consumer, current: Subscription, earlier: list[Subscription]
     ) -> None:
-        """Leave only the configured subscription open, and raise the reason if the broker ends that.
-
-        Closing a subscription discards its queue, so each one stays open until the consumer has caught up with it.
-        """
+        """Leave only the configured subscription open, and raise the reason if the broker ends that."""
         text, policy = self._text, self._settings.policy
         if not self._is_configured(current):
             await consumer.catch_up(current, lambda: self.has_backlog)
-            if (current.policy, split_past(current.filter)[1]) == (policy, split_past(text)[1]):
+            if (current.policy, _parts(current.filter).past) == (policy, _parts(text).past):
                 await current.update(text)
             else:
                 consumer.expects_gap = True
                 current = await client.subscribe(text, policy=policy)
-        for subscription in held:
+        for subscription in earlier:
             if subscription is not current:
                 await consumer.catch_up(subscription, lambda: self.has_backlog)
                 await subscription.close()
@@ -297,10 +295,15 @@ class SinkRunner:
         raise RefusedError("the subscription has ended", code="closed")
 
 
-def _parts(text: str) -> tuple[str, str, Past | None]:
-    """Return a subscription's filter, rule and `since` clause."""
+class _Parts(NamedTuple):
+    filter: str
+    rule: str
+    past: Past | None  # the `since` clause
+
+
+def _parts(text: str) -> _Parts:
     plain, past = split_past(text)
-    return *split_rule(plain.strip()), past
+    return _Parts(*split_rule(plain.strip()), past)
 
 
 def subscription_text(settings: Sink, config: Config) -> str:

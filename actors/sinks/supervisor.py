@@ -81,7 +81,7 @@ def reloaded_sinks(config: Config) -> dict[str, Sink] | None:
     """Return the sinks of the latest reload, or None if there has been none in this run. Raises KittiwakeError."""
     run = locate(config) if config.is_detached else read_run_file(config)
     document = read_document(config, RELOADED) if config.is_detached else _read_file(config)
-    wanted = _wanted(document, ReloadedSinks(_run_id(run), "", {}))
+    wanted = _reloaded_or_configured(document, ReloadedSinks(_run_id(run), "", {}))
     return wanted.sinks if wanted.revision else None
 
 
@@ -140,7 +140,7 @@ async def supervise_sinks(
     async with contextlib.AsyncExitStack() as process:
         while True:
             with contextlib.suppress(KittiwakeError, OSError):  # the store or the coordinator is unavailable
-                wanted = _wanted(await read_reloaded(), ReloadedSinks(run_id, "", config.sinks))
+                wanted = _reloaded_or_configured(await read_reloaded(), ReloadedSinks(run_id, "", config.sinks))
                 if wanted.revision != revision:
                     changes = (await admin.configuration(with_changes=True))["changes"] if wanted.revision else {}
                     await process.aclose()
@@ -170,7 +170,7 @@ async def _log_removed(admin: Admin, sinks: dict[str, Sink], log: Callable[[str]
     return True
 
 
-def _wanted(document: bytes | None, configured: ReloadedSinks) -> ReloadedSinks:
+def _reloaded_or_configured(document: bytes | None, configured: ReloadedSinks) -> ReloadedSinks:
     with contextlib.suppress(msgspec.DecodeError):  # left by another version, and therefore by another run
         reloaded = None if document is None else msgspec.json.decode(document, type=ReloadedSinks)
         if reloaded is not None and reloaded.run == configured.run:

@@ -52,16 +52,16 @@ class CheckedDatabase:
         self._rebuilt = Path(f"{path}.rebuilt")
         self.lock = threading.RLock()
         self.damage, self.is_outdated = "", False
-        self._retry_s = 0.0  # the monotonic time before which `watch` does not repeat a failed repair
+        self._next_repair_s = 0.0  # the monotonic time before which `watch` does not repeat a failed repair
         self._awaits_space = False
         self._closed = threading.Event()
         with store_errors(path):
             if self._rebuilt.exists():
-                self._install(f"{path.name} was damaged, and a crash interrupted its repair; data may be lost")
-            self._open(self._check())
+                self._swap_in_rebuilt(f"{path.name} was damaged, and a crash interrupted its repair; data may be lost")
+            self._open(is_sealed=self._repair_at_start())
         threading.Thread(target=_watch, args=(weakref.ref(self), self._closed), name=path.name, daemon=True).start()
 
-    def _check(self) -> bool:
+    def _repair_at_start(self) -> bool:
         """Repair the file if it is damaged, and return whether it is sealed."""
         path, layout = self._path, self._layout
         record = read_record(path)
@@ -88,15 +88,17 @@ class CheckedDatabase:
                     # There is no space for a copy. The file is usable only if its owner skips all the bad rows itself.
                     unchecked = (one for one in layout.tables if one not in layout.checked_on_read)
                     has_only_altered_rows = findings.has_loss and not findings.incomplete
-                    if findings.seal is None or not has_only_altered_rows or any(map(findings.affects, unchecked)):
+                    is_usable = has_only_altered_rows and not any(map(findings.affects, unchecked))
+                    if findings.own_record is None or not is_usable:
                         needed_mib = (size >> 20) + 1
                         advice = f"free {needed_mib} MiB for its sound rows, or move it away to start without them"
                         raise StoreError(f"{path} is damaged ({findings.reason}); {advice}") from error
-                    self._record = findings.seal
+                    self._record = findings.own_record
                     report_damage(path.parent, path.name, "has altered rows; their readings are lost")
                 return True
-            self._record = findings.seal or self._record
-            return findings.seal is not None and database.execute("PRAGMA user_version").fetchone() == (layout.format,)
+            self._record = findings.own_record or self._record
+            has_checksums = findings.own_record is not None
+            return has_checksums and database.execute("PRAGMA user_version").fetchone() == (layout.format,)
 
     def _open(self, is_sealed: bool) -> None:
         layout = self._layout
@@ -114,13 +116,13 @@ class CheckedDatabase:
             self.connection.close()
             raise
         self._write_record()
-        self._stamps = self._stat()  # `_outside_change` compares with these
+        self._stamps = self._current_stamps()  # `_outside_change` compares with these
 
     def _next_record(self) -> CommitRecord:
         return CommitRecord(self._record.identity, self._record.position + 1)
 
     def _write_record(self) -> None:
-        self._is_synced, self._record_due_ns = False, time.monotonic_ns() + RECORD_NS
+        self._is_record_synced, self._record_due_ns = False, time.monotonic_ns() + RECORD_NS
         with contextlib.suppress(OSError):  # a record may be behind
             os.pwrite(self._record_file.fileno(), self._record.encode(), 0)
 
@@ -151,7 +153,7 @@ class CheckedDatabase:
     def _rebuild(self, source: sqlite3.Connection | None, record: CommitRecord | None, reason: str) -> Findings:
         """Replace the file with one that has the sound rows of `source`."""
         layout, draft = self._layout, Path(f"{self._path}.draft")
-        findings = Findings(reason, incomplete=set(layout.tables), is_behind=True)
+        findings = Findings(reason, incomplete=set(layout.tables), is_behind=True)  # without a source, all is lost
         try:
             draft.unlink(missing_ok=True)
             script = layout.script.replace("journal_mode = WAL", "journal_mode = MEMORY")
@@ -164,18 +166,18 @@ class CheckedDatabase:
         finally:
             draft.unlink(missing_ok=True)
         outcome = f"{lost} may be lost" if lost else RECOVERED
-        self._install(f"{self._path.name} was damaged ({reason}); {outcome}", source)
+        self._swap_in_rebuilt(f"{self._path.name} was damaged ({reason}); {outcome}", source)
         self._record = self._next_record()
         return findings
 
-    def _install(self, report: str, source: sqlite3.Connection | None = None) -> None:
+    def _swap_in_rebuilt(self, report: str, source: sqlite3.Connection | None = None) -> None:
         self.damage = set_aside(self._path, report)
         if source is not None:
             source.close()  # only now, because SQLite leaves a renamed file and its log as they are
         self._rebuilt.rename(self._path)
         sync_folder(self._path.parent)
 
-    def _stat(self) -> list[tuple[int, int, int]]:
+    def _current_stamps(self) -> list[tuple[int, int, int]]:
         """Return the time, size and inode of the file and its log. Any error but a missing file is raised."""
         stats = (one.stat() if one.exists() else None for one in (self._path, Path(f"{self._path}-wal")))
         return [(one.st_mtime_ns, one.st_size, one.st_ino) if one else (0, 0, 0) for one in stats]
@@ -185,17 +187,16 @@ class CheckedDatabase:
         reason, begun_s = "", time.monotonic()
         try:
             with self.lock:
-                if self._closed.is_set() or time.monotonic() < self._retry_s:
+                if self._closed.is_set() or time.monotonic() < self._next_repair_s:
                     return
-                if not self._record_file.closed and (reason := self._outside_change()):
-                    _, _, record_inode = stamp_of(record_path(self._path)) or (None, None, None)
-                    if record_inode not in (None, os.fstat(self._record_file.fileno()).st_ino):
+                if not self._awaits_reopening and (reason := self._outside_change()):
+                    if self._is_record_replaced():
                         self.is_outdated = True  # the directory was moved, and this path is another broker's
                         return
                     # The open connection still reads a deleted file, and has recent pages in its cache.
                     self.is_outdated |= self._rebuild(self.connection, self._record, reason).has_loss
                     self._record_file.close()
-                if self._record_file.closed:  # this call or an earlier one has rebuilt the file, which is not open yet
+                if self._awaits_reopening:
                     reason = reason or "its copy cannot be opened"
                     self._open(is_sealed=True)
                 if self._awaits_space:
@@ -205,32 +206,43 @@ class CheckedDatabase:
                     former, self._record_file = self._record_file, open(open_record(self._path), "wb", buffering=0)  # noqa: SIM115
                     former.close()
                     self._write_record()
-                was_synced, self._is_synced = self._is_synced, True
+                was_synced, self._is_record_synced = self._is_record_synced, True
             if not was_synced:
                 with contextlib.suppress(ValueError):  # closed meanwhile
                     getattr(os, "fdatasync", os.fsync)(self._record_file)  # macOS has no fdatasync
         except (OSError, sqlite3.Error, StoreError) as error:
             if reason and is_disk_full(error, self._path.parent):
                 # The connection may have the only copy, so writers wait. Long attempts are repeated less often.
-                self._awaits_space, self._retry_s = True, begun_s + min(10 * (time.monotonic() - begun_s), RETRY_S)
+                self._awaits_space = True
+                self._next_repair_s = begun_s + min(10 * (time.monotonic() - begun_s), RETRY_S)
                 text = f"needs disk space to replace {self._path.name} ({reason}); a restart before then loses data"
                 report_damage(self._path.parent, self._rebuilt.name, text)
             elif reason:  # otherwise the disk is in trouble, which the next write reports
-                self.is_outdated, self._retry_s = True, time.monotonic() + RETRY_S
+                self.is_outdated, self._next_repair_s = True, time.monotonic() + RETRY_S
                 report_damage(self._path.parent, self._path.name, f"is damaged ({reason}), and not repaired: {error}")
+
+    @property
+    def _awaits_reopening(self) -> bool:
+        """Whether `watch` has rebuilt the file, now or in an earlier call, and has not opened the new one yet."""
+        return self._record_file.closed
+
+    def _is_record_replaced(self) -> bool:
+        _, _, inode = stamp_of(record_path(self._path)) or (None, None, None)
+        return inode not in (None, os.fstat(self._record_file.fileno()).st_ino)
 
     def _outside_change(self) -> str:
         """Return how another program has damaged the open file, or "" if none has."""
-        stamps = self._stat()
+        stamps = self._current_stamps()
         if stamps == self._stamps:
             return ""
         # Our own writes are hardly later than the record, whose time is from the same coarse clock as the file's.
-        own_ns = os.fstat(self._record_file.fileno()).st_mtime_ns + 5 * RECORD_NS
-        is_suspect = False  # whether a file has changed after our last write, or has shrunk although ours never do
+        own_writes_until_ns = os.fstat(self._record_file.fileno()).st_mtime_ns + 5 * RECORD_NS
+        is_suspect = False  # whether the content must be examined
         for (time_ns, size, inode), (_, former_size, former_inode) in zip(stamps, self._stamps, strict=True):
             if inode != former_inode or (former_size and not size):
                 return "it was deleted, emptied or replaced while in use"
-            is_suspect |= time_ns > own_ns or (size < former_size and "auto_vacuum" not in self._layout.script)
+            has_shrunk = size < former_size and "auto_vacuum" not in self._layout.script  # only that shrinks our files
+            is_suspect |= time_ns > own_writes_until_ns or has_shrunk
         if is_suspect:
             self.connection.execute("PRAGMA shrink_memory")  # so that the pages are read from the file
             if reason := examine(self.connection, self._layout, self._record).reason:
@@ -238,12 +250,12 @@ class CheckedDatabase:
             # The log's frame headers are read only after a crash, so do not depend on them.
             self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             self._write_record()
-        self._stamps = self._stat() if is_suspect else stamps
+        self._stamps = self._current_stamps() if is_suspect else stamps
         return ""
 
     def close(self) -> None:
         with self.lock:
-            self._retry_s = 0.0
+            self._next_repair_s = 0.0
             self.watch()
             self._closed.set()
             self._record_file.close()

@@ -26,7 +26,6 @@ from actors.storage.commit_records import CommitRecord
 from actors.storage.database import is_damage, transaction
 
 ROWS_PER_STATEMENT = 64
-"""Maximum number of rows in one INSERT statement."""
 SEALED_ROWS = 2000
 """Rows per transaction of `seal`, whose log would otherwise need as much space as the database."""
 _EDITED_BY_RESTORE = ("sessions", "fold_records", "memory")  # tables whose checksums are stale after a restore
@@ -55,8 +54,7 @@ class Table:
         return self.key + self.values
 
     @property
-    def holder(self) -> str:
-        """The table that has the checksums."""
+    def crc_table(self) -> str:
         return f"{self.name}_checksums" if self.has_side_table else self.name
 
     @functools.cached_property
@@ -66,11 +64,11 @@ class Table:
 
     @functools.cached_property
     def insert_one(self) -> str:
-        return _insert(self.name, self.key, (*self.values, self.checksum))
+        return _insert_sql(self.name, self.key, (*self.values, self.checksum))
 
     @property
     def with_checksums(self) -> str:
-        return f"{self.name} LEFT JOIN {self.holder} USING ({self.key[0]})" if self.has_side_table else self.name
+        return f"{self.name} LEFT JOIN {self.crc_table} USING ({self.key[0]})" if self.has_side_table else self.name
 
     def summand(self, row: str = "") -> str:
         """Return the SQL for a row's term in its table's sum. In a trigger, `row` is "NEW." or "OLD."."""
@@ -80,11 +78,9 @@ class Table:
 
 @dataclass
 class Findings:
-    """The result of examining a database."""
-
     reason: str = ""
     """The first sign of damage, or "" if the file is sound."""
-    seal: CommitRecord | None = None
+    own_record: CommitRecord | None = None
     """The file's own identity and number of commits, if its checksums are in force."""
     altered: defaultdict[Table, list[Row]] = field(default_factory=lambda: defaultdict(list))
     """The keys of the rows that fail their check."""
@@ -134,9 +130,9 @@ def put(database: sqlite3.Connection, table: Table, rows: Sequence[Row]) -> None
     sums = zip(rows, map(zlib.crc32, map(_encode, rows)), strict=True)
     if table.has_side_table:
         _upsert(database, table.name, table.key, table.values, rows)
-        _upsert(database, table.holder, table.key, (table.checksum,), [(row[0], crc) for row, crc in sums])
+        _upsert(database, table.crc_table, table.key, (table.checksum,), [(row[0], crc) for row, crc in sums])
     elif table.is_part:
-        database.executemany(_update(table, *table.values, table.checksum), [(*row, crc) for row, crc in sums])
+        database.executemany(_update_sql(table, *table.values, table.checksum), [(*row, crc) for row, crc in sums])
     else:
         _upsert(database, table.name, table.key, (*table.values, table.checksum), [(*row, crc) for row, crc in sums])
 
@@ -148,12 +144,12 @@ def _upsert(database: sqlite3.Connection, name: str, key: Row, values: Row, rows
         # Each row count needs its own prepared statement and sqlite3 caches 128, so high counts are powers of two.
         left = len(rows) - first
         count = left if left < 16 else min(ROWS_PER_STATEMENT, 1 << left.bit_length() - 1)
-        database.execute(_insert(name, key, values, count), list(chain.from_iterable(rows[first : first + count])))
+        database.execute(_insert_sql(name, key, values, count), list(chain.from_iterable(rows[first : first + count])))
         first += count
 
 
 @functools.cache
-def _insert(name: str, key: Row, values: Row, count: int = 1) -> str:
+def _insert_sql(name: str, key: Row, values: Row, count: int = 1) -> str:
     rows = ", ".join([f"({', '.join('?' * len(key + values))})"] * count)
     replace = ", ".join(f"{column} = excluded.{column}" for column in values)
     return (
@@ -162,7 +158,7 @@ def _insert(name: str, key: Row, values: Row, count: int = 1) -> str:
     )
 
 
-def _update(table: Table, *columns: str) -> str:
+def _update_sql(table: Table, *columns: str) -> str:
     terms, keys = [f"{one} = ?{number}" for number, one in enumerate(table.key + columns, 1)], len(table.key)
     return f"UPDATE {table.name} SET {', '.join(terms[keys:])} WHERE {' AND '.join(terms[:keys])}"
 
@@ -177,12 +173,12 @@ def seal(database: sqlite3.Connection, layout: Layout, record: CommitRecord) -> 
         totals = record._asdict()
         for table in layout.tables:
             columns = {name: kind for _, name, kind, *_ in database.execute(f"PRAGMA table_info({table.name})")}
-            store, key = _update(table, table.checksum), table.key[0]
+            store, key = _update_sql(table, table.checksum), table.key[0]
             if table.has_side_table:
-                store = _insert(table.holder, table.key, (table.checksum,))
+                store = _insert_sql(table.crc_table, table.key, (table.checksum,))
                 definition = f"({key} {columns[key]} PRIMARY KEY, {table.checksum} INTEGER) WITHOUT ROWID"
-                database.execute(f"DROP TABLE IF EXISTS {table.holder}")
-                database.execute(f"CREATE TABLE {table.holder} {definition}")
+                database.execute(f"DROP TABLE IF EXISTS {table.crc_table}")
+                database.execute(f"CREATE TABLE {table.crc_table} {definition}")
             elif table.checksum not in columns:
                 database.execute(f"ALTER TABLE {table.name} ADD COLUMN {table.checksum} INTEGER")
             keys, width = ", ".join(table.key), len(table.key)
@@ -193,7 +189,7 @@ def seal(database: sqlite3.Connection, layout: Layout, record: CommitRecord) -> 
                 if len(rows) == SEALED_ROWS:
                     database.executescript("PRAGMA wal_checkpoint(RESTART); BEGIN")  # a script commits first
                 rows = database.execute(query.format(later), rows[-1][:width]).fetchall()
-            [(total,)] = database.execute(f"SELECT sum({table.summand()}) FROM {table.holder}")
+            [(total,)] = database.execute(f"SELECT sum({table.summand()}) FROM {table.crc_table}")
             totals[table.checksum] = total or 0
         for statement in layout.renaming:  # last, so that an interrupted sealing is repeated
             database.execute(statement)
@@ -208,11 +204,11 @@ def keep_totals(database: sqlite3.Connection, layout: Layout) -> None:
         new, old, key, crc = table.summand("NEW."), table.summand("OLD."), table.key[0], table.checksum
         changes = {"INSERT": f"+ {new}", "DELETE": f"- {old}", f"UPDATE OF {crc}": f"+ {new} - {old}"}
         triggers = {
-            f"{event} ON {table.holder}": f"UPDATE totals SET total = total {change} WHERE name = '{crc}'"
+            f"{event} ON {table.crc_table}": f"UPDATE totals SET total = total {change} WHERE name = '{crc}'"
             for event, change in changes.items()
         }
         if table.has_side_table:
-            triggers[f"DELETE ON {table.name}"] = f"DELETE FROM {table.holder} WHERE {key} = OLD.{key}"
+            triggers[f"DELETE ON {table.name}"] = f"DELETE FROM {table.crc_table} WHERE {key} = OLD.{key}"
         for number, (event, action) in enumerate(triggers.items()):
             database.execute(f"CREATE TEMP TRIGGER {crc}_{number} AFTER {event} BEGIN {action}; END")
 
@@ -220,7 +216,14 @@ def keep_totals(database: sqlite3.Connection, layout: Layout) -> None:
 def examine(
     database: sqlite3.Connection, layout: Layout, record: CommitRecord | None, copy: sqlite3.Connection | None = None
 ) -> Findings:
-    """Check a whole database, and insert its sound rows into `copy`. Raises sqlite3.Error only for other trouble."""
+    """Check a whole database, and insert its sound rows into `copy`. Raises sqlite3.Error only for other trouble.
+
+    After SQLite's own check and the comparison with the commit record, the rows are checked as the file allows:
+
+        a sealed file                      each row against its checksum, and each table against its sum
+        a sound file without a record      it was restored from a backup: checksums, except in _EDITED_BY_RESTORE
+        any other file (`is_doubtful`)     its checksums are missing or may be stale, so a row only has to decode
+    """
     findings = Findings()
 
     def note(reason: str) -> None:
@@ -251,7 +254,7 @@ def examine(
     is_sealed = record is not None and layout.marker not in schema and bool(record.position or "totals" in schema)
     # The identity and the number of commits according to the file itself, with 0 for a missing or altered value.
     in_file = CommitRecord(*(one if type(one) is int else 0 for one in map(totals.get, CommitRecord._fields)))
-    findings.seal = in_file if is_sealed else None
+    findings.own_record = in_file if is_sealed else None
     if is_sealed and totals.get("schema") != checksum((in_file.identity, schema)):
         note("its table definitions are altered")
     elif record and record.position and in_file.identity not in (0, record.identity):
@@ -259,7 +262,6 @@ def examine(
     if record and in_file.position < record.position:
         note(f"it ends at commit {in_file.position:,} of {record.position:,}")
         findings.is_behind = True
-    # An unsealed file that is not doubtful was restored from a backup, which has checked its rows.
     is_doubtful = bool(findings.reason) or layout.marker in schema or not totals
     if findings.reason and not is_sealed:
         findings.incomplete.update(layout.tables)
@@ -269,19 +271,20 @@ def examine(
         has_checksums = is_sealed or (not is_doubtful and table.name not in _EDITED_BY_RESTORE)
         checksums = f"{table.checksum}, {table.summand()} FROM {table.with_checksums}"
         query = f"SELECT {', '.join(table.columns)}, {checksums if has_checksums else f'NULL, 0 FROM {table.name}'}"
-        statement = _update(table, *table.values) if table.is_part else _insert(table.name, table.key, table.values)
+        sql = _update_sql(table, *table.values) if table.is_part else _insert_sql(table.name, table.key, table.values)
         total, decode = 0, layout.decoders.get(table) if is_doubtful else None
         # The query appends two columns to each row: its checksum, and its term in the table's sum.
         for stored in scan(query, table):
             row, crc, total = stored[:-2], stored[-2], total + stored[-1]
             if table.is_part and crc is None and not row[-1]:
                 continue  # never written
-            is_sound = checksum(row) == crc if is_sealed or crc is not None else _decodes(decode, row)
+            expects_checksum = is_sealed or crc is not None
+            is_sound = checksum(row) == crc if expects_checksum else _decodes(decode, row)
             if not is_sound:
                 note(f"a row of the table {table.name} is altered")
                 findings.altered[table].append(row[: len(table.key)])
             elif copy is not None:
-                copy.execute(statement.replace(" ", " OR IGNORE ", 1), row)  # an unsealed row may break a constraint
+                copy.execute(sql.replace(" ", " OR IGNORE ", 1), row)  # an unsealed row may break a constraint
         if is_sealed and table.is_summed and total != totals.get(table.checksum):
             note(f"rows of the table {table.name} are missing")
             findings.incomplete.add(table)

@@ -132,6 +132,8 @@ def storage_faults(directory: Path) -> list[Fault]:
     for path in plain_files(directory):
         # A record is written after its file, so only a file that is newer or shorter than its record is read.
         record, recorded, stamp = read_record(path), stamp_of(record_path(path)), stamp_of(path)
-        if record and recorded and (stamp is None or stamp[0] > recorded[0] or stamp[1] < record.position):
-            _check_once(path, stamp, recorded)
+        if record and recorded:
+            (written_ns, size, _), (recorded_ns, _, _) = stamp or (0, 0, 0), recorded
+            if stamp is None or written_ns > recorded_ns or size < record.position:
+                _check_once(path, stamp, recorded)
     return [damage_fault(one, _description(one)) for one in damaged_files(directory)]

@@ -15,11 +15,7 @@ _MAYBE_NO_SPACE = (sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_CANTOPEN)
 
 
 def is_disk_full(error: BaseException, directory: Path | None = None) -> bool:
-    """Return whether the error, or its cause, is a lack of disk space.
-
-    Args:
-        directory: The file's directory, which is probed with a test write if the error is ambiguous.
-    """
+    """Return whether the error or its cause is a full disk. If it is ambiguous, a test write to `directory` decides."""
     if isinstance(error, OSError):
         return error.errno in _NO_SPACE
     if isinstance(error, sqlite3.Error):

@@ -55,8 +55,6 @@ class OutputStorage(Protocol):
 
 
 class OwnedLog(Protocol):
-    """The log of one exit point, as held by that exit point's process."""
-
     @property
     def writer(self) -> SlotWriter: ...
 
@@ -128,7 +126,7 @@ class LocalOutput:
 
     def take_over(self, slot: int, claim: Claim, settings: TidySettings, retry: Retry) -> OwnedLog:
         with self.join() as locks:
-            owner = self.write_ahead.owned(f"{slot_folder(slot)}/owner")
+            owner = self.write_ahead.try_lock(f"{slot_folder(slot)}/owner")
             if owner is not None:  # None while the previous incarnation is still exiting
                 locks.enter_context(owner)
             if is_local(self.disk, self.write_ahead):

@@ -6,11 +6,12 @@
            adopts the output of removed slots; a cut makes it rotate at once
 
 To *seal* is to convert a closed write-ahead file to a Parquet segment. A *cut* (`CutOutput`) asks to seal all rows so
-far, and to report the offset at which they end. To *scrub* is to check a local folder's segments for damage.
+far, and to report the offset at which they end. A *partial* answer covers only what is sealed. To *scrub* is to
+check a local folder's segments for damage. To *adopt* the log of a removed exit point is to seal its remaining rows.
 
-On a full disk, an append fails with a NotStored event, and sealing retries later. Each flush retries the rows that are
-owed (`cluster/exit_point/written.py`). Any other disk error terminates the process, and the next incarnation recovers
-from the files.
+On a full disk, an append fails with a NotStored event, and sealing retries later. The rows are dropped unless they are
+*owed*: a durable subscription reads them from the output, so each flush retries them. Any other disk error terminates
+the process, and the next incarnation recovers from the files.
 
 With a store, no append fails, and both threads wait while the store is unavailable. While segments cannot be written,
 sealing retries and rows accumulate in the store. Above `output.backlog_bytes`, the writer reports the output as full.
@@ -74,10 +75,7 @@ STEP_S = 0.2
 REST_S = 1.0
 """The sealing thread's interval while the write-ahead file of a local log is empty."""
 TIDY_S = 5.0
-"""Interval between runs of log compaction and retention, and between checks for damaged files.
-
-It applies while no write-ahead file is being converted to Parquet.
-"""
+"""Interval between runs of compaction and retention while nothing is sealed, and between steps of scrubbing."""
 FULL_S = 1.0
 """Delay before retrying to convert a write-ahead file to Parquet (sealing), after an error that may pass."""
 WAITING_FILE_BYTES = 1 << 20
@@ -104,10 +102,7 @@ def tidy_settings(config: Config) -> TidySettings:
 
 
 def seal_output(config: Config, wait_s: float) -> None:
-    """Convert leftover write-ahead files to Parquet after the cluster has stopped.
-
-    Killed or hung exit points leave such files behind. Waits up to `wait_s` for those processes to exit.
-    """
+    """Seal what the killed or hung exit points of a stopped cluster have left. Wait up to `wait_s` for their exit."""
     try:
         with closing(open_storage(config)) as storage:
             done = storage.seal_ended(wait_s)
@@ -147,11 +142,12 @@ class OutputWriter:
         self._emit = emit
         self._failed = failed
         self._closing = stopping or threading.Event()
-        self._reads = self._commits = commits = waits or StoreWait(f"matched output {slot}")
+        self._read_wait = self._commit_wait = commits = waits or StoreWait(f"matched output {slot}")
         commits.is_remote = self._has_store
-        self._storage = open_storage(config, lambda work: self._reads.retry(work, self._closing))
+        self._storage = open_storage(config, lambda work: self._read_wait.retry(work, self._closing))
         if isinstance(local := self._storage.write_ahead, LocalDisk):
             local.syncing = commits.watched
+        # There is a scrubber exactly if the whole output, with its segments, is in one local folder.
         self._scrubber = Scrubber(local) if isinstance(local, LocalDisk) and local is self._storage.disk else None
         self._directory, self._scrubbed_s = config.directory, -math.inf
         try:
@@ -165,34 +161,33 @@ class OutputWriter:
             self._storage.close()
             raise
         # From now on, reads report separately, because they succeed while commits wait for a full store.
-        self._reads = StoreWait(f"the reader of matched output {slot}")
+        self._read_wait = StoreWait(f"the reader of matched output {slot}")
         # Warm up pyarrow, which loads more modules on first use, before anything waits for it.
         encode_segment([table_of(slot, [Row(0, 0, "", 0, 0, None, 0, 0, {"": 0}, [0], [""])])])
         self._wake_sync = threading.Event()
         self._wake_seal = threading.Event()
         self._is_resting = False  # whether the sealing thread sleeps for REST_S, so that an append must wake it
-        self._wanted = 0  # the number of the last append that asked for a sync
-        self._number = 0  # the number of the last append that was written
-        self._gathered: list[AppendOutput] = []  # the appends that wait for `flush`
+        self._last_to_sync = 0  # the number of the last append that asked for a sync
+        self._last_appended = 0  # the number of the last append that was written
+        self._unwritten: list[AppendOutput] = []  # the appends that wait for `flush`
         self._owed: deque[AppendOutput] = deque()  # bounded by the publishers' windows
         self._refused: list[NotStored] = []  # the failures that the next `flush` returns
-        self._space = StoreWait(f"matched output {slot}")  # logs that owed rows wait for disk space
+        self._space_wait = StoreWait(f"matched output {slot}")  # logs that owed rows wait for disk space
         self._errors = 0
-        self._full = False  # whether the last append or sealing has found the disk full
+        self._is_disk_full = False  # whether the last append or sealing has found the disk full
         self._is_sealing = False  # stays set if sealing raises, so that `_free_space` knows what has failed
-        self._holds_space = False  # whether appends are refused, to leave the freed space to sealing
+        self._refuses_appends = False  # whether appends are refused, to leave the freed space to sealing
         self._state = OutputState(0, 0, 0, 0, False, 0)
-        newest_s = max(
-            (one.time_last_us / 1e6 for one in self._writer.log.manifest.segments.values()), default=math.inf
-        )
-        self._clock, self._read_s = SteadyClock(min(time.time(), newest_s)), time.monotonic()
+        segments = self._writer.log.manifest.segments.values()
+        newest_s = max((one.time_last_us / 1e6 for one in segments), default=math.inf)
+        self._clock, self._clock_read_s = SteadyClock(min(time.time(), newest_s)), time.monotonic()
         self._rotated_s = self._tidied_s = time.monotonic()
         self._seal_asked = False  # whether a SealOutput awaits its OutputSealed
         self._is_leaving = False  # whether a SealOutput has ever arrived
         self._is_adopted = False  # whether another process has taken over the log since then
         self._is_unreachable = False  # whether object storage is unavailable
         self._marks_request: ReadOutput | None = None
-        self._adopt: tuple[int, ...] | None = None  # the active slots, while the logs of the others await adoption
+        self._adopt_all_but: tuple[int, ...] | None = None  # the active slots, while the others await adoption
         self._cuts: deque[CutOutput] = deque(maxlen=CUTS_MAX)
         self._threads = [
             threading.Thread(target=self._guarded, args=(work,), name=f"output {name}", daemon=True)
@@ -204,25 +199,25 @@ class OutputWriter:
     def _check_folder(self, ids: list[str]) -> None:
         """Report a local folder that does not continue the log which this data directory wrote to this output.path."""
         log, prefix = self._writer.log, f"output-{zlib.crc32(str(self._config.path).encode()):08x}-"
-        self._record = self._directory / f"{prefix}{log.slot}"
-        identity, end = read_record(self._record) or (0, 0)  # the CRC of the log's ID, and its last known end
-        is_other = log.term == 1 or (ids and identity not in [zlib.crc32(one.encode()) for one in ids])
+        self._folder_record = self._directory / f"{prefix}{log.slot}"
+        identity, end = read_record(self._folder_record) or (0, 0)  # the CRC of the log's ID, and its last known end
+        is_new = log.term == 1  # the term counts the log's writers
+        is_other = is_new or (ids and identity not in [zlib.crc32(one.encode()) for one in ids])
         if is_lost := self._scrubber and identity and (is_other or log.manifest.next < end):
             text = "was removed, emptied or replaced: its earlier rows are missing; check that its volume is mounted"
             report_damage(self._directory, str(log.disk), text)
             log.record_drop(time.time_ns() // 1000)
         records = recorded_files(self._directory, "output-*")
         delete_records(*(one for one in records if is_lost or not one.name.startswith(prefix)))
-        self._record_folder()
+        self._write_folder_record()
 
-    def _record_folder(self) -> None:
+    def _write_folder_record(self) -> None:
         with suppress(OSError):  # a record may be behind
             if self._scrubber and (ids := log_ids(self._storage.disk)):
-                with open(open_record(self._record), "wb") as file:
+                with open(open_record(self._folder_record), "wb") as file:
                     file.write(CommitRecord(zlib.crc32(ids[0].encode()), self._writer.log.manifest.next).encode())
 
     def marks(self) -> OutputMarks:
-        """Return the last sequence number written for each publisher, across the logs of all exit points."""
         return OutputMarks(self._log.marks())
 
     # On the event loop -------------------------------------------------------------------------------------------
@@ -230,17 +225,17 @@ class OutputWriter:
     def perform(self, instruction: Instruction) -> None:
         """Execute an instruction. Appends are buffered until `flush` or another instruction. Errors are fatal."""
         if isinstance(instruction, AppendOutput):
-            self._gathered.append(instruction)
+            self._unwritten.append(instruction)
             return
         self._write()
         if isinstance(instruction, ReadOutput | SealOutput):
             self._owed.clear()  # a recovery retransmits them, because they were not acknowledged
         match instruction:
             case NameOutputClients(names, ended):
-                with self._commits.watched():
+                with self._commit_wait.watched():
                     self._writer.name_clients(names, ended)
             case DiscardOutputMarks(publishers):
-                with self._commits.watched():
+                with self._commit_wait.watched():
                     self._writer.discard_marks(publishers)
             case ReadOutput():
                 self._marks_request = instruction
@@ -254,31 +249,31 @@ class OutputWriter:
                 self._cuts.append(instruction)
                 self._wake_seal.set()
             case AdoptOutput(slots):
-                self._adopt = slots
+                self._adopt_all_but = slots
                 self._wake_seal.set()
 
     def flush(self) -> list[NotStored]:
         """Write the buffered publications to the log, and return what a full disk has refused. Raises other errors."""
-        if self._gathered or self._owed or self._space.cause:
+        if self._unwritten or self._owed or self._space_wait.cause:
             self._write()
         refused, self._refused = self._refused, []
         return refused
 
     def _write(self) -> None:
-        batch, self._gathered = self._gathered, []
+        batch, self._unwritten = self._unwritten, []
         try:
             while self._owed:  # first, because a publisher's rows must stay in order
                 self._append([self._owed[0]])
                 self._owed.popleft()
-            if self._space.cause:
-                self._space.end()
+            if self._space_wait.cause:
+                self._space_wait.end()
             if batch:
                 self._append(batch)
         except OSError as error:
             if not is_disk_full(error):
                 raise
             self._errors += bool(batch)
-            self._full = True
+            self._is_disk_full = True
             for one in batch:
                 self._refuse(one, error)
 
@@ -287,7 +282,7 @@ class OutputWriter:
         owed = owed_part(append.matched, append.queues)
         if owed.rows:
             self._owed.append(AppendOutput(append.number, owed, sync=True))
-            self._space.begin(error)
+            self._space_wait.begin(error)
         if dropped := append.matched.rows - owed.rows:
             self._writer.dropped(time.time_ns() // 1000)
         runs = (run for run in owed.runs if run.skipped < run.count)
@@ -296,16 +291,16 @@ class OutputWriter:
         self._refused.append(NotStored(append.number, dropped, reason, ends))
 
     def _append(self, batch: list[AppendOutput]) -> None:
-        if self._holds_space:  # or write-ahead files, which never expire, would take all that retention frees
+        if self._refuses_appends:  # or write-ahead files, which never expire, would take all that retention frees
             raise OSError(errno.ENOSPC, "No space left on device")
-        with self._commits.watched():
+        with self._commit_wait.watched():
             self._writer.append([one.matched for one in batch], time.time_ns() // 1000)
-        self._number = batch[-1].number
-        self._full = False
+        self._last_appended = batch[-1].number
+        self._is_disk_full = False
         if self._is_resting:
             self._wake_seal.set()
         if wanted := [one.number for one in batch if one.sync]:
-            self._wanted = wanted[-1]
+            self._last_to_sync = wanted[-1]
             self._wake_sync.set()
 
     def close(self) -> None:
@@ -334,7 +329,7 @@ class OutputWriter:
 
     def _watch_loop(self) -> None:
         while not self._closing.wait(STEP_S_MAX):  # a hung disk can block the event loop and both other threads
-            self._commits.watch()
+            self._commit_wait.watch()
 
     def _sync_loop(self) -> None:
         reported = 0
@@ -343,11 +338,11 @@ class OutputWriter:
         while not self._closing.is_set():
             self._wake_sync.wait(keep_alive_s if self._marks_request is answered else MARKS_POLL_S)
             self._wake_sync.clear()
-            wanted, number = self._wanted, self._number
-            if wanted > reported:
+            to_sync, appended = self._last_to_sync, self._last_appended  # read first: later appends may miss the sync
+            if to_sync > reported:
                 self._writer.sync()
-                reported = number
-                self._emit(Stored(number))
+                reported = appended
+                self._emit(Stored(appended))
             request = self._marks_request
             if request is not None and request is not answered and self._log.prepare_marks(request):
                 answered = request
@@ -356,7 +351,7 @@ class OutputWriter:
 
     def _seal_loop(self) -> None:
         while True:
-            self._is_resting = not (self._has_store or self._full or self._cuts or self._writer.open_bytes)
+            self._is_resting = not (self._has_store or self._is_disk_full or self._cuts or self._writer.open_bytes)
             self._wake_seal.wait(REST_S if self._is_resting else STEP_S)
             self._is_resting = False
             self._wake_seal.clear()
@@ -371,7 +366,7 @@ class OutputWriter:
                         self._writer.sync()
                         self._confirm_sealed()
                 elif is_disk_full(error):
-                    self._full = True
+                    self._is_disk_full = True
                     log.warning("matched output: %s; trying again in %g s", error, FULL_S)
                     self._free_space()
                 else:
@@ -387,22 +382,24 @@ class OutputWriter:
 
     def _free_space(self) -> None:
         """Let sinks read what is sealed, and apply retention. If sealing has failed, it gets the freed space first."""
-        self._answer(list(self._cuts), is_partial=True)
+        self._answer_cuts(list(self._cuts), is_partial=True)
         # Appends stop before space is freed. They stay stopped only if this call or an earlier one has freed some.
-        held, self._holds_space = self._holds_space, self._is_sealing
+        has_freed_earlier = self._refuses_appends
+        self._refuses_appends = has_sealing_failed = self._is_sealing
         try:
-            self._holds_space &= self._writer.tidying.free(self._time_s()) or held
+            has_freed = self._writer.tidying.free(self._retention_time_s())
+            self._refuses_appends = has_sealing_failed and (has_freed or has_freed_earlier)
         except OSError as error:
             if not is_disk_full(error):
                 raise
 
-    def _answer(self, cuts: list[CutOutput], *, is_partial: bool = False) -> None:
+    def _answer_cuts(self, cuts: list[CutOutput], *, is_partial: bool = False) -> None:
         for cut in cuts:
             if is_partial and len(slots_in(self._storage.disk)) > 1:
                 newest = max(self._writer.log.manifest.segments.values(), key=lambda one: one.last, default=None)
                 if newest is None or newest.epoch_last != cut.epoch:
                     continue  # an unsealed row may be of an earlier epoch, and have successors in another log
-            self._emit(OutputCut(cut.token, self._ends(cut.slots), is_partial))
+            self._emit(OutputCut(cut.token, self._log_ends(cut.slots), is_partial))
             with suppress(ValueError):
                 self._cuts.remove(cut)
 
@@ -411,20 +408,15 @@ class OutputWriter:
         # wait for the next step.
         now_s, cuts = time.monotonic(), list(self._cuts)
         if self._owed:  # they were delivered before the cut's request, so a whole cut must contain them
-            self._answer(cuts, is_partial=True)
+            self._answer_cuts(cuts, is_partial=True)
             cuts = []
-        size = self._writer.open_bytes
-        is_old = now_s - self._rotated_s >= self._config.commit_age_s
-        is_old &= not self._is_unreachable or size >= WAITING_FILE_BYTES
-        # While object storage is unreachable, no write-ahead file can be converted to Parquet. Starting a new file for
-        # each cut would then only create many small files.
-        due = asked or stopping or is_old or (cuts and not self._is_unreachable) or size >= self._config.segment_bytes
+        rotates = asked or stopping or self._needs_rotation(now_s, has_cuts=bool(cuts))
         is_scrub_due = self._scrubber is not None and now_s - self._scrubbed_s >= TIDY_S
         self._is_sealing = True
-        if self._scrubber is not None and (due or is_scrub_due):
+        if self._scrubber is not None and (rotates or is_scrub_due):
             self._writer.log.repair()
-        disk_full = self._rotate() if due else None
-        if due and disk_full is None:
+        disk_full = self._rotate() if rotates else None
+        if rotates and disk_full is None:
             self._rotated_s = now_s
         if self._is_unreachable:
             self._storage.disk.size(STORE_MARKER)  # fails before any time is spent on encoding a segment
@@ -432,12 +424,12 @@ class OutputWriter:
         sealed = self._writer.seal_all(self._yield_and_rotate)
         if disk_full is not None:
             raise disk_full
-        self._is_sealing = self._holds_space = False
+        self._is_sealing = self._refuses_appends = False
         if sealed:
-            self._full = False
-            self._record_folder()
+            self._is_disk_full = False
+            self._write_folder_record()
         # Without a rotation, the rows of a cut may still be in the open file.
-        self._answer(cuts if due else [])
+        self._answer_cuts(cuts if rotates else [])
         if asked or stopping:
             self._writer.tidying.finish()  # before the confirmation, after which the process may be killed
         if asked:
@@ -446,17 +438,26 @@ class OutputWriter:
             if sealed or is_scrub_due or self._is_unreachable or now_s - self._tidied_s >= TIDY_S:
                 self._tidied_s = now_s
                 self._tidy()
-            self._adopt_left()
+            self._adopt_removed_slots()
             if self._scrubber and is_scrub_due:
                 self._scrub(self._scrubber, now_s)
+
+    def _needs_rotation(self, now_s: float, *, has_cuts: bool) -> bool:
+        size, is_old = self._writer.open_bytes, now_s - self._rotated_s >= self._config.commit_age_s
+        if size >= self._config.segment_bytes:
+            return True
+        if self._is_unreachable:  # nothing can be sealed, so frequent rotations would only create many small files
+            return is_old and size >= WAITING_FILE_BYTES
+        return is_old or has_cuts
 
     def _scrub(self, scrubber: Scrubber, now_s: float) -> None:
         self._scrubbed_s = now_s
         try:
             for path, text in scrubber.step(self._writer.log.manifest, now_s):
-                # A report that the operator deletes must not return, so it takes the kept copy or leaves a record.
+                # A report that the operator deletes must not return, although the next scrub may find the same.
+                # The kept copy of the file therefore moves into the report, or an empty record marks it as reported.
                 file = Path(str(self._storage.disk), path)
-                reported = Path(f"{self._record}-{zlib.crc32(text.encode()):08x}@{file.name}")
+                reported = Path(f"{self._folder_record}-{zlib.crc32(text.encode()):08x}@{file.name}")
                 if not read_record(reported) and (report := report_damage(self._directory, file, text)):
                     if (kept := file.with_name(DAMAGED + file.name)).exists():
                         Path(shutil.move(kept, report)).touch()
@@ -471,7 +472,7 @@ class OutputWriter:
         except (OSError, OutputError) as error:
             log.warning("matched output: the check for damaged files has failed, and will be repeated: %s", error)
 
-    def _ends(self, active: tuple[int, ...]) -> dict[int, int] | None:
+    def _log_ends(self, active: tuple[int, ...]) -> dict[int, int] | None:
         """Return where this log ends and, if `active` is given, where the logs of all other slots end.
 
         Returns None if one of those logs still has write-ahead files.
@@ -479,7 +480,7 @@ class OutputWriter:
         disk, write_ahead = self._storage.disk, self._storage.write_ahead
         removed = [slot for slot in slots_in(write_ahead) if slot not in active] if active else []
         if any(left_behind(write_ahead, slot) for slot in removed):
-            self._adopt = active
+            self._adopt_all_but = active
             return None
         ends = {slot: read_newest(disk, slot).next for slot in (slots_in(disk) if active else ()) if slot not in active}
         return ends | {self._writer.slot: self._writer.log.manifest.next}
@@ -512,20 +513,20 @@ class OutputWriter:
         if self._writer.open_bytes >= self._config.segment_bytes:
             self._rotate()
 
-    def _time_s(self) -> float:
+    def _retention_time_s(self) -> float:
         """Return the time for retention. It ignores recent jumps, so that a wrong clock does not delete data."""
-        before_s, self._read_s = self._read_s, time.monotonic()
-        return self._clock.read(time.time(), self._read_s - before_s)
+        before_s, self._clock_read_s = self._clock_read_s, time.monotonic()
+        return self._clock.read(time.time(), self._clock_read_s - before_s)
 
     def _tidy(self) -> None:
         tidying = self._writer.tidying
-        known, merged, notice = set(tidying.left), tidying.merged, tidying.budget_notice
-        tidying.step(self._time_s())
+        known, merged, notice = set(tidying.skipped), tidying.merged, tidying.budget_notice
+        tidying.step(self._retention_time_s())
         if tidying.budget_notice != notice:
             log.warning("matched output of slot %d: %s", self._writer.slot, tidying.budget_notice)
         if tidying.merged > merged:
             give_memory_back()
-        for path, reason in tidying.left.items():
+        for path, reason in tidying.skipped.items():
             if path not in known:
                 log.warning("matched output: %s is left as it is, and not merged: %s", path, reason)
 
@@ -534,14 +535,14 @@ class OutputWriter:
         pending = max(writer.next - writer.log.manifest.next, 0)
         sealed = writer.sealed_rows, writer.sealed_segments, writer.sealed_bytes
         backlog_bytes = writer.closed_bytes + writer.open_bytes
-        is_full = self._full or (self._is_unreachable and backlog_bytes >= self._config.backlog_bytes)
+        is_full = self._is_disk_full or (self._is_unreachable and backlog_bytes >= self._config.backlog_bytes)
         state = OutputState(*sealed, self._errors, is_full, pending, self._is_unreachable, backlog_bytes)
         if state != self._state:
             self._state = state
             self._emit(state)
 
-    def _adopt_left(self) -> None:
-        slots, self._adopt = self._adopt, None
+    def _adopt_removed_slots(self) -> None:
+        slots, self._adopt_all_but = self._adopt_all_but, None
         for slot, reason in self._log.adopt(slots).failed.items():
             log.warning("matched output of slot %d, which has no exit point: %s", slot, reason)
 

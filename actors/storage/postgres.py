@@ -223,8 +223,7 @@ def _schema_name(cluster: str) -> str:
 class Ownership:
     """The exclusive right to write one resource, such as the sessions of a slot.
 
-    Args:
-        rank: Orders the owners, for example by incarnation. A process cannot take over from one of higher rank.
+    `rank` orders the owners, for example by incarnation. A process cannot take over from one of higher rank.
     """
 
     def __init__(self, postgres: Postgres, resource: str, rank: int) -> None:

@@ -83,7 +83,6 @@ class PostgresCoordinatorStore:
         self._ownership.write(*statements)
 
     def record_actor(self, process: str, actor: str) -> None:
-        """Record which Ray actor runs a broker process."""
         replace = "ON CONFLICT (process) DO UPDATE SET actor = excluded.actor"
         self._ownership.write((f"INSERT INTO coordinator_names VALUES (%s, %s) {replace}", (process, actor)))
 
@@ -131,7 +130,6 @@ class BackgroundStore:
         return self._calls.submit(functools.partial(self._store.write, memory, entry))
 
     def record_actor(self, process: str, actor: str) -> None:
-        """Record a broker process's actor name. It is committed before any view that contains the process."""
         self._names[process] = actor
         self._write_later(functools.partial(self._store.record_actor, process, actor))
 

@@ -52,7 +52,8 @@ DELETE FROM dead_letters WHERE slot = %s AND upto = ANY(ARRAY(
         ) AS depths
     ) AS totals WHERE total > %s
 ))"""
-"""Does what `cluster.wire.dead_letters.fair_share` does, without fetching the lines."""
+"""Deletes the dead letters beyond a limit, like `cluster.wire.dead_letters.fair_share`. A line's `depth` is its size
+plus that of its client's newer lines. The least deep are kept, so the clients with the most bytes lose their oldest."""
 
 _TEXT = {"publisher", "filter", "policy"}
 _BYTES = {"state", "deliveries", "instance", "normal_form", "entries", "key", "record", "payload", "line"}
@@ -134,14 +135,14 @@ class PostgresSessions:
         self._ownership = Ownership(self._postgres, f"{_RESOURCE} {slot}", incarnation)
         self._slot = slot
         self._letters_limit = config.durable.dead_letter_bytes
-        self._letters_upto = 0
-        self._used: dict[Table, int] = {}  # see `TableChanges`
+        self._letters_end = 0
+        self._used: dict[Table, int] = {}  # for each table of ORDERED, the serial number of its latest row
 
     def read(self) -> Recovered:
         self._postgres.create(SCHEMA)
         self._ownership.acquire()
-        self._used = {table: self._highest(table, "used") for table in ORDERED}
-        self._letters_upto = self._highest(_DEAD_LETTERS, "upto")
+        self._used = {table: self._max_of(table, "used") for table in ORDERED}
+        self._letters_end = self._max_of(_DEAD_LETTERS, "upto")
         self._ownership.write(self._delete_old_publishers(self._used[TOOK]), (_DELETE_ORPHANS, (self._slot,)))
         try:
             return recover(self._rows)
@@ -153,21 +154,22 @@ class PostgresSessions:
         changes = TableChanges(writes, self._used)
         statements: list[Statement] = []
         for table, condition, rows in changes.deletions():
-            statements += self._statements(_delete(table, condition), table, [column for column, _ in condition], rows)
+            columns = [column for column, _ in condition]
+            statements += self._statements(_delete_sql(table, condition), table, columns, rows)
         for table, rows in changes.rows.items():
-            statements += self._statements(_put(table), table, table.columns, rows)
+            statements += self._statements(_upsert_sql(table), table, table.columns, rows)
         if changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:  # once per TOOK_KEPT updates
             statements.append(self._delete_old_publishers(changes.used[TOOK]))
-        upto = self._letters_upto
+        upto = self._letters_end
         if letters := changes.dead_letters:
             _, *ends = accumulate((len(line) + 1 for line in letters), initial=upto)
             rows, upto = list(zip(ends, letters, strict=True)), ends[-1]
             limit = self._letters_limit
-            if (upto - 1) // limit > (self._letters_upto - 1) // limit:  # as often as a file is rotated
+            if (upto - 1) // limit > (self._letters_end - 1) // limit:  # as often as a file is rotated
                 statements.append((_KEEP_FAIR_SHARE, (self._slot, AFTER_CLIENT_ID, self._slot, limit)))
-            statements += self._statements(_put(_DEAD_LETTERS), _DEAD_LETTERS, _DEAD_LETTERS.columns, rows)
+            statements += self._statements(_upsert_sql(_DEAD_LETTERS), _DEAD_LETTERS, _DEAD_LETTERS.columns, rows)
         self._ownership.write(*statements)
-        self._used, self._letters_upto = changes.used, upto
+        self._used, self._letters_end = changes.used, upto
 
     def close(self) -> None:
         self._postgres.close()
@@ -183,7 +185,7 @@ class PostgresSessions:
     def _delete_old_publishers(self, used: int) -> Statement:
         return "DELETE FROM took WHERE slot = %s AND used <= %s", (self._slot, used - TOOK_KEPT)
 
-    def _highest(self, table: Table, column: str) -> int:
+    def _max_of(self, table: Table, column: str) -> int:
         select = f"SELECT coalesce(max({column}), 0) FROM {table.name} WHERE slot = %s"
         return int(self._postgres.run((select, (self._slot,)))[0][0])
 
@@ -228,7 +230,6 @@ def delete_sessions(config: Config) -> None:
 
 
 def read_dead_letters(config: Config, slot: int | None = None) -> list[bytes]:
-    """Return the dead letters of one slot or of all slots, ordered by slot and then from oldest to newest."""
     with closing(Postgres(config)) as postgres:
         if postgres.run(("SELECT to_regclass('dead_letters')", ()))[0][0] is None:
             return []
@@ -241,7 +242,7 @@ def is_text(table: Table, column: str) -> bool:
     return column in _TEXT or (table is REPLACING and column == "key")
 
 
-def _type(column: str) -> str:
+def _sql_type(column: str) -> str:
     return "bytea" if column in _TEXT | _BYTES else "boolean" if column == "settled" else "bigint"
 
 
@@ -254,9 +255,9 @@ def _array(table: Table, column: str, values: tuple[Any, ...]) -> list[bytes] | 
     return f"{{{','.join(map(str, values))}}}".replace("None", "NULL")
 
 
-def _given(columns: Sequence[str]) -> str:
+def _with_given_sql(columns: Sequence[str]) -> str:
     """Return a WITH clause that turns the array parameters into the rows of `given`."""
-    arrays = ", ".join(f"%{'b' if _type(column) == 'bytea' else 's'}::{_type(column)}[]" for column in columns)
+    arrays = ", ".join(f"%{'b' if _sql_type(column) == 'bytea' else 's'}::{_sql_type(column)}[]" for column in columns)
     return f"WITH given ({', '.join(columns)}) AS (SELECT * FROM unnest({arrays}))"
 
 
@@ -265,7 +266,7 @@ def _indexed(table: Table, column: str, qualifier: str = "") -> str:
     return f"sha256({qualifier}key)" if table is FOLD_RECORDS and column == "key" else qualifier + column
 
 
-def _found(table: Table, condition: Condition) -> str:
+def _from_matching_sql(table: Table, condition: Condition) -> str:
     """Return a FROM clause that pairs each row of `given` with the matching rows of the slot, named `found`.
 
     OFFSET forces one index lookup for each given row. A join that was planned while the table was nearly empty would
@@ -278,16 +279,16 @@ def _found(table: Table, condition: Condition) -> str:
 
 
 @functools.cache
-def _delete(table: Table, condition: Condition) -> str:
-    given = _given([column for column, _ in condition])
-    row_ids = f"SELECT found.ctid FROM {_found(table, condition)}"
+def _delete_sql(table: Table, condition: Condition) -> str:
+    given = _with_given_sql([column for column, _ in condition])
+    row_ids = f"SELECT found.ctid FROM {_from_matching_sql(table, condition)}"
     return f"{given} DELETE FROM {table.name} WHERE ctid = ANY (ARRAY({row_ids}))"
 
 
 @functools.cache
-def _put(table: Table) -> str:
-    given, columns = _given(table.columns), ", ".join(table.columns)
-    if table is DELIVERIES:  # as an upsert of existing rows, for the same reason as in `_found`
+def _upsert_sql(table: Table) -> str:
+    given, columns = _with_given_sql(table.columns), ", ".join(table.columns)
+    if table is DELIVERIES:  # as an upsert of existing rows, for the same reason as in `_from_matching_sql`
         rows = "SELECT found.slot, session, deliveries, ''::bytea FROM given, LATERAL (SELECT slot FROM sessions"
         insert = f"(slot, {columns}, state) {rows} WHERE slot = %s AND session = given.session OFFSET 0) AS found"
     else:

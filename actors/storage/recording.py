@@ -66,7 +66,6 @@ class Recorder:
             self.flush()
 
     def flush(self) -> None:
-        """Write the buffered rows to a new file."""
         if not self._rows or self._first_s is None:
             return
         name = f"{PREFIX}{int(self._first_s * 1000):015}.parquet"

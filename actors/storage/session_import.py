@@ -31,11 +31,7 @@ INCARNATION = 0
 
 
 def import_sessions(source: Path, config: Config) -> list[str]:
-    """Copy and verify all slots, and return a line with the totals. Raises StoreError.
-
-    Args:
-        source: A folder with copies of the databases. The dead letters are read from the data directory.
-    """
+    """Import and verify the databases in `source`, and the data directory's dead letters. Raises StoreError."""
     totals: Counter[str] = Counter()
     for slot in session_store.slots_in(config.directory):
         with closing(session_store.SessionFiles(source, slot, config.durable.dead_letter_bytes)) as files:

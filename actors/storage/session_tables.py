@@ -75,15 +75,16 @@ ORDERED = (TOOK, WITHDRAWALS)
 Condition = tuple[tuple[str, str], ...]
 """Pairs of a column and a comparison operator. A row is deleted if all the comparisons with given values hold."""
 
-_SETTLED: Condition = (("session", "="), ("last", "<="))
-_SETTLED_ASIDE: Condition = (*_SETTLED, ("first", ">="))
+_DISCARDED: Condition = (("session", "="), ("last", "<="))
+_DISCARDED_ASIDE: Condition = (*_DISCARDED, ("first", ">="))
 
 
 class TableChanges:
     """The net effect of a sequence of writes.
 
     The writes are read from last to first. A row is then left out if a write that was read before it has replaced or
-    deleted it.
+    deleted it. For example, two SaveSession of session 7 leave one row, with the later state. If an EndSession follows,
+    they leave none, and each table of a session gets a deletion of the key prefix (7,).
 
     Args:
         used: The highest value of the column `used` in each table of ORDERED.
@@ -93,8 +94,8 @@ class TableChanges:
         self._rows: defaultdict[Table, dict[Row, Row]] = defaultdict(dict)
         self._deleted: defaultdict[Table, defaultdict[int, set[Row]]] = defaultdict(lambda: defaultdict(set))
         """The deleted key prefixes of each table, by their length."""
-        self._settled: dict[int, int] = {}  # by session: the position up to which a Discard deletes segments
-        self._settled_aside: dict[int, int] = {}  # the same for paused subscriptions, whose positions start at ASIDE
+        self._discarded_upto: dict[int, int] = {}  # by session: the position up to which a Discard deletes segments
+        self._discarded_aside: dict[int, int] = {}  # the same for paused subscriptions (positions from ASIDE)
         self.dead_letters: list[bytes] = []
         for write in reversed(writes):
             self._add(write)
@@ -116,10 +117,10 @@ class TableChanges:
             for length, prefixes in by_length.items()
             if table is not DELIVERIES
         ]
-        if self._settled:
-            deletions.append((SEGMENTS, _SETTLED, list(self._settled.items())))
-        if self._settled_aside:
-            deletions.append((SEGMENTS, _SETTLED_ASIDE, [(*pair, ASIDE) for pair in self._settled_aside.items()]))
+        if self._discarded_upto:
+            deletions.append((SEGMENTS, _DISCARDED, list(self._discarded_upto.items())))
+        if self._discarded_aside:
+            deletions.append((SEGMENTS, _DISCARDED_ASIDE, [(*pair, ASIDE) for pair in self._discarded_aside.items()]))
         return deletions
 
     def _add(self, write: Write) -> None:
@@ -127,17 +128,17 @@ class TableChanges:
         if type(write) is SaveWatermark:
             self._put(TOOK, (write.publisher, _blob(write.instance)), write.sequence)
         elif type(write) is SaveSession:
-            self._put(SESSIONS, write[:1], write.state)
+            self._put(SESSIONS, (write.session,), write.state)
         elif type(write) is Append:
             session, first, last, entries = write
             # The writes are read from last to first, so a later Discard is already known. A segment that it covers is
             # never inserted.
-            is_settled = last <= self._settled.get(session, -1)
-            if not (is_settled or (first >= ASIDE and last <= self._settled_aside.get(session, -1))):
+            is_discarded = last <= self._discarded_upto.get(session, -1)
+            if not (is_discarded or (first >= ASIDE and last <= self._discarded_aside.get(session, -1))):
                 self._put(SEGMENTS, (session, last), first, entries)
         elif type(write) is Discard or type(write) is DiscardAside:
-            settled = self._settled if type(write) is Discard else self._settled_aside
-            settled[write.session] = max(write.upto, settled.get(write.session, -1))
+            upto = self._discarded_upto if type(write) is Discard else self._discarded_aside
+            upto[write.session] = max(write.upto, upto.get(write.session, -1))
         else:
             self._add_other(write)
 
@@ -165,19 +166,19 @@ class TableChanges:
             case RemovePublisher():
                 self._delete(TOOK, (write.publisher, _blob(write.instance)))
             case SaveDeliveries():
-                self._put(DELIVERIES, write[:1], write.deliveries)
+                self._put(DELIVERIES, (write.session,), write.deliveries)
             case SaveListening():
                 self._put(LISTENING, (0,), write.until_us)
             case SaveBirth() if write.record:
-                self._put(BIRTHS, write[:1], write.record)
+                self._put(BIRTHS, (write.key,), write.record)
             case SaveBirth():
-                self._delete(BIRTHS, write[:1])
+                self._delete(BIRTHS, (write.key,))
             case SaveMark():
                 self._put(MARKS, (write.session, write.publisher, _blob(write.instance)), write.sequence)
             case ForgetMarks():
                 self._delete(MARKS, tuple(write))
             case SaveSubscription():
-                self._put(SUBSCRIPTIONS, write[:2], *write[2:])
+                self._put(SUBSCRIPTIONS, (write.session, write.number), write.filter, write.policy, write.normal_form)
             case RemoveSubscription():
                 self._delete(SUBSCRIPTIONS, tuple(write))
             case RemoveRule():
@@ -224,7 +225,8 @@ def recover(read: Callable[[Table], Iterable[Row]]) -> Recovered:
     for publisher, blob, sequence, time_us, until_us, settled, payload in read(VALID):
         fields = publisher, _instance(blob), sequence, time_us, until_us, bool(settled), payload
         retained.append(SaveRetained(*fields, *keys.get((publisher, blob, sequence), ())))
-    retained.sort(key=lambda one: (one.version, one[:3]))  # of publications with the same key, the last one is restored
+    # Of publications with the same key, the last one is restored.
+    retained.sort(key=lambda one: (one.version, one.publisher, one.instance, one.sequence))
     return Recovered(
         list(sessions.values()),
         [SaveWatermark(publisher, _instance(blob), sequence) for publisher, blob, sequence, _ in took],

@@ -50,7 +50,6 @@ class Writer:
         self._thread.start()
 
     def write(self, batch: Store) -> None:
-        """Queue a write batch behind all earlier ones."""
         self._waiting.put(batch)
 
     def close(self) -> None:

@@ -118,8 +118,6 @@ def _remove(path: Path) -> None:
 
 
 class AutoscalerFile:
-    """Stores the autoscaler's state in a file in the data directory."""
-
     def __init__(self, directory: Path) -> None:
         self._autoscaler_path = directory / AUTOSCALER_FILE
         self._writing = threading.Lock()

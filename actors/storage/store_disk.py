@@ -48,7 +48,6 @@ _FOLDER = "log = %s AND path >= %s || '/' AND path < %s || '0'"  # '0' follows '
 
 
 def owner_name(log: str, slot: int | str) -> str:
-    """Return the name of a slot's owner row."""
     return f"the matched output {log}, slot {slot}"
 
 
@@ -135,7 +134,7 @@ class StoreDisk:
         with self._buffering:
             if path not in self._sizes:
                 self._sizes[path] = 0
-                self._add("INSERT INTO output_files VALUES (%s, %s, -1, '')", self._log, path)
+                self._buffer_statement("INSERT INTO output_files VALUES (%s, %s, -1, '')", self._log, path)
             return StoreFile(self, path, self._sizes[path])
 
     def rename(self, path: str, to: str) -> None:
@@ -145,7 +144,7 @@ class StoreDisk:
                 raise FileNotFoundError(path)
             self._remove(to)
             self._sizes[to] = self._sizes.pop(path)
-            self._add(f"UPDATE output_files SET path = %s WHERE {_FILE}", to, self._log, path)
+            self._buffer_statement(f"UPDATE output_files SET path = %s WHERE {_FILE}", to, self._log, path)
 
     def remove(self, path: str) -> None:
         with self._buffering:
@@ -153,7 +152,7 @@ class StoreDisk:
 
     def _remove(self, path: str) -> None:
         if self._sizes.pop(path, None) is not None:
-            self._add(f"DELETE FROM output_files WHERE {_FILE}", self._log, path)
+            self._buffer_statement(f"DELETE FROM output_files WHERE {_FILE}", self._log, path)
 
     def sync_folder(self, path: str) -> None:
         self.commit()
@@ -194,18 +193,19 @@ class StoreDisk:
         with self._buffering:
             if size < self._sizes.get(path, 0):
                 self._sizes[path] = size
-                self._add(f"DELETE FROM output_files WHERE {_FILE} AND position >= %s", self._log, path, size)
+                where = self._log, path, size
+                self._buffer_statement(f"DELETE FROM output_files WHERE {_FILE} AND position >= %s", *where)
                 shorten = "UPDATE output_files SET data = substr(data, 1, (%s - position)::integer)"
-                self._add(f"{shorten} WHERE {_FILE} AND position + length(data) > %s", size, self._log, path, size)
+                self._buffer_statement(f"{shorten} WHERE {_FILE} AND position + length(data) > %s", size, *where)
 
-    def _add(self, sql: str, *parameters: object) -> None:
+    def _buffer_statement(self, sql: str, *parameters: object) -> None:
         self._buffer.append((sql, parameters))
         self._appending.clear()  # later appends must follow this statement
 
     def commit(self, *statements: Statement) -> None:
         """Commit the buffered changes and these statements, with the slot's heartbeat if that is due."""
         with self._committing:
-            self._write()  # a transaction that failed must be repeated unchanged
+            self._commit_in_doubt()  # a transaction that failed must be repeated unchanged
             with self._buffering:
                 buffer, self._buffer = self._buffer, []
                 self._appending.clear()
@@ -214,7 +214,7 @@ class StoreDisk:
                 self._heartbeat_s = time.monotonic()
                 self._in_doubt.append(self.update_slot("heartbeat = now()"))
             self._in_doubt += statements
-            self._write()
+            self._commit_in_doubt()
 
     def keep_alive(self) -> None:
         """Commit the slot's heartbeat if it is due. Without heartbeats, other processes consider the slot abandoned."""
@@ -227,14 +227,13 @@ class StoreDisk:
         self.commit(self.update_slot("heartbeat = NULL"))
 
     def update_slot(self, assignment: str, *values: object) -> Statement:
-        """Return the statement that changes the slot's row in `output_slots`."""
         return f"UPDATE output_slots SET {assignment} WHERE log = %s AND slot = %s", (*values, self._log, self._slot)
 
     def _insert(self, appended: _Appended) -> Statement:
         row = self._log, appended.path, appended.position, b"".join(appended.parts)
         return "INSERT INTO output_files VALUES (%s, %s, %s, %b)", row
 
-    def _write(self) -> None:
+    def _commit_in_doubt(self) -> None:
         if self._in_doubt:
             self._retry(self._attempt)
             self._in_doubt = []

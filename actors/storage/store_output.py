@@ -13,6 +13,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack
 from functools import partial
+from typing import NamedTuple
 
 from actors.storage.database import Fenced, StoreUnavailable
 from actors.storage.postgres import Ownership, Postgres
@@ -45,6 +46,11 @@ WITH fenced AS (
     WHERE resource = %s || slot AND log = %s AND slot <> ALL (%s) AND heartbeat IS NOT NULL RETURNING slot
 ) UPDATE output_slots SET heartbeat = NULL WHERE log = %s AND slot IN (SELECT slot FROM fenced)
 """
+
+
+class _LastOwner(NamedTuple):
+    rank: int  # its incarnation; a takeover needs at least this rank
+    has_released: bool  # whether it has closed the log or was fenced, instead of merely falling silent
 
 
 class StoreOutput:
@@ -101,6 +107,7 @@ class StoreOutput:
             if (name := newest(self.disk.names(folder))) is not None:
                 with contextlib.suppress(FileNotFoundError):  # another process has registered the log and writes to it
                     contents[f"{folder}/{name}"] = self.disk.read(f"{folder}/{name}")
+        # Each file gets an empty row at position -1, which shows that it exists, and any content in a row at 0.
         sql = """
             WITH new AS (INSERT INTO output_logs VALUES (%s) ON CONFLICT DO NOTHING RETURNING log),
             slots AS (INSERT INTO output_slots SELECT log, unnest(%s::integer[]), '', 0, NULL FROM new)
@@ -141,48 +148,48 @@ class StoreOutput:
         )
         return store
 
-    def _silent(self, silent_s: float) -> dict[int, tuple[int, bool]]:
-        """Return the slots without a recent heartbeat, each with its owner's rank and whether it was released."""
+    def _silent_slots(self, silent_s: float) -> dict[int, _LastOwner]:
+        """Return the slots that have had no heartbeat for this long."""
         sql = (
             "SELECT slot, coalesce(rank, 0), heartbeat IS NULL FROM output_slots"
             " LEFT JOIN owners ON resource = %s || slot"
             " WHERE log = %s AND (heartbeat IS NULL OR heartbeat < now() - make_interval(secs => %s))"
         )
         rows = self.write_ahead.query((sql, (owner_name(self._log, ""), self._log, silent_s)))
-        return {slot: (rank, is_released) for slot, rank, is_released in sorted(rows)}
+        return {slot: _LastOwner(rank, is_released) for slot, rank, is_released in sorted(rows)}
 
-    def _abandoned(self, slots: Collection[int]) -> dict[int, int]:
+    def _confirm_abandoned(self, slots: Collection[int]) -> dict[int, int]:
         """Return those of the slots that have no live owner, each with the rank of its last owner."""
-        silent = {slot: owner for slot, owner in self._silent(ABANDONED_S).items() if slot in slots}
-        if not all(is_released for _, is_released in silent.values()):
+        silent = {slot: owner for slot, owner in self._silent_slots(ABANDONED_S).items() if slot in slots}
+        if not all(owner.has_released for owner in silent.values()):
             # A primary without its synchronous standby answers reads, but delays all commits, including heartbeats.
             self.write_ahead.query(("UPDATE output_logs SET log = log WHERE log = %s", (self._log,)))
             time.sleep(CONFIRM_S)
-            still_silent = self._silent(ABANDONED_S)
+            still_silent = self._silent_slots(ABANDONED_S)
             silent = {slot: owner for slot, owner in silent.items() if still_silent.get(slot) == owner}
-        return {slot: rank for slot, (rank, _) in silent.items()}
+        return {slot: owner.rank for slot, owner in silent.items()}
 
     def seal_ended(self, wait_s: float = 0.0) -> Adopted:
         if not wait_s:
             return self.seal_abandoned(once)
         unsealed = [slot for slot in slots_in(self.write_ahead) if left_behind(self.write_ahead, slot)]
         end_s = time.monotonic() + max(wait_s, STOPPED_S + HEARTBEAT_S)
-        while set(unsealed) - (silent := self._silent(STOPPED_S)).keys() and time.monotonic() < end_s:
+        while set(unsealed) - (silent := self._silent_slots(STOPPED_S)).keys() and time.monotonic() < end_s:
             time.sleep(HEARTBEAT_S / 5)
-        done = self._seal({slot: silent[slot][0] for slot in unsealed if slot in silent}, once)
+        done = self._adopt_and_seal({slot: silent[slot].rank for slot in unsealed if slot in silent}, once)
         return done._replace(running=not silent.keys() >= set(unsealed))
 
     def seal_abandoned(self, retry: Retry) -> Adopted:
         """Convert the write-ahead files of all slots without a live owner to Parquet."""
-        silent = [slot for slot in self._silent(ABANDONED_S) if left_behind(self.write_ahead, slot)]
-        return self._seal(self._abandoned(silent) if silent else {}, retry)
+        silent = [slot for slot in self._silent_slots(ABANDONED_S) if left_behind(self.write_ahead, slot)]
+        return self._adopt_and_seal(self._confirm_abandoned(silent) if silent else {}, retry)
 
-    def _seal(self, ranks: Mapping[int, int], retry: Retry) -> Adopted:
+    def _adopt_and_seal(self, ranks: Mapping[int, int], retry: Retry) -> Adopted:
         rows = 0
         failed: dict[int, str] = {}
         for slot, rank in ranks.items():
             try:
-                with self._adopted(slot, rank, retry, TidySettings()) as (writer, store):
+                with self._adopting(slot, rank, retry, TidySettings()) as (writer, store):
                     try:
                         writer.seal_all(store.keep_alive)
                         writer.tidying.finish(store.keep_alive)
@@ -196,7 +203,7 @@ class StoreOutput:
         return Adopted(rows, failed)
 
     @contextlib.contextmanager
-    def _adopted(
+    def _adopting(
         self, slot: int, rank: int, retry: Retry, settings: TidySettings
     ) -> Iterator[tuple[SlotWriter, StoreDisk]]:
         """Own an abandoned slot for the duration of the block. An exit point that has started since outranks `rank`."""
@@ -211,9 +218,9 @@ class StoreOutput:
         self.join()
         done = dict.fromkeys(slots_in(self.write_ahead), STILL_WRITTEN)
         settings = TidySettings(below_bytes, to_bytes, grace_s=grace_s)
-        for slot, rank in self._abandoned(done).items():
+        for slot, rank in self._confirm_abandoned(done).items():
             try:
-                with self._adopted(slot, rank, once, settings) as (writer, _):
+                with self._adopting(slot, rank, once, settings) as (writer, _):
                     done[slot] = compact_slot(writer, grace_s)
             except Fenced:
                 continue  # an exit point has taken over the slot
@@ -235,7 +242,7 @@ class StoreLog:
         self._files = output.write_ahead
         self._store = store
         self._retry = retry
-        self._prepared: ReadOutput | None = None
+        self._committed_request: ReadOutput | None = None
         self._adopted_s = time.monotonic()
 
     def keep_alive(self) -> None:
@@ -249,10 +256,10 @@ class StoreLog:
         therefore commits its rows together with the recovery's epoch, and fences the exit points that were removed.
         """
         log, slots = self._files.log, list(request.slots)
-        if request != self._prepared:
+        if request != self._committed_request:
             fence = (_FENCE_REMOVED, (owner_name(log, ""), log, slots, log))
             self._store.commit(fence, self._store.update_slot("epoch = %s", request.epoch))
-            self._prepared = request
+            self._committed_request = request
         behind = "SELECT true FROM output_slots WHERE log = %s AND slot = ANY (%s) AND epoch < %s"
         return not self._files.query((behind, (log, slots, request.epoch)))
 

@@ -146,11 +146,7 @@ def import_users(source: Path, config: Config) -> list[str]:
 
 
 class StoredUsersReader:
-    """Reads the users from the store, with the interface of `UsersReader`. All members may raise StoreError.
-
-    Args:
-        fetch: Returns a shared document by name.
-    """
+    """Reads the users from the store, with the interface of `UsersReader`. All members may raise StoreError."""
 
     name = SOURCE
 

@@ -45,7 +45,7 @@ class UsersReader:
     def __init__(self, path: Path) -> None:
         self._path = path
         self.name = str(path)
-        self._copy = path.with_name(f".{path.name}.last-good")
+        self._last_good_path = path.with_name(f".{path.name}.last-good")
         self._last_good: dict[str, str] = {}
         self._stamps: dict[Path, Stamp] = {path: None}
         self._is_saved = True
@@ -57,7 +57,6 @@ class UsersReader:
         return self._path.exists()
 
     def text(self) -> str:
-        """Return the text of the users file, or "" if the file does not exist."""
         return self._path.read_text(encoding="utf-8-sig") if self.exists else ""
 
     @property
@@ -84,7 +83,7 @@ class UsersReader:
         """Back up the last valid content of each referenced file. The caller must hold the lock on the users file."""
         try:
             if self._last_good != self.saved_files():
-                replace_file(self._copy, msgspec.json.encode(self._last_good), keeps_owner=True)
+                replace_file(self._last_good_path, msgspec.json.encode(self._last_good), keeps_owner=True)
         except OSError:
             self._is_saved = False  # read-only folder: the in-memory contents are newer than the saved copy
         else:
@@ -93,7 +92,7 @@ class UsersReader:
     def saved_files(self) -> dict[str, str]:
         """Return the contents that `save` has backed up."""
         try:
-            return msgspec.json.decode(self._copy.read_bytes(), type=dict[str, str])
+            return msgspec.json.decode(self._last_good_path.read_bytes(), type=dict[str, str])
         except (OSError, ValueError, msgspec.DecodeError):
             return {}
 
@@ -107,9 +106,9 @@ class UsersFile:
         self._say = say
         self._reader = UsersReader(self._path)
         self._version: int | None = None  # the coordinator's version of the users after the last send
-        self._failed = ""  # the current error in the file or in those that it references
-        self._is_refused = False  # whether that error kept the file from being sent
-        self._is_due = False  # whether a poll has failed, so that the next one must send the file
+        self._error = ""  # the current error in the file or in those that it references
+        self._is_file_invalid = False  # whether that error kept the file from being sent
+        self._must_resend = False  # whether a poll has failed, so that the next one must send the file
         self._warnings: list[str] = []
 
     def check(self) -> UsersDocument | None:
@@ -139,8 +138,8 @@ class UsersFile:
                 if time.monotonic() > deadline:
                     raise
                 await asyncio.sleep(AGAIN_S)
-        if self._is_refused:
-            raise ConfigError(self._failed)
+        if self._is_file_invalid:
+            raise ConfigError(self._error)
 
     async def keep(self, admin: Admin) -> None:
         """Send every change of the file to the coordinator, until cancelled."""
@@ -149,14 +148,14 @@ class UsersFile:
             try:
                 await self._poll(admin)
             except (KittiwakeError, OSError):
-                self._is_due = True  # the coordinator is being replaced, or the folder is unavailable
+                self._must_resend = True  # the coordinator is being replaced, or the folder is unavailable
 
     async def _poll(self, admin: Admin) -> None:
         if not self._version and stamp_of(self._path) is None:
             return  # there are no users
         state = await admin.users()
-        is_in_sync = state["version"] == self._version and state["failed"] == self._failed
-        if not is_in_sync or self._is_due or self._reader.has_changed:
+        is_in_sync = state["version"] == self._version and state["failed"] == self._error
+        if not is_in_sync or self._must_resend or self._reader.has_changed:
             await self._send(admin)
 
     async def _send(self, admin: Admin) -> None:
@@ -165,18 +164,18 @@ class UsersFile:
                 document = await asyncio.to_thread(self._reader.read)
             except Exception as error:  # no error in a file may stop later changes from being sent
                 reason = str(error) if isinstance(error, ConfigError) else f"{self._path}: {error!r}"
-                self._is_refused = True
+                self._is_file_invalid = True
                 self._report(reason, "the users are unchanged: ")
-                state = await admin.users(failed=self._failed)
+                state = await admin.users(failed=self._error)
             else:
-                self._is_refused = False
+                self._is_file_invalid = False
                 self._reader.save()
                 self._warn(document)
                 self._report("\n".join(self._reader.damage))
-                state = await admin.users(encode(document), failed=self._failed)
+                state = await admin.users(encode(document), failed=self._error)
                 if self._version is not None and state["version"] != self._version:
                     self._say(f"{self._path} has changed, and its users are now in effect")
-        self._version, self._is_due = state["version"], False
+        self._version, self._must_resend = state["version"], False
 
     def _warn(self, document: UsersDocument) -> None:
         former, self._warnings = self._warnings, users_warnings(document, self._config)
@@ -186,9 +185,9 @@ class UsersFile:
 
     def _report(self, failed: str, prefix: str = "") -> None:
         """Record the current error ("" for none), and report it if it is new."""
-        if failed and failed != self._failed:
+        if failed and failed != self._error:
             self._say(prefix + failed)
-        self._failed = failed
+        self._error = failed
 
 
 def check_may_be_open(config: Config) -> None:

@@ -53,20 +53,14 @@ def once(work: Callable[[], T]) -> T:
 
 
 def must_wait(error: BaseException, directory: Path | None = None) -> bool:
-    """Return whether the error is a full disk or an unavailable store, so that the failed call should be repeated.
-
-    Args:
-        directory: The file's directory, which is probed with a test write if an SQLite error is ambiguous.
-    """
+    """Return whether the error is a full disk or an unavailable store, so that the failed call should be repeated."""
     return isinstance(error, StoreUnavailable) or is_disk_full(error, directory)
 
 
 class StoreWait:
     """Logs when a writer starts waiting for disk space or for the store, and when the writer resumes.
 
-    Args:
-        writer: The writer's name in the log.
-        changed: Called with the new `cause` on each change.
+    `changed` is called with each new `cause`.
     """
 
     def __init__(self, writer: str, changed: Callable[[str], None] = lambda _: None) -> None:

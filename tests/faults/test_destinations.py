@@ -145,7 +145,7 @@ async def push_row(directory, request, script):
 
         async def raise_alarms(numbers):
             await publish(broker, [{"station": n} for n in numbers])
-            await until(lambda: app[PUSH]._reading.delivered == len(numbers))
+            await until(lambda: app[PUSH]._consumer_progress.delivered == len(numbers))
             failures = report()["failures"]  # an alarm that was dropped during its request must not arrive after all
             await until(lambda: not script.is_down or report()["failures"] > failures)
 

@@ -40,7 +40,7 @@ def quick(monkeypatch):
 
 @pytest.mark.full
 async def test_an_acknowledgement_is_private_durable_and_belongs_to_one_activation(tmp_path, monkeypatch):
-    monkeypatch.setattr(acknowledgements, "SETTLED_S", 0)
+    monkeypatch.setattr(acknowledgements, "KEPT_S_MIN", 0)
     monkeypatch.setattr(history, "ALARMS_MAX", 0)  # the acknowledgements of recorded alarms are kept
     conditions = {"conditions": {"warm": WARM, "city": "temp is number then when max(temp) > 8 per all"}}
     conditions["valid"] = {"forwarded": True}

@@ -96,8 +96,6 @@ class Caller:
 
 
 class Access:
-    """Validates the console key, logins and session tokens."""
-
     def __init__(self, site: Site) -> None:
         self._site = site
         self._users = KnownUsers(site.config)

@@ -67,6 +67,7 @@ def sample_of(status: ClusterStatus | None, at_s: float, earlier: Sequence[LoadS
     if status is None:
         return LoadSample(at_s, None, None, Counter(), {}, Counter(), {})
     layers, rates = status["measures"]["layers"], _rates(status, at_s, earlier)
+    connection_points = [member for member in status["members"] if member["layer"] == CONNECTION_POINT]
     losses = {
         (name, member["slot"], member["incarnation"]): count
         for member in status["members"]
@@ -75,16 +76,16 @@ def sample_of(status: ClusterStatus | None, at_s: float, earlier: Sequence[LoadS
         if count and name in LOSSES and (member["layer"] == CONNECTION_POINT or name == "output_lost")
     }
     return LoadSample(
-        at_s,
-        rates.publications,
-        rates.notifications,
-        Counter(member["layer"] for member in status["members"]),
-        {layer: measures["useful_share_max"] for layer, measures in layers.items()},
-        Counter(losses),
-        {one["slot"]: one.get("incarnation") for one in status["members"] if one["layer"] == CONNECTION_POINT},
-        status.get("matcher_grid"),
-        totals_of(status),
-        tuple(worker_uses(status).values()),
+        at_s=at_s,
+        publications_per_s=rates.publications,
+        notifications_per_s=rates.notifications,
+        slices=Counter(member["layer"] for member in status["members"]),
+        use={layer: measures["useful_share_max"] for layer, measures in layers.items()},
+        losses=Counter(losses),
+        incarnations={one["slot"]: one.get("incarnation") for one in connection_points},
+        grid=status.get("matcher_grid"),
+        totals=totals_of(status),
+        workers=tuple(worker_uses(status).values()),
     )
 
 

@@ -56,7 +56,6 @@ class SharedAnswers:
         return answer
 
     def discard(self, key: Hashable) -> None:
-        """Discard an answer that a change has outdated."""
         self._answers.pop(key, None)
 
     async def close(self) -> None:

@@ -1,6 +1,4 @@
-"""Determines which delivery stage a publication reached on its way to one client.
-
-There are five stages, called stops, from published to consumed.
+"""Determines which of five delivery stages, called stops, a publication reached on its way to one client.
 
 There are two sources of evidence. The row in the matched output records which subscriptions matched at the time. The
 connection point reports the state of recent notifications (`cluster/language/why.py`). A stage without evidence is
@@ -29,8 +27,6 @@ _CAUSES: Final = {
 
 
 class Way(NamedTuple):
-    """The delivery status of one publication for one client."""
-
     stop: str  # the last known stage, one of STOPS; the publication has passed all earlier ones
     state: Literal["passed", "waiting", "ended", "unknown"]
     text: str

@@ -59,17 +59,18 @@ def past_of(index: HistoryIndex, quantity: str, span_ms: int, most: int) -> dict
 def changes_of(index: HistoryIndex, station: str, quantity: str, days: int, until_ms: int | None) -> list[Report]:
     """Return the changes of a state in the `days` days up to `until_ms`, or else up to its newest report."""
     key = Timeline("state", quantity, station)
-    if until_ms is None:
-        until_ms = max((report.time_ms for report in index.timelines.newest(key)), default=0)
-    return index.timelines.changes(key, until_ms - days * DAY_MS, until_ms, POINTS_MAX)
+    end_ms = _newest_ms(index, key) if until_ms is None else until_ms
+    return index.timelines.changes(key, end_ms - days * DAY_MS, end_ms, POINTS_MAX)
+
+
+def _newest_ms(index: HistoryIndex, key: Timeline) -> int:
+    return max((report.time_ms for report in index.timelines.newest(key)), default=0)
 
 
 def track_of(index: HistoryIndex, station: str, states: Collection[str], days: int, until_ms: int | None) -> Track:
     """Return a station's positions in the TRACK_MS up to `until_ms`, and its states in the `days` days up to then."""
     key = Timeline("position", "", station)
-    end_ms = (
-        max((report.time_ms for report in index.timelines.newest(key)), default=0) if until_ms is None else until_ms
-    )
+    end_ms = _newest_ms(index, key) if until_ms is None else until_ms
     changes = {name: changes_of(index, station, name, days, until_ms) for name in sorted(states)}
     positions = index.timelines.sample(key, end_ms - TRACK_MS, end_ms, POINTS_MAX)
     return Track(positions, {name: found for name, found in changes.items() if found})

@@ -100,7 +100,6 @@ class History:
         return chart or Chart(0, [])
 
     async def latest(self, quantity: str) -> list[Reading]:
-        """Return the newest reading of each station."""
         return await self.recent(quantity, 0)
 
     async def recent(self, quantity: str, seconds: float) -> list[Reading]:
@@ -139,9 +138,8 @@ class History:
         """
         if await self.permission() is None:
             return None
-        return (
-            await self._read(lambda index: crossings_of(index, quantity, stations, round(until_s * 1000), most)) or []
-        )
+        until_ms = round(until_s * 1000)
+        return await self._read(lambda index: crossings_of(index, quantity, stations, until_ms, most)) or []
 
     async def exists(self) -> bool:
         """Return whether an index for the visitor's permission has been started."""
@@ -193,7 +191,7 @@ class History:
             try:
                 async with _writing.setdefault(path, asyncio.Lock()):
                     output = await asyncio.to_thread(open_output, self.config, max_age_s)
-                    if output is None or not await self._step(output, path, permission):
+                    if output is None or not await self._index_next_rows(output, path, permission):
                         break
             except sqlite3.DatabaseError as error:
                 if error.sqlite_errorcode & 0xFF not in DAMAGED:  # the low byte is the primary result code
@@ -207,11 +205,11 @@ class History:
     def close(self) -> None:
         self._reader.shutdown(cancel_futures=True)
 
-    async def _step(self, output: Log, path: Path, permission: Permission) -> bool:
+    async def _index_next_rows(self, output: Log, path: Path, permission: Permission) -> bool:
         """Index the next rows of each exit point's log, and return whether more remain."""
         if path != self._prepared or not path.exists():
             # Run on the query thread, so that no query sees a file without tables.
-            await asyncio.get_running_loop().run_in_executor(self._reader, prepare, path, self._indexed())
+            await asyncio.get_running_loop().run_in_executor(self._reader, prepare, path, self._indexed_names())
             self._prepared = path
         positions = await asyncio.to_thread(_run, path, HistoryIndex.positions)
         more = False
@@ -220,16 +218,16 @@ class History:
             offsets = range(first, min(first + STEP_ROWS, stored.next))
             if offsets:
                 self._added_s = time.monotonic()
-                await self._add(output, slot, offsets, path, permission)
+                await self._index_rows(output, slot, offsets, path, permission)
             more |= offsets.stop < stored.next
         return more
 
-    def _indexed(self) -> list[str]:
+    def _indexed_names(self) -> list[str]:
         """Return the quantities, and a name for the limits' groups, so that a change of either is indexed."""
         groups = [msgspec.json.encode(self.extractor.groups, order="sorted").decode()] if self.extractor.groups else []
         return [*self.quantities, *groups]
 
-    async def _add(self, output: Log, slot: int, offsets: range, path: Path, permission: Permission) -> None:
+    async def _index_rows(self, output: Log, slot: int, offsets: range, path: Path, permission: Permission) -> None:
         segments = output.segments(slot, offsets.start, offsets.stop)
         position = OutputPosition(offsets.stop, max((one.time_last_us for one in segments), default=0))
         found: defaultdict[tuple[str, str], NewReadings] = defaultdict(NewReadings)

@@ -50,13 +50,10 @@ where excluded.n >= hour.n
 
 
 class OutputPosition(NamedTuple):
-    """How far one exit point's log has been indexed.
+    """How far one exit point's log has been indexed."""
 
-    `next` is the next offset to read. `accepted_us` is used to detect that the log was deleted and recreated.
-    """
-
-    next: int
-    accepted_us: int
+    next: int  # the next offset to read
+    accepted_us: int  # the newest time in the segments last read, which reveals a log that was deleted and recreated
 
 
 class Point(NamedTuple):
@@ -178,7 +175,6 @@ class HistoryIndex:
         return self._execute("insert into series (station, quantity) values (?, ?)", (station, quantity)).lastrowid
 
     def series(self, station: str, quantity: str) -> int | None:
-        """Return the id of the series for a station and quantity, or None if it has no readings."""
         return self._integer("select id from series where station = ? and quantity = ?", station, quantity)
 
     def newest_ms(self, series: int) -> int:
@@ -195,10 +191,7 @@ class HistoryIndex:
         return None if row is None else float(row[0])
 
     def has_all_readings(self, series: int, after_ms: int, until_ms: int, most: int) -> bool:
-        """Return whether a time range can be served from raw readings.
-
-        All of its raw readings must still be stored, and there must be no more than `most`.
-        """
+        """Return whether all raw readings of a time range are still stored, and are no more than `most`."""
         span = (series, after_ms // HOUR_MS * HOUR_MS, hour_end(until_ms))
         within = "where series = ? and time > ? and time <= ?"
         count = self._integer(f"select sum(n) from hour {within}", *span) or 0
@@ -213,10 +206,7 @@ class HistoryIndex:
         return self._points("time, sum / n, low, high from hour", series, after_ms, until_ms)
 
     def period(self, series: int, after_ms: int, until_ms: int) -> Point | None:
-        """Aggregate a time range into one point, or return None if it has no data.
-
-        The point's mean is the mean of the hourly means, over the hours that end within the range.
-        """
+        """Return the extremes and the mean of the hourly means of the hours that end in a range, if it has any."""
         statement = "select avg(sum / n), min(low), max(high) from hour where series = ? and time > ? and time <= ?"
         mean, low, high = self._execute(statement, (series, after_ms, until_ms)).fetchone()
         return None if mean is None else Point(until_ms, mean, low, high)

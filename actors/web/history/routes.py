@@ -47,7 +47,6 @@ R = TypeVar("R", bound=TrackRequest)
 
 
 def history_of(site: Site, visitor: Visitor) -> History:
-    """Return the history of the readings that a visitor may see."""
     config = site.config
     if not site.local:  # without the users file, we cannot know what visitors may see
         config = msgspec.structs.replace(config, output=msgspec.structs.replace(config.output, path=None))

@@ -23,8 +23,9 @@ create table if not exists report (
 create index if not exists change on report (timeline, time, value) where changed;
 """
 
-# Flips each wrong `changed` flag of timeline ?1, from time ?2 up to the first report after time ?3.
-_MARK: Final = """
+# Flips each wrong `changed` flag of timeline ?1, from time ?2 up to the first report after time ?3. A flag is wrong
+# if it equals "the value repeats the previous one". Adding B between A and B flags the new B, and clears the old.
+_CORRECT_CHANGED_FLAGS: Final = """
 update report set changed = not changed
 where timeline = ?1 and time >= ?2
 and time <= coalesce((select min(time) from report where timeline = ?1 and time > ?3), ?3)
@@ -61,7 +62,7 @@ class Timelines:
         """
         execute, left_out = self._database.execute, 0
         for key, values in reports.items():
-            number = self._number(key)
+            number = self._id_of(key)
             if number is None:
                 if (execute("select max(id) from timeline").fetchone()[0] or 0) >= TIMELINES_MAX:
                     left_out += len(values)
@@ -71,7 +72,7 @@ class Timelines:
             rows = [(number, time_ms, msgspec.json.encode(value).decode()) for time_ms, value in values.items()]
             self._database.executemany("replace into report values (?, ?, ?, 0)", rows)
             first, last = min(values), max(values)
-            execute(_MARK, (number, first, last))
+            execute(_CORRECT_CHANGED_FLAGS, (number, first, last))
             expired = "delete from report where timeline = ? and time <= ?"
             if key.kind == "state":
                 # Earlier additions have already thinned the time before this range.
@@ -91,9 +92,8 @@ class Timelines:
 
     def changes(self, key: Timeline, after_ms: int, until_ms: int, most: int) -> list[Report]:
         """Return the last changes in a range, oldest first. The first entry may be the value at its start."""
-        found = self._reports(
-            "changed and time > ? and time <= ? order by time desc limit ?", key, after_ms, until_ms, most
-        )
+        newest_changes = "changed and time > ? and time <= ? order by time desc limit ?"
+        found = self._reports(newest_changes, key, after_ms, until_ms, most)
         if len(found) < most:
             earlier = [Report(after_ms, value) for _, value in self.newest(key, 1, after_ms)]
             # The change to the first visible value may have expired, or be older than the visitor may see.
@@ -113,17 +113,17 @@ class Timelines:
             "select min(time), value from report where timeline = ?1 and changed and time >= ?2 and time <= ?3 "
             "group by (time - ?2) / ?4 order by 1"
         )
-        found = _decoded(self._database.execute(statement, (self._number(key), start_ms, until_ms, step_ms)))
+        found = _decoded(self._database.execute(statement, (self._id_of(key), start_ms, until_ms, step_ms)))
         return found + last if found and found[-1].value != last[0].value else found
 
-    def _number(self, key: Timeline) -> int | None:
+    def _id_of(self, key: Timeline) -> int | None:
         statement = "select id from timeline where kind = ? and quantity = ? and station = ?"
         row = self._database.execute(statement, key).fetchone()
         return None if row is None else int(row[0])
 
     def _reports(self, condition: str, key: Timeline, *parameters: int) -> list[Report]:
         statement = f"select time, value from report where timeline = ? and {condition}"
-        return _decoded(self._database.execute(statement, (self._number(key), *parameters)))
+        return _decoded(self._database.execute(statement, (self._id_of(key), *parameters)))
 
 
 def _decoded(rows: sqlite3.Cursor) -> list[Report]:

@@ -62,8 +62,12 @@ class AlarmResult(NamedTuple):
         return self.condition, self.key[:KEY_CHARACTERS], self.since_s
 
     @property
-    def alarm(self) -> tuple[str, str, str]:
-        return self.condition, self.key, STARTS.get(self.what) or ENDS[self.what]
+    def kind(self) -> str:
+        return STARTS.get(self.what) or ENDS[self.what]
+
+    @property
+    def alarm(self) -> tuple[str, str, str]:  # what a start and its end have in common
+        return self.condition, self.key, self.kind
 
 
 class Alarm(msgspec.Struct):

@@ -41,10 +41,7 @@ class CityClock:
             self.time_s = max(clock_s, time_s)
 
     def vote(self) -> None:
-        """Reset the map's time if most stations report a very different time.
-
-        This happens when a replay of recorded readings starts over. Only stations with live data count.
-        """
+        """Reset the map's time if most stations with live data report a very different one."""
         if not self._dissenters or self.time_s is None:
             return
         times = {name: one.newest.time_s for name, one in self._series.items() if one.publisher is not None}
@@ -52,8 +49,8 @@ class CityClock:
         if not self._dissenters:
             return
         proposed_s = statistics.median_low(times[name] for name in self._dissenters)
-        against = {name for name in self._dissenters if abs(times[name] - proposed_s) <= CURRENT_S}
-        current = {name for name, time_s in times.items() if abs(time_s - self.time_s) <= CURRENT_S}
-        if len(against) > len(current - self._dissenters):
-            self.time_s = max(times[name] for name in against)
-            self._dissenters -= against
+        for_proposed = {name for name in self._dissenters if abs(times[name] - proposed_s) <= CURRENT_S}
+        for_present = {name for name, time_s in times.items() if abs(time_s - self.time_s) <= CURRENT_S}
+        if len(for_proposed) > len(for_present - self._dissenters):
+            self.time_s = max(times[name] for name in for_proposed)
+            self._dissenters -= for_proposed

@@ -15,8 +15,6 @@ STATE_CHARACTERS = 64
 
 
 class Extractor:
-    """Finds the numbers and states of the map's quantities in publications."""
-
     def __init__(self, columns: ReadingColumns, quantities: Collection[str], limits: Limits) -> None:
         self._columns = columns
         self._quantities = frozenset(quantities)

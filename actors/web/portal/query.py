@@ -34,10 +34,7 @@ class Area(NamedTuple):
         return self.south <= latitude <= self.north and self.west <= longitude <= self.east
 
     def widened(self) -> Area:
-        """Enlarge the box by snapping its edges to a grid, so that similar boxes become equal.
-
-        A grid cell is about half the size of the box.
-        """
+        """Enlarge the box to a grid whose cells are about half its size, so that similar boxes become equal."""
         span = max(self.north - self.south, self.east - self.west, SMALLEST_SPAN)
         cell = 2.0 ** (math.floor(math.log2(span)) - 1)
         return Area(
@@ -55,7 +52,6 @@ class MapQuery(NamedTuple):
     area: Area | None = None
 
     def covers(self, latitude: float | None, longitude: float | None) -> bool:
-        """Return whether a station at this position is inside the query's area."""
         return self.area is None or self.area.contains(latitude, longitude)
 
     def filter(self, latitude: str, longitude: str, *, states: bool = False) -> str:

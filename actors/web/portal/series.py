@@ -86,8 +86,6 @@ class Crossing(NamedTuple):
 
 
 class _Hour(msgspec.Struct, gc=False):
-    """The count and sum of one clock hour's readings, with the first and last timestamp."""
-
     count: int
     total: float
     first_s: float
@@ -111,26 +109,26 @@ class StationSeries:
         self._accepted_s = 0.0  # when the cluster accepted `newest`
         self._hours: dict[int, _Hour] = {}  # by the hour's end, in hours since 1970
         self._times_s = [first.time_s]  # the last RECENT_TIMES timestamps, ascending
-        _add(self._hours, first)
+        _add_to_hour(self._hours, first)
 
     def add(self, reading: Measurement, publisher: tuple[str, int], accepted_s: float) -> None:
         """Add a live reading, which the cluster accepted at `accepted_s`."""
         behind_s = self.newest.time_s - reading.time_s  # negative if the reading is newer
         came_later = accepted_s >= self._accepted_s
-        if publisher != self.publisher and abs(behind_s) > RESTART_S:
-            if behind_s < 0 and not came_later:
-                return  # a retained message from before the series restarted
-            if behind_s > 0 and came_later:
-                self._hours.clear()
-                self._times_s.clear()
-                behind_s = -math.inf  # the series restarts, so this reading becomes the newest
-        if behind_s == 0 and came_later and reading.state is None and self.newest.state is None:
-            self._hours[_hour_of(reading.time_s)].total += reading.value - self.newest.value  # a corrected value
-        if behind_s < 0 or (behind_s == 0 and came_later):
+        is_other_run = publisher != self.publisher and abs(behind_s) > RESTART_S
+        if is_other_run and behind_s < 0 and not came_later:
+            return  # a retained message from before the series restarted
+        if restarts := is_other_run and behind_s > 0 and came_later:
+            self._hours.clear()
+            self._times_s.clear()
+        is_correction = behind_s == 0 and came_later
+        if is_correction and reading.state is None and self.newest.state is None:
+            self._hours[_hour_of(reading.time_s)].total += reading.value - self.newest.value
+        if behind_s < 0 or is_correction or restarts:
             self.newest, self.publisher, self._accepted_s = reading, publisher, accepted_s
-        _add(self._hours, reading)
+        _add_to_hour(self._hours, reading)
         self._note_times([reading.time_s])
-        if len(self._hours) > KEPT_HOURS + 8:
+        if len(self._hours) > KEPT_HOURS + 8:  # the slack avoids a rebuild for each new hour
             self._drop_old_hours()
 
     def fill(self, readings: Sequence[Measurement], times_s: Iterable[float] = ()) -> None:
@@ -141,12 +139,12 @@ class StationSeries:
         """
         if self.publisher is None and readings[-1].time_s > self.newest.time_s:
             self.newest = readings[-1]
-            _add(self._hours, self.newest)
+            _add_to_hour(self._hours, self.newest)
         stored: dict[int, _Hour] = {}
         for reading in readings:
             if reading.time_s < self.newest.time_s:
-                _add(stored, reading)
-        _add(stored, self.newest)
+                _add_to_hour(stored, reading)
+        _add_to_hour(stored, self.newest)
         for number, hour in stored.items():
             if number not in self._hours or hour.count > self._hours[number].count:
                 self._hours[number] = hour
@@ -164,19 +162,15 @@ class StationSeries:
         return self._mean(_hour_of(self.newest.time_s), hours, needed)
 
     def crossings(self, bounds: Bounds, hours: int, needed: HoursNeeded, until_s: float) -> Iterator[Crossing]:
-        """Yield each time that the station's running mean crossed one of the bounds, oldest first.
-
-        The mean is taken over `hours` hours. Only the ALARM_HOURS before `until_s` are searched.
-        A crossing's time is the end of its hour.
-        """
+        """Yield the crossings of the running mean over `hours`, in the ALARM_HOURS before `until_s`, oldest first."""
         last = _hour_of(until_s)
-        was = None
+        previous_side = None
         for number in range(last - ALARM_HOURS, last + 1):
             if number in self._hours and (mean := self._mean(number, hours, needed)) is not None:
                 side = bounds.side(mean)
-                if was is not None and side != was:
+                if previous_side is not None and side != previous_side:
                     yield Crossing(number * HOUR_S, self.name, side != 0, mean)
-                was = side
+                previous_side = side
 
     def _mean(self, last: int, hours: int, needed: HoursNeeded) -> float | None:
         found = filter(None, map(self._hours.get, range(last - hours + 1, last + 1)))
@@ -203,7 +197,7 @@ def _hour_of(time_s: float) -> int:
     return math.ceil(time_s / HOUR_S)
 
 
-def _add(hours: dict[int, _Hour], reading: Measurement) -> None:
+def _add_to_hour(hours: dict[int, _Hour], reading: Measurement) -> None:
     """Add a reading to the aggregate of its hour.
 
     A reading between that hour's first and last timestamp is skipped as a duplicate. A state has no mean.

@@ -39,8 +39,8 @@ class Stations:
         self._clock = CityClock(self.series)
         self._needed = needed
         self._limits = limits
-        self._within: OrderedDict[str, None] = OrderedDict()
-        self._beyond: OrderedDict[str, None] = OrderedDict()
+        self._within_limits: OrderedDict[str, None] = OrderedDict()
+        self._beyond_limit: OrderedDict[str, None] = OrderedDict()
         """The stations within all limits, and those beyond one, each with the least recently updated first."""
         self._touched: dict[str, None] = {}  # an ordered set of the stations changed since `take_changes`
 
@@ -53,7 +53,7 @@ class Stations:
             series.add(reading, publisher, accepted_s)
             if series.newest is reading:
                 self._clock.add(series, accepted_s, started_again=reading.time_s < before_s)
-            self._rank(series).move_to_end(name)
+            self._queue_for_eviction(series).move_to_end(name)
             self._evict()
 
     def fill(self, name: str, readings: Sequence[Measurement], times_s: Sequence[float] = ()) -> None:
@@ -61,13 +61,13 @@ class Stations:
         series = self._touch(name, readings[-1])
         if series is not None:
             series.fill(readings, times_s)
-            self._rank(series)
+            self._queue_for_eviction(series)
             self._evict()
 
     def clear(self) -> None:
         self.series.clear()
-        self._within.clear()
-        self._beyond.clear()
+        self._within_limits.clear()
+        self._beyond_limit.clear()
         self.groups.clear()
         self._touched = dict.fromkeys(self.rows)
         self._clock, self.crowded = CityClock(self.series), False
@@ -108,12 +108,13 @@ class Stations:
         self._touched[name] = None
         return self.series[name]
 
-    def _rank(self, series: StationSeries) -> OrderedDict[str, None]:
-        """Put a station into `_within` or `_beyond`, and return that queue."""
-        own, other = (self._beyond, self._within) if self._is_beyond(series) else (self._within, self._beyond)
+    def _queue_for_eviction(self, series: StationSeries) -> OrderedDict[str, None]:
+        """Put a station into `_within_limits` or `_beyond_limit`, and return that queue."""
+        within, beyond = self._within_limits, self._beyond_limit
+        queue, other = (beyond, within) if self._is_beyond(series) else (within, beyond)
         other.pop(series.name, None)
-        own[series.name] = None
-        return own
+        queue[series.name] = None
+        return queue
 
     def _is_beyond(self, series: StationSeries) -> bool:
         newest = series.newest
@@ -134,8 +135,9 @@ class Stations:
         """
         if len(self.series) <= STATIONS_MAX:
             return
-        takes_beyond = not self._within or (self._beyond and self._is_stale(self.series[next(iter(self._beyond))]))
-        name, _ = (self._beyond if takes_beyond else self._within).popitem(last=False)
+        within, beyond = self._within_limits, self._beyond_limit
+        takes_beyond = not within or (beyond and self._is_stale(self.series[next(iter(beyond))]))
+        name, _ = (beyond if takes_beyond else within).popitem(last=False)
         del self.series[name]
         self.crowded = True
         if name in self.rows:

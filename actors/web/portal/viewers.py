@@ -27,10 +27,7 @@ from cluster.errors import RefusedError
 from cluster.helpers.quota import Quota
 
 PICTURES_MAX = 200
-"""Maximum number of distinct open map queries.
-
-Beyond it, a new query gets the stations of the whole city, and the browser crops them to its area.
-"""
+"""Beyond this many open queries, a new one gets the stations of the whole city, and the browser crops them."""
 LINGER_MS = 30_000
 """How long a map query and its subscription stay open without a viewer."""
 QUERIES_PER_S = 10
@@ -51,13 +48,10 @@ class Viewer:
     shown: Picture | None = None
     version: int | None = None
     status: bytes = b""
-    asked: tuple[int, Picture] | None = None
-    """The browser's pending query, as (request number, result being prepared)."""
+    asked: Picture | None = None  # replaces `shown` once it is complete
+    ask_number: int = 0  # the browser's number for that query, which the reply repeats
     paid_until_ms: int = 0
-    """The time up to which this browser has used its query rate limit.
-
-    Each query advances it by the query's cost. A query is refused if it gets a second ahead of the current time.
-    """
+    """For the rate limit: each query advances this time, and is refused if it gets a second ahead of the clock."""
 
 
 class Portal:
@@ -126,13 +120,10 @@ class Portal:
             query = MapQuery(ask.quantity)
         if query not in self.pictures:
             self.pictures[query] = Picture(next(self._numbers), query, self.city, now_ms)
-        viewer.asked = ask.ask, self.pictures[query]
+        viewer.ask_number, viewer.asked = ask.ask, self.pictures[query]
 
     def complete(self, picture: Picture, *, refused: bool = False) -> None:
-        """Mark a map query's result as ready, so that the next refresh shows it.
-
-        `refused` means that the cluster refused the query's subscription.
-        """
+        """Have the next refresh show a picture. `refused` means that the cluster has refused its subscription."""
         self._completed[picture] = refused
 
     def clear_readings(self) -> None:
@@ -157,13 +148,13 @@ class Portal:
             if viewer.shown is not None:
                 viewer.shown.wanted_ms = now_ms
             if viewer.asked is not None:
-                viewer.asked[1].wanted_ms = now_ms
+                viewer.asked.wanted_ms = now_ms
         for query, picture in list(self.pictures.items()):
             if now_ms - picture.wanted_ms > LINGER_MS:
                 self._close(query)
             else:
                 picture.update(changes[query.quantity])
-        return [viewer for viewer in self._viewers if self._is_due(viewer)]
+        return [viewer for viewer in self._viewers if self._has_pending_frames(viewer)]
 
     def frames_for(self, viewer: Viewer) -> list[bytes]:
         """Return the frames, at most three, that bring a viewer up to date, and mark them as sent."""
@@ -171,19 +162,19 @@ class Portal:
         if viewer.status != self._status:
             viewer.status = self._status
             frames.append(self._status)
-        if viewer.asked is not None and viewer.asked[1].whole:
-            number, viewer.shown = viewer.asked
+        if viewer.asked is not None and viewer.asked.whole:
+            viewer.shown = viewer.asked
             viewer.asked = viewer.version = None
-            frames.append(msgspec.json.encode({"ask": number, "picture": viewer.shown.number}))
+            frames.append(msgspec.json.encode({"ask": viewer.ask_number, "picture": viewer.shown.number}))
         if viewer.shown is not None and viewer.version != viewer.shown.version:
             frames.append(viewer.shown.frame_after(viewer.version))
             viewer.version = viewer.shown.version
         return frames
 
-    def _is_due(self, viewer: Viewer) -> bool:
+    def _has_pending_frames(self, viewer: Viewer) -> bool:
         return (
             viewer.status != self._status
-            or (viewer.asked is not None and viewer.asked[1].whole)
+            or (viewer.asked is not None and viewer.asked.whole)
             or (viewer.shown is not None and viewer.version != viewer.shown.version)
         )
 

@@ -85,9 +85,9 @@ class Audience:
             station, circle = phone.choice.station, phone.choice.circle
             if (station is not None and station[:KEY_CHARACTERS] != start.station) or not may_see(phone.owner):
                 return False
-            return (
-                circle is None or position is None or metres_between(circle.lat, circle.lon, *position) <= circle.metres
-            )
+            if circle is None or position is None:
+                return True
+            return metres_between(circle.lat, circle.lon, *position) <= circle.metres
 
         return selects
 

@@ -5,6 +5,10 @@ one failing phone would hold up the others. Each phone with waiting messages has
 
 An alarm has one record and one message: the end replaces the start, here as on the phone. The end goes to the
 recipients of the start, wherever the station is by then, and has nothing of the reading that caused it.
+
+An alarm's *tag* is a digest of its condition, kind and key. A phone's *place* is its index in each alarm's `states`:
+[SENT, NOT_CHOSEN, WAITING] means that the phone at place 0 has the alarm's message, and that at place 2 still needs it.
+A phone whose owner's login is revoked gets one last message without alarms, and is then deleted.
 """
 
 from __future__ import annotations
@@ -46,7 +50,7 @@ REQUESTS_MAX = 64
 class _Host:
     """One host of a push service."""
 
-    attempts: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(REQUESTS_MAX))
+    first_attempts: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(REQUESTS_MAX))
     retries: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(REQUESTS_MAX))
     accepted_s: float = -math.inf  # when it last accepted a message, on the monotonic clock
 
@@ -59,8 +63,7 @@ class _Recipient:
     host: _Host
     waiting: int = 0  # the number of alarms whose state is WAITING for this phone
     task: asyncio.Task[None] | None = None
-    failing_s: float | None = None
-    """Since when every attempt has failed."""
+    failing_since_s: float | None = None  # None while its deliveries succeed
     burst: int = 0
     """The number of messages sent in the period that ends at `burst_ends_s`."""
     burst_ends_s: float = -math.inf
@@ -83,7 +86,7 @@ class PushOutbox(Destination):
         self._alarms: dict[str, PushedAlarm] = {}  # by tag, oldest first
         self._serials = count(1)
         self._turn, self._adding = Turn(), asyncio.Lock()
-        self._full_s: float | None = None
+        self._full_since_s: float | None = None
         """Since when the cluster has had no space for the records, on the monotonic clock."""
 
     async def load(self) -> None:
@@ -93,31 +96,32 @@ class PushOutbox(Destination):
         async for alarm in in_turns(alarms):
             self._alarms[alarm.tag], place = alarm, -1  # count each phone's waiting messages again
             while (place := alarm.states.find(WAITING, place + 1)) >= 0:
-                if place in by_place and alarm.state_of(by_place[place].phone):
+                if place in by_place and alarm.state_of(by_place[place].phone) == WAITING:
                     by_place[place].waiting += 1
                 else:  # the phone has been deleted
                     self._set_state(alarm, place, NOT_CHOSEN)
         async for one in in_turns(by_place.values()):
-            self._wake(one)
+            self._start_sending(one)
 
     async def save(self) -> None:
         """Store the changes. If the cluster has no space, the alarms are still sent, and the health verdict fails."""
         try:
             await self.records.save()
-            self._full_s = None
+            self._full_since_s = None
         except RejectedError as error:
-            self._full_s = self._full_s or time.monotonic()
+            self._full_since_s = self._full_since_s or time.monotonic()
             self._progress.record_failure(f"sink {PUSH_SINK}", f"a restart would lose the waiting messages: {error}")
 
     def report(self) -> dict[str, float]:
         """Return the counts, and for how long a failing host has accepted no message for any phone."""
         now_s, recipients = time.monotonic(), self._recipients.values()
-        stalls = (now_s - one.failing_s for one in recipients if one.failing_s and one.failing_s > one.host.accepted_s)
+        failures = ((one.failing_since_s, one.host) for one in recipients)
+        stalls = (now_s - since_s for since_s, host in failures if since_s and since_s > host.accepted_s)
         waiting = sum(one.waiting for one in recipients)
         return {
             "phones": len(recipients),
             "waiting_messages": waiting,
-            "stalled_s": max([now_s - (self._full_s or now_s), *stalls]),
+            "stalled_s": max([now_s - (self._full_since_s or now_s), *stalls]),
         }
 
     # Phones
@@ -151,7 +155,7 @@ class PushOutbox(Destination):
         if (recipient := self._recipients.pop(endpoint, None)) is None:
             return
         for alarm in self._waiting_for(recipient):
-            self._finish(recipient, alarm, NOT_CHOSEN)
+            self._end_waiting(recipient, alarm, NOT_CHOSEN)
         if recipient.task is not None:
             recipient.task.cancel()
         self._count_phone(recipient.phone, -1)
@@ -188,12 +192,12 @@ class PushOutbox(Destination):
             return SKIPPED
         async with self._adding:
             self.records.verify()
-            is_added = await self._add(self.records.digest(name), result)
-        if is_added and self._full_s is None:
+            is_added = await self._queue_message(self.records.digest(name), result)
+        if is_added and self._full_since_s is None:
             await self.save()
         return 1 if is_added else SKIPPED
 
-    async def _add(self, tag: str, result: Notification) -> bool:
+    async def _queue_message(self, tag: str, result: Notification) -> bool:
         """Queue the message about a result, and return whether any phone is concerned."""
         former = self._alarms.get(tag)
         is_start = result.what in STARTS
@@ -209,16 +213,12 @@ class PushOutbox(Destination):
             if selects(recipient.phone) or (former and former.state_of(recipient.phone) in needs_update):
                 chosen.append(recipient)
         # Nothing is awaited from here until the new record has replaced the former one.
-        chosen = [
-            recipient for recipient in chosen if self._recipients.get(recipient.phone.address.endpoint) is recipient
-        ]
+        chosen = [one for one in chosen if self._recipients.get(one.phone.address.endpoint) is one]  # still registered
         self._discard(tag)
         if not chosen:
             return former is not None
         if len(self._alarms) >= ALARMS_MAX:
-            sent = (key for key, alarm in self._alarms.items() if WAITING not in alarm.states)
-            self._discard(next(sent, next(iter(self._alarms))))
-            self._record_loss(f"over {ALARMS_MAX:,} alarms are active or waiting; the phones get no more news of one")
+            self._evict_alarm()
         states = bytearray(max(recipient.phone.place for recipient in chosen) + 1)
         for recipient in chosen:
             states[recipient.phone.place] = WAITING
@@ -226,8 +226,14 @@ class PushOutbox(Destination):
         alarm = PushedAlarm(tag, start, None if is_start else result.at, states, next(self._serials))
         self._alarms[tag] = self.records.unsaved[PushedAlarm][tag] = alarm
         async for recipient in in_turns(chosen):
-            self._wake(recipient)
+            self._start_sending(recipient)
         return True
+
+    def _evict_alarm(self) -> None:
+        """Discard the oldest alarm for which no phone waits, or else the oldest of all."""
+        sent = (tag for tag, alarm in self._alarms.items() if WAITING not in alarm.states)
+        self._discard(next(sent, next(iter(self._alarms))))
+        self._record_loss(f"over {ALARMS_MAX:,} alarms are active or waiting; the phones get no more news of one")
 
     def _discard(self, tag: str) -> None:
         if alarm := self._alarms.pop(tag, None):
@@ -240,7 +246,7 @@ class PushOutbox(Destination):
         alarms = (alarm for alarm in reversed(self._alarms.values()) if alarm.state_of(recipient.phone) == WAITING)
         return list(islice(alarms, recipient.waiting))[::-1]
 
-    def _finish(self, recipient: _Recipient, alarm: PushedAlarm, state: int) -> None:
+    def _end_waiting(self, recipient: _Recipient, alarm: PushedAlarm, state: int) -> None:
         if self._alarms.get(alarm.tag) is alarm:  # otherwise it was replaced during the request
             recipient.waiting -= 1
             self._set_state(alarm, recipient.phone.place, state)
@@ -258,7 +264,7 @@ class PushOutbox(Destination):
 
     # Delivery
 
-    def _wake(self, recipient: _Recipient) -> None:
+    def _start_sending(self, recipient: _Recipient) -> None:
         if recipient.waiting and recipient.task is None:
             recipient.task = self._tasks.create_task(self._drain(recipient))
 
@@ -269,18 +275,18 @@ class PushOutbox(Destination):
         while recipient.waiting or self.audience.is_revoked(recipient.phone.owner):
             if recipient.burst >= BURST:
                 await asyncio.sleep(max(0, recipient.burst_ends_s - time.monotonic()))
-            async with recipient.host.retries if recipient.failing_s else recipient.host.attempts:
+            async with recipient.host.retries if recipient.failing_since_s else recipient.host.first_attempts:
                 await self._turn.wait()
                 delay_s = await self._attempt(recipient, policy)
             await asyncio.sleep(delay_s)
-        recipient.task = recipient.failing_s = None
+        recipient.task = recipient.failing_since_s = None
 
     async def _attempt(self, recipient: _Recipient, policy: FailurePolicy) -> float:
         """Send a phone's next message, and return the delay before the following attempt."""
         phone, alarms = recipient.phone, []
         for alarm in self._waiting_for(recipient):
             if not self.audience.may_see(phone.owner, alarm.start):
-                self._finish(recipient, alarm, NOT_CHOSEN)
+                self._end_waiting(recipient, alarm, NOT_CHOSEN)
                 self._progress.skipped += 1
                 continue
             alarms.append(alarm)
@@ -295,7 +301,7 @@ class PushOutbox(Destination):
             return 0.0
         except DeliveryError as error:
             now_s = time.monotonic()
-            recipient.failing_s = recipient.failing_s or now_s
+            recipient.failing_since_s = recipient.failing_since_s or now_s
             decision = policy.failed(error.failure, 1, now_s, error.retry_after_s)
             if not decision.is_dead_letter:
                 self._progress.record_failure(f"sink {PUSH_SINK}", error)
@@ -303,20 +309,21 @@ class PushOutbox(Destination):
             if alarms:  # resending a dead letter would notify all phones again, so the loss is only counted
                 start = alarms[0].start
                 self._record_loss(f"a phone has missed {start.condition} ({start.key}): {error}", len(alarms))
-            if now_s - recipient.failing_s >= GIVE_UP_S and recipient.host.accepted_s > recipient.failing_s:
+            works_for_others = recipient.host.accepted_s > recipient.failing_since_s
+            if now_s - recipient.failing_since_s >= GIVE_UP_S and works_for_others:
                 self._progress.dropped += max(0, recipient.waiting - len(alarms))
-                self.delete(phone.address.endpoint)  # the service works for others, so this subscription is broken
+                self.delete(phone.address.endpoint)  # its push subscription is broken
                 return 0.0
         else:
             policy.accepted(1)
-            recipient.host.accepted_s, recipient.failing_s = time.monotonic(), None
+            recipient.host.accepted_s, recipient.failing_since_s = time.monotonic(), None
             if recipient.host.accepted_s >= recipient.burst_ends_s:
                 recipient.burst, recipient.burst_ends_s = 0, recipient.host.accepted_s + BURST_S
             recipient.burst += 1
             self._progress.delivered += 1
             self._progress.last_success = time.time()
         for alarm in alarms:
-            self._finish(recipient, alarm, SENT)
+            self._end_waiting(recipient, alarm, SENT)
         if not alarms and self.audience.is_revoked(phone.owner):  # the owner may have logged in during the request
             self.delete(phone.address.endpoint)
         return 0.0

@@ -51,14 +51,15 @@ class PushRunner:
         self._site, self._config, self._settings = site, site.config, settings
         self._about = about
         self._users = users
-        self._progress, self._reading = Progress(), Progress()  # of the messages, and of the session's results
+        self._progress = Progress()  # counts the messages to the phones
+        self._consumer_progress = Progress()  # counts the results read from the session
         self._last_healthy_s = time.monotonic()
-        self._held = 0  # the number of alarms that mutes are holding back
+        self._muted_count = 0  # the number of alarms that mutes are holding back
         self._record_failure = partial(self._progress.record_failure, f"sink {PUSH_SINK}")
 
     def report(self) -> dict[str, Any]:
         """Return the row for `kittiwake sink list`, the metrics and the health verdict."""
-        row, reading = msgspec.structs.asdict(self._progress), self._reading
+        row, reading = msgspec.structs.asdict(self._progress), self._consumer_progress
         if self.outbox is None:
             row |= {"state": "failed", "stalled_s": time.monotonic() - self._last_healthy_s}
         else:
@@ -68,7 +69,7 @@ class PushRunner:
         row |= {name: row[name] + getattr(reading, name) for name in ("dropped", "dead_letters", "skipped")}
         if last_loss := max(row["last_loss"] or 0, reading.last_loss or 0):
             row |= {"last_loss": last_loss, "last_loss_s": max(0.0, time.time() - last_loss)}
-        return row | {"held": self._held, "lag_s": reading.lag_s, "error": row["error"] or reading.error}
+        return row | {"held": self._muted_count, "lag_s": reading.lag_s, "error": row["error"] or reading.error}
 
     async def run(self) -> None:
         """Send alarms until cancelled."""
@@ -119,7 +120,7 @@ class PushRunner:
                 muting = MutingDestination(PUSH_CLIENT_ID, outbox, source, self._record_failure, ignores_mutes=False)
                 await muting.load()
                 await outbox.load()
-                consumer = Consumer(f"sink {PUSH_SINK}", client, muting, self._reading)
+                consumer = Consumer(f"sink {PUSH_SINK}", client, muting, self._consumer_progress)
                 tasks.create_task(consumer.run())
                 catch_up = partial(consumer.catch_up, subscription, lambda: False)
                 tasks.create_task(muting.keep_releasing(consumer, catch_up))
@@ -127,7 +128,7 @@ class PushRunner:
                 self.outbox = outbox
                 while True:
                     consumer.refresh()
-                    self._held = len(muting.held)
+                    self._muted_count = len(muting.held)
                     with contextlib.suppress(KittiwakeError):  # the coordinator is being replaced
                         await (await source.admin())._report_push(self.report())
                     await asyncio.sleep(TICK_S)

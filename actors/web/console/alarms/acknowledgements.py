@@ -7,14 +7,14 @@ import time
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from actors.web.console.alarms.records import FRESH_S, Place, RecordStore
+from actors.web.console.alarms.records import FRESH_S, RecordId, RecordStore
 from actors.web.console.sharing import SharedAnswers
 from actors.web.portal.alarm_log import Activation, AlarmResult, Occurrence
 from cluster.conditions.definition import UNRESTRICTED
 from cluster.helpers.turns import in_turns
 
 WHAT: Final = "acknowledged"
-SETTLED_S = 60.0
+KEPT_S_MIN = 60.0
 """A younger record is never deleted, because the list of active alarms may not have its alarm yet."""
 DELETED_MAX: Final = 100
 """How many more records one request may delete than it adds."""
@@ -31,7 +31,7 @@ class Acknowledgement(NamedTuple):
     """None in the records of releases up to 0.16, which are found by `activation`."""
 
 
-Records = dict[Activation | Occurrence, dict[Place, Acknowledgement]]
+Records = dict[Activation | Occurrence, dict[RecordId, Acknowledgement]]
 
 
 def visible(records: Records, start: AlarmResult, scope: str) -> Acknowledgement | None:
@@ -39,10 +39,10 @@ def visible(records: Records, start: AlarmResult, scope: str) -> Acknowledgement
 
     Several tenants can receive one alarm, such as a public one, and must not learn of each other.
     """
-    known = records.get(start.occurrence, {}) | records.get(start.activation, {})
-    if not known:
+    of_alarm = records.get(start.occurrence, {}) | records.get(start.activation, {})
+    if not of_alarm:
         return None
-    seen = (one for one in known.values() if scope == UNRESTRICTED or one.scope in (scope, UNRESTRICTED))
+    seen = (one for one in of_alarm.values() if scope == UNRESTRICTED or one.scope in (scope, UNRESTRICTED))
     return min(seen, key=lambda one: one.at_s, default=None)
 
 
@@ -76,7 +76,8 @@ class Acknowledgements:
             async for start in in_turns(known or ()):
                 unused.pop(start.occurrence, None)
                 unused.pop(start.activation, None)
-            old = [place for some in unused.values() for place, one in some.items() if now_s - one.at_s >= SETTLED_S]
+            orphans = (pair for of_alarm in unused.values() for pair in of_alarm.items())
+            old = [record_id for record_id, one in orphans if now_s - one.at_s >= KEPT_S_MIN]
             try:
                 await self._store.write(WHAT, new, old[: len(new) + DELETED_MAX])
             finally:
@@ -85,6 +86,6 @@ class Acknowledgements:
 
     async def _load(self) -> Records:
         records: Records = {}
-        async for place, one in in_turns((await self._store.load(WHAT, Acknowledgement)).items()):
-            records.setdefault(one.occurrence or one.activation, {})[place] = one
+        async for record_id, one in in_turns((await self._store.load(WHAT, Acknowledgement)).items()):
+            records.setdefault(one.occurrence or one.activation, {})[record_id] = one
         return records

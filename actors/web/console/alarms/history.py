@@ -53,24 +53,20 @@ class RecordedAlarm(NamedTuple):
     ended_s: float | None = None  # None while the alarm is active
     note: str = ""
 
-    @property
-    def store_key(self) -> tuple[object, ...]:
-        return self.first[:5]  # the fields that identify a result
-
 
 class AlarmLedger:
     """Pairs results into records, without I/O. The caller stores and clears `changes`."""
 
     def __init__(self, stored: Iterable[RecordedAlarm], capacity: int) -> None:
         self._capacity = capacity
-        self.changes: dict[object, RecordedAlarm | None] = {}  # by `store_key`; None deletes a record
+        self.changes: dict[object, RecordedAlarm | None] = {}  # by `first.identity`; None deletes a record
         self._active: dict[tuple[str, str, str], RecordedAlarm] = {}  # by (condition, key, kind), oldest first
         self._ended: defaultdict[str, deque[RecordedAlarm]] = defaultdict(deque)  # by condition, oldest first
         self._ended_count = 0
         self._stored_upto: dict[tuple[str, str, str], tuple[float, int]] = {}  # each alarm's `latest` at loading
         for one in sorted(stored, key=lambda one: (one.latest, one.ended_s is None)):
             self._stored_upto[one.first.alarm] = one.latest
-            self._keep(one)
+            self._keep_within_capacity(one)
 
     def alarms(self) -> list[RecordedAlarm]:
         return list(chain(self._active.values(), *self._ended.values()))
@@ -79,11 +75,12 @@ class AlarmLedger:
         """Record a result, which has this position in the durable session."""
         what, attributes, latest = result.what, result.attributes(), (result.accepted_s, result.sequence)
         result = result._replace(key=result.key[:KEY_CHARACTERS])
+        # A notice such as `retired` is neither a start nor an end. Its `state` names the start that it cancels.
         kind = STARTS.get(what) or ENDS.get(what) or STARTS.get(attributes.get("state", ""), "")
         alarm = result.condition, result.key, kind
         active = self._active.get(alarm)
         if may_repeat and latest <= self._stored_upto.get(alarm, (0, 0)):
-            return
+            return  # it was stored, but not acknowledged, before this ledger was loaded
         if what in STARTS and active is not None and active.first.occurrence == result.occurrence:
             return  # an edit of the condition has kept the alarm
         new = RecordedAlarm(_shortened(result), len(result.payload) <= PAYLOAD_BYTES, latest)
@@ -91,27 +88,28 @@ class AlarmLedger:
             self._active.pop(alarm, None)
             note = "" if what in ENDS else "the device was retired" if what == "retired" else "its end is unknown"
             # Pages are requested by this time, so alarms that end together must differ by a few microseconds.
-            ended_s, note = result.at_s + position % 10_000 / 1e6, str(attributes.get(NOTE_ATTRIBUTE, note))
-            self._change((active or new)._replace(latest=latest, ended_s=ended_s, note=note[:KEY_CHARACTERS]))
+            ended_s = result.at_s + position % 10_000 / 1e6
+            note = str(attributes.get(NOTE_ATTRIBUTE, note))
+            self._record_change((active or new)._replace(latest=latest, ended_s=ended_s, note=note[:KEY_CHARACTERS]))
         if what in STARTS:
-            self._change(new)
+            self._record_change(new)
 
-    def _change(self, record: RecordedAlarm) -> None:
-        self.changes[record.store_key] = record
-        self._keep(record)
+    def _record_change(self, record: RecordedAlarm) -> None:
+        self.changes[record.first.identity] = record
+        self._keep_within_capacity(record)
 
-    def _keep(self, record: RecordedAlarm) -> None:
+    def _keep_within_capacity(self, record: RecordedAlarm) -> None:
         if record.ended_s is None:
             self._active[record.first.alarm] = record
             if len(self._active) > self._capacity:
-                self.changes[self._active.pop(next(iter(self._active))).store_key] = None
+                self.changes[self._active.pop(next(iter(self._active))).first.identity] = None
             return
         self._ended[record.first.condition].append(record)
         self._ended_count += 1
         if self._ended_count > self._capacity:
             largest = max(self._ended.values(), key=len)  # a flapping condition must not erase the others' history
             oldest = largest.popleft()
-            self.changes[oldest.store_key] = None
+            self.changes[oldest.first.identity] = None
             self._ended_count -= 1
             if not largest:
                 del self._ended[oldest.first.condition]
@@ -125,9 +123,10 @@ class AlarmHistory:
         self._watch = watch
         self._store = store
         self._ledger: AlarmLedger | None = None
-        # Shared rules may retain a quarter of the limits. The active and the ended alarms each get a quarter of that,
-        # and an alarm takes two publications if it is acknowledged.
-        self.capacity = min(ALARMS_MAX, config.valid.publications // 32, config.valid.bytes // 16 // ALARM_BYTES)
+        # The records are retained messages, and count as results of shared rules, which may use 1/4 of the limits.
+        # The active and the ended alarms each get 1/4 of that. With its acknowledgement, an alarm is two messages.
+        messages, size = config.valid.publications // 16, config.valid.bytes // 16
+        self.capacity = min(ALARMS_MAX, messages // 2, size // ALARM_BYTES)
         self.failure = ""
         """Why alarms are not being recorded, or ""."""
 
@@ -184,7 +183,7 @@ def _shortened(result: AlarmResult) -> AlarmResult:
         return result
     attributes, encode = result.attributes(), msgspec.msgpack.encode
     needed = reserved_names("").union(key_of(attributes))
-    ranked = sorted(attributes.items(), key=lambda one: (one[0] not in needed, len(encode(one[1]))))
-    sizes = accumulate(len(encode(one)) for one in ranked)
-    kept = dict(one for one, size in zip(ranked, sizes, strict=True) if size <= PAYLOAD_BYTES)
+    ranked = sorted(attributes, key=lambda name: (name not in needed, len(encode(attributes[name]))))
+    totals = accumulate(len(encode((name, attributes[name]))) for name in ranked)
+    kept = {name: attributes[name] for name, total in zip(ranked, totals, strict=True) if total <= PAYLOAD_BYTES}
     return result._replace(payload=encode(kept))

@@ -20,16 +20,16 @@ class MuteRights:
 
     def __init__(self, permission: Permission) -> None:
         self._permission = permission
-        common = permission.common_form()
+        common = permission.common_form()  # the part of the role's `receive` filter that is the same for all its users
         if common == permission.receive_form and _names_one_tenant(common):
-            common = ()
-        self._public = ResultGrants(common, "").form  # matches the results that all users of the role receive
+            common = ()  # the whole role is one tenant's, so none of its alarms is public
+        self._public_form = ResultGrants(common, "").form  # matches the results that all users of the role receive
 
     def targets(self, conditions: Iterable[Definition], device: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
         """Return the conditions that the user may mute for a device, each with the `device` of its mute."""
-        return {one.name: own for one in conditions if (own := self._narrowed(one, device)) is not None}
+        return {one.name: own for one in conditions if (own := self._confined_device(one, device)) is not None}
 
-    def _narrowed(self, condition: Definition, device: Mapping[str, Any]) -> dict[str, Any] | None:
+    def _confined_device(self, condition: Definition, device: Mapping[str, Any]) -> dict[str, Any] | None:
         """Return `device` with the values that confine a mute to the user's own alarms, or None if there are none."""
         permission, per = self._permission, per_attributes(condition)
         if not permission.acknowledges:
@@ -48,7 +48,7 @@ class MuteRights:
             key = {name: value for name, value in confined.items() if name in per}
             keyless = {NAME_ATTRIBUTE: condition.name, SCOPE_ATTRIBUTE: UNRESTRICTED}
             result, granted = keyless | key | {PER_ATTRIBUTE: per_text(*key)}, permission.results.form
-            is_public = normal_matches(self._public, result) or normal_matches(granted, keyless)
+            is_public = normal_matches(self._public_form, result) or normal_matches(granted, keyless)
             is_own = normal_matches(granted, result) and not is_public and confined.keys() <= per | {"key"}
             if is_own and _may_select(condition, key):  # a mute would reveal the name of a condition about others
                 return confined
@@ -62,7 +62,7 @@ def _may_select(condition: Definition, key: Mapping[str, Any]) -> bool:
 
 
 def _names_one_tenant(form: NormalForm) -> bool:
-    """Return whether a role without placeholders has no alternatives, of which any could be shared with others."""
+    """Return whether a filter is like `customer == "a"`. With `or` or `in`, any alternative could be a public one."""
     general = NAME_ATTRIBUTE, SCOPE_ATTRIBUTE
     tests = {tuple(one for one in atoms if getattr(one, "attribute", "") not in general) for atoms in form} - {()}
     return len(tests) == 1 and not any(isinstance(one, OneOf) and len(one.values) > 1 for one in tests.pop())

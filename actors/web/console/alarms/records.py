@@ -43,7 +43,7 @@ FIRST_INSTANCE: Final = 3 << 61
 publisher instance (`generation_of`). No condition reaches the version of these instances."""
 
 T = TypeVar("T")
-Place = tuple[int, int]
+RecordId = tuple[int, int]
 """The instance and the sequence number of a record's publication."""
 
 
@@ -62,7 +62,7 @@ class RecordStore:
         self._instance, self._sequence = FIRST_INSTANCE + secrets.randbits(61), 1
         self._key = b""
 
-    async def load(self, what: str, kind: type[T], timeout_s: float | None = None) -> dict[Place, T]:
+    async def load(self, what: str, kind: type[T], timeout_s: float | None = None) -> dict[RecordId, T]:
         name = f"{what}-{secrets.token_hex(4)}"
         try:
             async with asyncio.timeout(timeout_s or LOAD_S), internal_client(self._config, name) as client:
@@ -70,7 +70,7 @@ class RecordStore:
                 retained = await stream.caught_up()
         except TimeoutError as error:
             raise Unavailable("the cluster does not answer") from error
-        records: dict[Place, T] = {}
+        records: dict[RecordId, T] = {}
         async for one in in_turns(retained):
             # A forged publication need not even decode as a result.
             with contextlib.suppress(KeyError, TypeError, ValueError, OverflowError, msgspec.DecodeError):
@@ -79,7 +79,7 @@ class RecordStore:
                     records[one.instance, one.sequence] = msgspec.json.decode(record, type=kind)
         return records
 
-    async def write(self, what: str, changes: Mapping[Any, object], outdated: Sequence[Place] = ()) -> None:
+    async def write(self, what: str, changes: Mapping[Any, object], outdated: Sequence[RecordId] = ()) -> None:
         """Delete the outdated records, and replace those with the keys of `changes`. A value of None deletes one."""
         # All publishers share the replacing keys, so these must be impossible to guess.
         waiting = [(await self._signature(f"{what} {key!a}"), value) async for key, value in in_turns(changes.items())]

@@ -124,10 +124,8 @@ class _Unmuted(Body):
 
 
 class AlarmsScreen:
-    """Lists, acknowledges and mutes alarms, and manages the conditions that raise them."""
-
     def __init__(self, site: Site, watch: ClusterWatch, devices: DevicesScreen | None, shown: int = SHOWN) -> None:
-        self._shown = shown
+        self._rows_max = shown
         self._config = site.config
         self._watch = watch
         self._views = UserViews(lambda one: ConditionAlarms(replace(site, connect=one.connect), one.visitor, None))
@@ -136,14 +134,14 @@ class AlarmsScreen:
         store = RecordStore(site.config, site.writing_records)
         self._acknowledgements = Acknowledgements(store, watch.answers)
         self._history = history.AlarmHistory(site.config, watch, store)
-        self._trying: dict[Trial, str] = {}
+        self._trial_users: dict[Trial, str] = {}
         """The user of each running trial."""
         self._hinting = asyncio.Lock()
-        self._changes = 0
+        self._change_count = 0
         """Part of the keys of cached answers, so that a change outdates those of all users."""
         self.routes = {
-            "alarms": Route(self._shared(self._alarms), _Search, for_all=True),
-            "alarm-history": Route(self._shared(self._past), _Past, for_all=True),
+            "alarms": Route(self._cached(self._alarms), _Search, for_all=True),
+            "alarm-history": Route(self._cached(self._ended_alarms), _Past, for_all=True),
             "alarm-mute": Route(self._mute, _Muted, for_all=True, changes=True),
             "alarm-unmute": Route(self._unmute, _Unmuted, for_all=True, changes=True),
             "alarm-acknowledge": Route(self._acknowledge, _Acknowledged, for_all=True, changes=True),
@@ -176,9 +174,9 @@ class AlarmsScreen:
 
     # Alarms ------------------------------------------------------------------------------------------------------
 
-    def _shared(self, ask: Callable[[Caller, Any], Awaitable[T]]) -> Callable[[Caller, Any], Awaitable[T]]:
+    def _cached(self, ask: Callable[[Caller, Any], Awaitable[T]]) -> Callable[[Caller, Any], Awaitable[T]]:
         return lambda caller, body: self._watch.answers.get(
-            (repr(body), caller.scope, self._changes), lambda: ask(caller, body), ALARMS_FRESH_S
+            (repr(body), caller.scope, self._change_count), lambda: ask(caller, body), ALARMS_FRESH_S
         )
 
     async def _alarms(self, caller: Caller, body: _Search) -> Document:
@@ -186,7 +184,7 @@ class AlarmsScreen:
         state, starts = await self._views.of(caller).active()
         if state == "unavailable" and not starts:
             raise Unavailable("the cluster does not answer, so the alarms are unknown")
-        permission, device = caller.permission, await self._identity(caller, body.device)
+        permission, device = caller.permission, await self._device_selector(caller, body.device)
         note, scope = STATE_NOTES[state], scope_of(permission.receives)
         records: Records = {}
         try:
@@ -207,8 +205,8 @@ class AlarmsScreen:
             critical += severity == "critical"
             if _matches_search(one, body.search, device, definitions):
                 matching += 1
-                push = heapq.heappush if len(top) < self._shown else heapq.heappushpop
-                push(top, (is_new, SEVERITIES.index(severity), one.at_s, -matching, one))
+                push = heapq.heappush if len(top) < self._rows_max else heapq.heappushpop
+                push(top, (is_new, SEVERITIES.index(severity), one.at_s, -matching, one))  # -matching breaks ties
         listed, rights = [one for *_, one in sorted(top, reverse=True)], MuteRights(permission)
         rows = await self._rows(caller, listed, definitions, records)
         async for one, row in in_turns(zip(listed, rows, strict=True)):
@@ -216,11 +214,11 @@ class AlarmsScreen:
             row["severity"] = _severity(one, definitions)
             row["muted_until_s"] = muted_until(mutes, attributes, time.time())
             row["may_mute"] = bool(condition and rights.targets([condition], device_in(attributes)))
-        latest = (await self._devices.devices_of(caller, [device]))[0] if self._devices and device else None
-        last_values = latest[1] if latest else {}  # `latest` is the device's name and its last values
+        (known_device,) = await self._devices.devices_of(caller, [device]) if self._devices and device else [None]
+        last_values = known_device.values if known_device else {}
         if body.device:
-            mutes = [one for one in mutes if latest and _has_values(last_values, one.device)]
-        readable = (one for one in definitions.values() if rule_text(one, permission))
+            mutes = [one for one in mutes if known_device and _has_values(last_values, one.device)]
+        readable = (one for one in definitions.values() if known_device and rule_text(one, permission))
         return {
             "active": active,
             "unacknowledged": unacknowledged,
@@ -231,12 +229,12 @@ class AlarmsScreen:
             "may_acknowledge": permission.acknowledges,
             "may_mute": device is not None and bool(rights.targets(definitions.values(), device)),
             "mutes": [_shown_mute(one) for one in mutes if _is_own(one, caller)],
-            "thresholds": [each for one in readable for each in thresholds_of(one, last_values)] if latest else [],
+            "thresholds": [each for one in readable for each in thresholds_of(one, last_values)],
         }
 
-    async def _past(self, caller: Caller, body: _Past) -> Document:
+    async def _ended_alarms(self, caller: Caller, body: _Past) -> Document:
         """List the alarms that have ended, newest first, as far as the user could have received them."""
-        permission, device = caller.permission, await self._identity(caller, body.device)
+        permission, device = caller.permission, await self._device_selector(caller, body.device)
         try:
             permission.check_past(0)
             form = permission.joined(tree_of_text(results_filter()), WIDEST_LIMITS)
@@ -253,11 +251,12 @@ class AlarmsScreen:
         oldest_s, before_s = time.time() - permission.past_us / 1e6, body.before_s or math.inf
         page: list[history.RecordedAlarm] = []
         async for ended_s, one in in_turns(sorted(ended, key=lambda pair: -pair[0])):
-            is_in_period = ended_s < before_s and one.latest[0] >= oldest_s
+            accepted_s, _ = one.latest
+            is_in_period = ended_s < before_s and accepted_s >= oldest_s
             is_wanted = is_in_period and _matches_search(one.first, body.search, device, {})
             if is_wanted and (permission.unrestricted_receive or is_permitted(one)):
                 page.append(one)
-                if len(page) > self._shown:
+                if len(page) > self._rows_max:
                     break
         rows = await self._rows(caller, [one.first for one in page], definitions, records)
         rows = [row | {"ended_s": one.ended_s, "note": one.note} for one, row in zip(page, rows, strict=True)]
@@ -266,7 +265,7 @@ class AlarmsScreen:
             note = "The newest alarms are missing, because they cannot be recorded. The broker's log has the reason."
         elif len(ended) >= (capacity := self._history.capacity) and permission.unrestricted_receive:
             note = f"The history keeps {capacity:,} alarms, so the busiest conditions lack their oldest."
-        return {"alarms": rows[: self._shown], "more": len(rows) > self._shown, "note": note}
+        return {"alarms": rows[: self._rows_max], "more": len(rows) > self._rows_max, "note": note}
 
     async def _rows(
         self, caller: Caller, starts: list[AlarmResult], definitions: dict[str, Definition], records: Records
@@ -288,18 +287,18 @@ class AlarmsScreen:
                 "severity": _severity(start, {}),
                 "rule": rule_text(condition, caller.permission),
                 "key": start.key[:KEY_CHARACTERS],
-                "device": device and device[0],
-                "silent": start.alarm[2] == "silent",
+                "device": device and device.name,
+                "silent": start.kind == "silent",
                 "since_s": start.since_s if start.what != "left" else None,
                 "values": values_of(attributes, condition, omitted) if has_values else (),
-                "current": values_of(device[1], condition, omitted) if device and has_values else None,
+                "current": values_of(device.values, condition, omitted) if device and has_values else None,
                 "acknowledged": ack and {"by": ack.by, "at_s": ack.at_s, "note": ack.note},
             }
             rows.append(row)
         return rows
 
-    async def _identity(self, caller: Caller, name: str) -> dict[str, Any] | None:
-        """Return the attribute values that identify a device: {} without a name, and None for an unknown name."""
+    async def _device_selector(self, caller: Caller, name: str) -> dict[str, Any] | None:
+        """Return the values that select a device's alarms. {} (no name) selects all, and None (unknown name) none."""
         return await self._devices.identity(caller, name) if name and self._devices else {}
 
     async def _acknowledge(self, caller: Caller, body: _Acknowledged) -> Document:
@@ -330,11 +329,11 @@ class AlarmsScreen:
     # Mutes -------------------------------------------------------------------------------------------------------
 
     async def _mutes(self) -> list[Mute]:
-        return await self._watch.answers.get(("mutes", self._changes), self._watch.admin().mutes, ALARMS_FRESH_S)
+        return await self._watch.answers.get(("mutes", self._change_count), self._watch.admin().mutes, ALARMS_FRESH_S)
 
     async def _mute(self, caller: Caller, body: _Muted) -> Document:
         _check_right(caller)
-        permission, name, device = caller.permission, body.condition, await self._identity(caller, body.device)
+        permission, name, device = caller.permission, body.condition, await self._device_selector(caller, body.device)
         if body.activation is not None:
             start = next((one for one in await self._active(caller) if one.activation == body.activation), None)
             if start is None:
@@ -379,10 +378,10 @@ class AlarmsScreen:
                 if one["kind"] != "shared"
             }
 
-        return await self._watch.answers.get(("definitions", self._changes), load, ALARMS_FRESH_S)
+        return await self._watch.answers.get(("definitions", self._change_count), load, ALARMS_FRESH_S)
 
     async def _conditions(self, caller: Caller, _: Body) -> Document:
-        key, permission = ("conditions", caller.scope, self._changes), caller.permission
+        key, permission = ("conditions", caller.scope, self._change_count), caller.permission
         found = await self._watch.answers.get(key, lambda: self._list_conditions(caller), CONDITIONS_FRESH_S)
         mutable = MuteRights(permission).targets((await self._definitions()).values(), {})
         rows = [{name: one[name] for name in LISTED} for one in found if one["kind"] != "shared"]
@@ -406,18 +405,21 @@ class AlarmsScreen:
         """Validate a draft, and return the warnings about it, its sinks, and its entry for the configuration file."""
         definition = msgspec.structs.replace(self._definition(draft), severity=draft.severity or "", place=draft.place)
         check_place(definition)
-        optional = ("of", list(definition.of)), ("severity", definition.severity)
-        options = {name: value for name, value in optional if value}
+        optional = {"of": list(definition.of), "severity": definition.severity}
+        options = {name: value for name, value in optional.items() if value}
         options |= {"place": definition.place} if definition.is_placed else {}
         entry = options | {"filter": definition.text} if options else definition.text
         section = {"conditions": {definition.name: entry}}
         text = yaml.safe_dump(section, allow_unicode=True, sort_keys=False, width=math.inf)
         async with self._hinting:  # the hints of a large rule take over 100 ms, too long for the event loop
             hints = await asyncio.to_thread(subscription_hints, draft.text)
+        return {"hints": hints, "yaml": text} | await self._receiving_sinks(caller, definition)
+
+    async def _receiving_sinks(self, caller: Caller, definition: Definition) -> Document:
         try:
             status = await self._watch.status()
         except KittiwakeError:  # a draft can be checked while the cluster is down
-            return {"hints": hints, "yaml": text, "sinks": [], "has_sink": None}
+            return {"sinks": [], "has_sink": None}
         rows = {name: row for name, row in status.get("sinks", {}).items() if row["state"] != "disabled"}
         sinks, filters = [], {name: row["filter"] for name, row in rows.items() if "filter" in row}
         for name, is_certain in sinks_of(definition, filters).items():
@@ -429,23 +431,23 @@ class AlarmsScreen:
                 sinks.append({"name": name, "kind": row["kind"], "state": row["state"], "certain": is_certain})
         is_unknown = not sinks and len(filters) < len(rows)
         has_sink = None if is_unknown else bool(sinks)  # a sink reports its filter once it has started
-        return {"hints": hints, "yaml": text, "sinks": sinks if caller.is_operator else [], "has_sink": has_sink}
+        return {"sinks": sinks if caller.is_operator else [], "has_sink": has_sink}
 
     async def _try(self, caller: Caller, draft: _Tried) -> Document:
         permission = caller.permission
         permission.check_past(0)
         trial = Trial(self._definition(draft), min(draft.period_s, permission.past_us / 1e6))
-        has_own_trial = not caller.is_operator and permission.user in self._trying.values()
-        if has_own_trial or len(self._trying) >= TRIALS_MAX + caller.is_operator:
+        has_own_trial = not caller.is_operator and permission.user in self._trial_users.values()
+        if has_own_trial or len(self._trial_users) >= TRIALS_MAX + caller.is_operator:
             raise Unavailable("other trials are running; try again in a few seconds")
-        self._trying[trial] = permission.user
+        self._trial_users[trial] = permission.user
         try:
             return await trial.run(caller.connect())
         finally:
-            del self._trying[trial]
+            del self._trial_users[trial]
 
     async def _progress(self, caller: Caller, _: Body) -> Document:
-        own = [trial for trial, user in self._trying.items() if user == caller.permission.user]
+        own = [trial for trial, user in self._trial_users.items() if user == caller.permission.user]
         return own[-1].progress() if own else {"share": 0}
 
     async def _save(self, caller: Caller, draft: _Saved) -> Document:
@@ -476,7 +478,7 @@ class AlarmsScreen:
             async with _time_limit("; the change may still take effect"):
                 yield
         finally:
-            self._changes += 1
+            self._change_count += 1
 
 
 @contextlib.asynccontextmanager

@@ -39,8 +39,6 @@ KEY_CHARACTERS: Final = 200
 
 
 class Trial:
-    """Tries a condition on the last `period_s` seconds."""
-
     def __init__(self, definition: Definition, period_s: float) -> None:
         self._text = subscription_text(replace(definition, past=""))
         filter, rule = read_subscription(self._text, WIDEST_LIMITS)
@@ -48,19 +46,19 @@ class Trial:
             raise FilterError("only rules with `when` or `silent` raise alarms, so there is nothing to draw")
         # The broker reports skipped readings only periodically, which a short trial does not wait for.
         needed = [part.name for part in (rule.per.parts if rule.per else ()) if isinstance(part, AttributeKey)]
-        self._needed = [name_text(name) for name in (*needed, rule.at) if name is not None]
-        self._usable = " and exists ".join((f"({filter})", *self._needed))
+        self._needed_names = [name_text(name) for name in (*needed, rule.at) if name is not None]
+        self._usable_filter = " and exists ".join((f"({filter})", *self._needed_names))
         self._period_s = period_s
         self._notes: dict[str, str] = {}
         self._began_s = time.monotonic()
         self._oldest_s = 0.0
         """The time of the period's oldest usable reading, or 0 if it is unknown."""
-        self._shown = _Run(0)
+        self._best_run = _Run(0)
         """The longest run that has finished, or else the first one."""
 
     def progress(self) -> Document:
         """Return how near the trial is to its end, which is the whole period or its time limit."""
-        covered = self._shown.period_s / self._period_s if self._shown.is_complete and self._period_s else 0
+        covered = self._best_run.period_s / self._period_s if self._best_run.is_complete and self._period_s else 0
         return {"share": min(max(covered, (time.monotonic() - self._began_s) / WORK_S), 1)}
 
     async def run(self, client: Client) -> Document:
@@ -69,8 +67,8 @@ class Trial:
         async with client:
             with suppress(TimeoutError):
                 async with asyncio.timeout(WORK_S):
-                    limit = await self._extend(client)
-        run = self._shown
+                    limit = await self._run_growing_periods(client)
+        run = self._best_run
         if limit:
             self._notes["stop"] = f"A trial is stopped after {limit}, so this one covers only a part of the period."
         busiest = heapq.nlargest(KEYS_SHOWN, run.spans.items(), key=lambda item: len(item[1]))
@@ -88,18 +86,18 @@ class Trial:
             "notes": [*self._notes.values(), *run.notes.values()],
         }
 
-    async def _extend(self, client: Client) -> str:
+    async def _run_growing_periods(self, client: Client) -> str:
         """Run the rule on ever longer periods. Return the limit that prevents the whole period, or ""."""
-        stored_s, period_s = await self._stored_s(client), FIRST_PERIOD_S
+        stored_s, period_s = await self._find_oldest_age_s(client), FIRST_PERIOD_S
         former, former_cost_s = _Run(0), 0.0
         while True:
             run, began_s = _Run(self._period_s if period_s >= stored_s else period_s), time.monotonic()
-            if not self._shown.is_complete:
-                self._shown = run
-            await self._read(client, run)
+            if not self._best_run.is_complete:
+                self._best_run = run
+            await self._collect_alarms(client, run)
             if not run.is_complete:
                 return f"{ALARMS_MAX:,} alarms"
-            self._shown, now_s = run, time.monotonic()
+            self._best_run, now_s = run, time.monotonic()
             if period_s >= stored_s:
                 return ""
             # Older data are assumed to resemble the part that this run has added. The average would overrate a burst.
@@ -112,23 +110,23 @@ class Trial:
             # Even a run that is unlikely to fit is tried, because older data may be sparser, and a failure is harmless.
             period_s *= min(max(growth, GROWTH_MIN), GROWTH_MAX)
 
-    async def _stored_s(self, client: Client) -> float:
+    async def _find_oldest_age_s(self, client: Client) -> float:
         """Return the age of the period's oldest usable reading, or the whole period if the search takes too long."""
         with suppress(TimeoutError):
             async with (
                 asyncio.timeout(WORK_S / 3),
-                await self._subscribe(client, self._usable, self._period_s) as readings,
+                await self._subscribe(client, self._usable_filter, self._period_s) as readings,
             ):
                 if oldest := await readings.take(1):
                     self._oldest_s = oldest[0].time
                     return min(time.time() - self._oldest_s, self._period_s)
                 # A misspelt attribute must not look like a quiet week.
-                having = "".join(f" and has {name}" for name in self._needed)
+                having = "".join(f" and has {name}" for name in self._needed_names)
                 self._notes["empty"] = f"No reading of this period matches the filter{having}. Check the names."
                 return 0
         return self._period_s
 
-    async def _read(self, client: Client, run: _Run) -> None:
+    async def _collect_alarms(self, client: Client, run: _Run) -> None:
         """Collect the rule's results, up to ALARMS_MAX alarms."""
         async with await self._subscribe(client, self._text, run.period_s) as results:
             while notifications := await results.take():

@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, tzinfo
-from typing import Final
+from typing import Final, NamedTuple
 
 from actors.web.console.devices.index import NAME_CHARACTERS, VALUES_MAX
 from actors.web.history.follower import VALUE_MAX
@@ -54,12 +54,20 @@ def is_drawable(value: Value) -> bool:
     return isinstance(value, str) or (value is not None and abs(value) <= VALUE_MAX)
 
 
-def usefulness(name: str, value: Value, names: Container[str], config: Config) -> tuple[bool, bool, bool, str]:
-    """Return a sort key: measurements, then states, then identifiers, clocks, diagnostics and a preset's duplicates."""
+class DisplayRank(NamedTuple):
+    """Sorts a device's attributes: numbers first, then booleans, texts, and minor ones."""
+
+    is_minor: bool  # an identifier, clock, position or diagnostic, or a duplicate such as `object.temp` beside `temp`
+    is_text: bool
+    is_boolean: bool
+    name: str
+
+
+def display_rank(name: str, value: Value, names: Container[str], config: Config) -> DisplayRank:
     place = config.web.readings.latitude, config.web.readings.longitude
     is_minor = name in CLOCKS or name in place or name.partition(".")[2] in names or bool(_MINOR.search(name))
-    is_minor |= value is None or (type(value) is int and abs(value) >= 10**9)
-    return is_minor, isinstance(value, str), isinstance(value, bool), name
+    is_minor |= value is None or (type(value) is int and abs(value) >= 10**9)  # probably a Unix time or an id
+    return DisplayRank(is_minor, isinstance(value, str), isinstance(value, bool), name)
 
 
 @dataclass(slots=True)
@@ -91,7 +99,7 @@ class DeviceChart:
 
     def __init__(self, config: Config, permitted: NormalForm, device: str) -> None:
         self._config, self._permitted, self._device = config, permitted, device
-        self._read: dict[int, range] = {}  # the offsets that have been read, by slot
+        self._read_offsets: dict[int, range] = {}  # the offsets that have been read, by slot
         self._step_ms = 1
         self._series: defaultdict[str, _Points] = defaultdict(dict)
         self._states: defaultdict[str, set[str]] = defaultdict(set)
@@ -125,7 +133,7 @@ class DeviceChart:
             first = max(segments[0].first, output.slots()[slot].first)
             stop = min(max(one.last for one in segments) + 1, ends[slot].next)
             step = scanning.step_rows(output, slot, first, stop)
-            read = self._read.get(slot, range(0))
+            read = self._read_offsets.get(slot, range(0))
             if read.stop <= first:
                 read = range(stop, stop)
             # Extend the range that has been read: first forwards over new rows, and then backwards over older ones.
@@ -139,7 +147,7 @@ class DeviceChart:
                     for attributes, accepted_s in scanning.timed_attributes(rows):
                         if accepted_s >= since_s:
                             self._add(attributes, accepted_s, *period)
-                read = self._read[slot] = range(min(read.start, offsets.start), max(read.stop, offsets.stop))
+                read = self._read_offsets[slot] = range(min(read.start, offsets.start), max(read.stop, offsets.stop))
                 if time.monotonic() > deadline_s:
                     return False
         return True
@@ -185,7 +193,10 @@ class DeviceChart:
                 continue
             state, amount = (self._state(name, value), 0) if isinstance(value, bool | str) else (None, value)
             point = _Point(1, amount, amount, amount, accepted_s, time_s, is_misdated)
-            _put(self._series[name], (round(1000 * time_s) // self._step_ms, state), point)
+            _merge_into(self._series[name], (round(1000 * time_s) // self._step_ms, state), point)
+        self._widen_steps_to_fit()
+
+    def _widen_steps_to_fit(self) -> None:
         while sizes := list(map(len, self._series.values())):
             if max(sizes) <= POINTS_MAX and sum(sizes) <= ALL_POINTS_MAX:
                 break
@@ -193,7 +204,7 @@ class DeviceChart:
             for name, points in self._series.items():
                 wider = self._series[name] = {}
                 for (number, state), point in points.items():
-                    _put(wider, (number // 2, state), point)
+                    _merge_into(wider, (number // 2, state), point)
 
     def _state(self, name: str, value: bool | str) -> str:
         state, known = (label_of(value) or "")[:NAME_CHARACTERS], self._states[name]
@@ -202,7 +213,7 @@ class DeviceChart:
         return state if state in known else OTHER
 
 
-def _put(points: _Points, key: tuple[int, str | None], point: _Point) -> None:
+def _merge_into(points: _Points, key: tuple[int, str | None], point: _Point) -> None:
     if points.setdefault(key, point) is not point:
         points[key].merge(point)
 

@@ -89,9 +89,9 @@ class Directory:
         self.groupings: Groupings = {}
         self._config, self._writer = config, writer
         self._path = _path_of(config, FORMAT, permission.receives, config.device_keys)
-        self._former_path = _path_of(config, 1, permission.receives, config.web.readings.station)  # in format 1
+        self._format_1_path = _path_of(config, 1, permission.receives, config.web.readings.station)
         self._retired = retired
-        self._applied: set[str] = set()
+        self._final_retirements: set[str] = set()
         """The retirements that were applied after the index had all earlier readings."""
         self._updating: asyncio.Task[None] | None = None
         self._updated_s = self._wait_until_s = -math.inf
@@ -99,7 +99,6 @@ class Directory:
         """One query and one scan for a chart run at a time, so that a customer's requests cannot crowd out others'."""
 
     def start_update(self) -> None:
-        """Start an update if one is due."""
         self.used_s = time.monotonic()
         idle_s = self.used_s - self._updated_s
         if self._updating is None or (self._updating.done() and idle_s >= FRESH_S):
@@ -141,16 +140,16 @@ class Directory:
         with contextlib.suppress(KittiwakeError, TimeoutError):  # the list must work while the coordinator does not
             async with asyncio.timeout(RETIRED_TIMEOUT_S):
                 retired = await self._retired()
-            if new := [one for one in retired if repr(one) not in self._applied]:
+            if new := [one for one in retired if repr(one) not in self._final_retirements]:
                 deleted = await self.write(lambda index: index.retire(new))
                 self.version += deleted
-            self._applied = {repr(one) for one in retired if one.at_s < clock_s}
+            self._final_retirements = {repr(one) for one in retired if one.at_s < clock_s}
 
     async def _update(self) -> None:
         try:
             has_more = True
             while has_more:
-                self.clock_s, has_added, has_more = await self.write(self._step)
+                self.clock_s, has_added, has_more = await self.write(self._index_next_rows)
                 self.version += has_added
                 self.is_filling, self.failure = has_more, ""
             await self.apply_retirements()
@@ -160,14 +159,14 @@ class Directory:
             self.failure = str(error)
         self._updated_s = time.monotonic()
 
-    def _step(self, index: DeviceIndex) -> tuple[float, bool, bool]:
+    def _index_next_rows(self, index: DeviceIndex) -> tuple[float, bool, bool]:
         """Index the next rows of each exit point's log. Return the new clock, and whether any were added or remain."""
         config, oldest_s = self._config, kept_since_s(self._config)
         lag_s = config.output.commit_age_s
         clock_s, has_more, positions = time.time() - 2 * lag_s, False, index.positions()
-        if not positions and self._former_path.exists() and not any(index.devices(1)):  # a new index inherits
-            with contextlib.suppress(sqlite3.DatabaseError), transaction(self._former_path) as former:
-                index.add(_real_devices(former, config))
+        if not positions and self._format_1_path.exists() and not any(index.devices(1)):  # a new index inherits
+            with contextlib.suppress(sqlite3.DatabaseError), transaction(self._format_1_path) as former:
+                index.add(_sightings_from_format_1(former, config))
                 index.add_gateways(former.gateways().items())
         if (output := open_output(config, lag_s / 2)) is None:
             return clock_s, False, False
@@ -192,8 +191,9 @@ class Directory:
         return clock_s, has_added, has_more
 
 
-def _real_devices(former: DeviceIndex, config: Config) -> Iterator[Sighting]:
+def _sightings_from_format_1(former: DeviceIndex, config: Config) -> Iterator[Sighting]:
     """Yield the devices of an index of format 1, whose readings may have expired. It listed side topics too."""
+    # A side topic carries a device's other messages, such as its availability. It is no device of its own.
     reader = topic_reader(config)
     for device in former.devices():
         side = reader.meaning(device.topic).side if device.topic else None
@@ -205,6 +205,6 @@ def _real_devices(former: DeviceIndex, config: Config) -> Iterator[Sighting]:
         values = {name: value for name, (value, _) in device.values.items()}
         name = (device_name(values, config.device_keys) or device.name)[:NAME_CHARACTERS]
         seen_s = max(earlier) if is_side else device.seen_s
-        for at_s in {min(at_s, seen_s) for _, at_s in device.values.values()}:
+        for at_s in {min(at_s, seen_s) for _, at_s in device.values.values()}:  # one sighting for each arrival time
             then = {name: value for name, (value, own_s) in device.values.items() if min(own_s, seen_s) == at_s}
             yield Sighting(name, device.publisher, at_s, then, None, device.beats)

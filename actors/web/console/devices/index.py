@@ -54,7 +54,8 @@ _ORDERS: Final = {
     "name": "place",
 }
 
-# `seen` and `due` are `Device.seen_s` and `due_s`, `words` is the text to search, and `place` is the name's sort key.
+# A device's `record` is its encoded `Device`. For queries, `seen` and `due` repeat its `seen_s` and `silent_from_s`,
+# `words` is the text to search, and `place` is the name's sort key. A topic's name is stored with a final slash.
 _SCHEMA: Final = """
 pragma journal_mode = wal;
 pragma synchronous = normal;
@@ -64,6 +65,7 @@ create table if not exists gateway (name text primary key, seen real);
 create table if not exists upto (slot int primary key, next int, accepted_us int);
 """
 _SEEN_AGAIN: Final = "on conflict do update set seen = max(seen, excluded.seen)"
+# In these two conditions, the named parameters are the fields of a `Search`.
 _MATCH: Final = "device.seen > max(:since, 0) and instr(words, :search) and (not :silent or due < :clock)"
 # "0" follows "/", so the range holds the topics below a level.
 _BELOW: Final = (
@@ -108,13 +110,13 @@ class Device(msgspec.Struct, array_like=True):
         return self.offline_s >= self.seen_s and self.offline_s > self.online_s
 
     @property
-    def latest(self) -> dict[str, Value]:
-        """The last value of each attribute, and the publisher."""
+    def known_values(self) -> dict[str, Value]:
+        """The last value of each attribute, from whichever reading had it, and the publisher."""
         return {name: value for name, (value, _) in self.values.items()} | {PUBLISHER: self.publisher}
 
     @property
-    def last(self) -> dict[str, Value]:
-        """The attributes of the last publication."""
+    def last_reading(self) -> dict[str, Value]:
+        """Only the attributes of the newest reading."""
         return {name: self.values[name][0] for name in self.names if name in self.values}
 
     @property
@@ -124,15 +126,15 @@ class Device(msgspec.Struct, array_like=True):
         return BEAT_S * gaps[-2 if len(gaps) > 2 else -1] if gaps else None
 
     @property
-    def due_s(self) -> float:
+    def silent_from_s(self) -> float:
         """When the device becomes silent. The map draws a hollow marker after as many intervals."""
         return 0 if self.is_offline else self.seen_s + max(2 * (self.interval_s or HOUR_S), OLD_S_MIN)
 
-    def take(self, row: Sighting) -> bool:
+    def add(self, row: Sighting) -> bool:
         """Add a sighting, and return whether it is a reading."""
         about = about_of({CONTENT: row.content}) if row.content else None
         if about is None or about.kind not in AVAILABILITY:
-            self._take_reading(row)
+            self._add_reading(row)
             for name, value in about.names.items() if about else ():
                 self.values.setdefault(name, (value, row.seen_s))
             return True
@@ -142,16 +144,21 @@ class Device(msgspec.Struct, array_like=True):
             self.offline_s = max(self.offline_s, row.seen_s)
         return False
 
-    def _take_reading(self, row: Sighting) -> None:
+    def _arrival_s(self, name: str) -> float:
+        _, arrived_s = self.values[name]
+        return arrived_s
+
+    def _add_reading(self, row: Sighting) -> None:
         self.beats = sorted({*self.beats, *row.beats})[-BEATS:]
         names, values, seen_s = _shown_names(tuple(row.attributes)), self.values, row.seen_s
         for name in names:
-            if seen_s >= self.seen_s or name not in values or values[name][1] <= seen_s:
+            if seen_s >= self.seen_s or name not in values or self._arrival_s(name) <= seen_s:
                 value = row.attributes[name]
                 is_long = type(value) is str and len(value) > NAME_CHARACTERS
                 values[name] = f"{value:.{NAME_CHARACTERS}}…" if is_long else value, seen_s
         if len(self.values) > VALUES_MAX:
-            self.values = dict(sorted(self.values.items(), key=lambda entry: -entry[1][1])[:VALUES_MAX])
+            newest_first = sorted(values, key=self._arrival_s, reverse=True)
+            self.values = {name: values[name] for name in newest_first[:VALUES_MAX]}
             self.has_more_values = True
         if row.seen_s >= self.seen_s:
             # A long content continues in other attributes.
@@ -176,6 +183,13 @@ class Search(NamedTuple):
     """A level of the topic tree with a slash at its end, or "" for the root."""
 
 
+class TopicLevel(NamedTuple):
+    name: str
+    total: int  # the number of devices that publish at or below it
+    silent: int  # how many of those are silent
+    seen_s: float
+
+
 _DIGITS: Final = re.compile(r"[0-9]+")
 _creating = threading.Lock()
 """SQLite does not wait for its own lock while it switches a new file to write-ahead logging."""
@@ -186,7 +200,7 @@ def _row_of(device: Device, is_new: bool) -> tuple[object, ...]:
     words = f"{device.name}\n{device.topic}\n{device.publisher}".casefold()
     # With each number's length before it, truck-3 sorts before truck-29. An update keeps the stored key.
     sort_key = _DIGITS.sub(lambda digits: f"{len(digits[0]):03}{digits[0]}", device.name) if is_new else ""
-    return device.name, device.seen_s, device.due_s, words, sort_key, _encode(device)
+    return device.name, device.seen_s, device.silent_from_s, words, sort_key, _encode(device)
 
 
 @lru_cache(maxsize=64)  # a fleet has few kinds of reading
@@ -217,8 +231,6 @@ def transaction(path: Path, *, writes: bool = False) -> Iterator[DeviceIndex]:
 
 
 class DeviceIndex:
-    """Queries and updates on an open index."""
-
     def __init__(self, database: sqlite3.Connection) -> None:
         self._execute, self._execute_many = database.execute, database.executemany
 
@@ -241,7 +253,8 @@ class DeviceIndex:
         for sighting in sightings:
             if sighting.device not in devices:
                 devices[sighting.device] = Device(sighting.device)
-            if devices[sighting.device].take(sighting) and (topic := _topic_of(sighting)):
+            is_reading = devices[sighting.device].add(sighting)
+            if is_reading and (topic := _topic_of(sighting)):
                 topics.append((f"{topic}/", sighting.device, sighting.seen_s))
             if _is_forwarded(sighting):
                 gateways.append((sighting.publisher, sighting.seen_s))
@@ -278,7 +291,7 @@ class DeviceIndex:
         """Group all devices' names by their last values of some attributes. As in a rule, 17 is not "17"."""
         groups: dict[Values, list[str]] = {}
         for device in self.devices():
-            groups.setdefault(tuple(map(device.latest.get, attributes)), []).append(device.name)
+            groups.setdefault(tuple(map(device.known_values.get, attributes)), []).append(device.name)
         return groups
 
     def retire(self, retired: Sequence[RetiredDevice]) -> int:
@@ -294,17 +307,18 @@ class DeviceIndex:
 
     def counts(self, search: Search) -> tuple[int, int]:
         """Return the number of devices that a search finds, and how many of them are silent."""
-        ((total, silent),) = self._found("count(*), total(due < :clock)", search)
+        ((total, silent),) = self._select_matching("count(*), total(due < :clock)", search)
         return total, int(silent)
 
     def page(self, search: Search, order: Order, number: int) -> list[Device]:
         rest = f"order by {_ORDERS[order]} limit {PAGE_ROWS} offset {number * PAGE_ROWS}"
-        return [one for (name,) in self._found("name", search, rest) if (one := self.device(name))]
+        return [one for (name,) in self._select_matching("name", search, rest) if (one := self.device(name))]
 
-    def levels(self, search: Search) -> list[tuple[str, int, int, float, int]]:
-        """Return the levels directly below a topic that have the devices found, those with silent devices first.
+    def levels(self, search: Search) -> tuple[list[TopicLevel], int]:
+        """Return a page of the levels directly below `search.topic`, and the number of further ones.
 
-        Each has its name, its numbers of devices and of silent ones, its last use, and the number of all levels.
+        Below `farm/`, the topic `farm/barn2/door/` has the `rest` `barn2/door/` and the `level` `barn2`. Levels with
+        silent devices come first, and `barn2` comes before `barn10`.
         """
         below = _BELOW if search.topic else "topic.seen > :since"
         statement = f"""
@@ -314,9 +328,11 @@ class DeviceIndex:
                 from topic join device on device.name = device where {below} and {_MATCH})
             where rest != '' group by level
             order by silent = 0, rtrim(level, '0123456789'), length(level), level limit {PAGE_ROWS}"""
-        return self._execute(statement, search._asdict()).fetchall()
+        rows = self._execute(statement, search._asdict()).fetchall()
+        level_count = max((count for *_, count in rows), default=0)  # `count(*) over ()` ignores the limit
+        return [TopicLevel(*columns) for *columns, _ in rows], level_count - len(rows)
 
-    def _found(self, columns: str, search: Search, rest: str = "") -> list[Any]:
+    def _select_matching(self, columns: str, search: Search, rest: str = "") -> list[Any]:
         below = f"and name in (select device from topic where {_BELOW})" if search.topic else ""
         return self._execute(f"select {columns} from device where {_MATCH} {below} {rest}", search._asdict()).fetchall()
 

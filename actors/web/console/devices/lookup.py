@@ -30,7 +30,8 @@ class DeviceLookup:
         if names not in self._groupings:
             began_s, found = time.thread_time(), self._index.by_values(names)
             self._groupings[names] = time.monotonic() + REUSED_TIMES * (time.thread_time() - began_s), found
-        return self._groupings[names][1]
+        _, groups = self._groupings[names]
+        return groups
 
     def name_of(self, key: Mapping[str, Value]) -> str | None:
         """Return the name of the only device that can have these attribute values."""
@@ -39,15 +40,15 @@ class DeviceLookup:
         found = self._by_values(tuple(key)).get(tuple(key.values()), []) if key else []
         return found[0] if len(found) == 1 else None
 
-    def own_key(self, device: Device, attributes: Iterable[str]) -> Identity | None:
+    def unique_key(self, device: Device, attributes: Iterable[str]) -> Identity | None:
         """Return those of the attributes that a device has, with their values, unless another device shares them."""
-        latest = device.latest
-        key = {name: value for name in attributes if (value := latest.get(name)) is not None}
+        known_values = device.known_values
+        key = {name: value for name in attributes if (value := known_values.get(name)) is not None}
         return key if self.name_of(key) == device.name else None
 
     def identity(self, device: Device) -> Identity | None:
         """Return the values that name a device, with a further one if they would also select other devices."""
         named = [self._keys] if self._keys[-1] in device.values else []
         further = (*FALLBACKS, "edge.publisher", PUBLISHER)
-        choices = named + [(*self._keys, one) for one in further if one in device.latest]
-        return next(filter(None, (self.own_key(device, one) for one in choices)), None)
+        choices = named + [(*self._keys, one) for one in further if one in device.known_values]
+        return next(filter(None, (self.unique_key(device, one) for one in choices)), None)

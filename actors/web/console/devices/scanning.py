@@ -1,6 +1,11 @@
 """Selects rows of the matched output by permission and by device. All calls block, and the module imports pyarrow.
 
 Python sees only each device's newest rows, so the cost of a step depends little on how often the devices report.
+
+Each of ATTRIBUTE_COLUMNS holds the attributes of one type, as a flat list of entries with each row's bounds. The rows
+{a: 1, b: 2}, {} and {a: 3} have the names [a, b, a] and the bounds [0, 2, 2, 3], so `row_of_entry` is [0, 0, 2].
+
+A message that is no plain reading, such as a will, has a *mark* (`About`) with its kind and its device's names.
 """
 
 from __future__ import annotations
@@ -79,13 +84,13 @@ def sightings_in(batches: list[pa.RecordBatch]) -> Iterator[Sighting]:
         return
     (rows,) = pa.Table.from_batches(batches).combine_chunks().to_batches()
     # Each kind counts as a device of its own here, so that a will neither hides a reading nor shortens the interval.
-    devices = _codes(rows["device"]) * (1 + len(AVAILABILITY)) + _codes(rows["kind"])
-    kept = [_last_of(devices, _codes(_texts(rows, "topic")))]
+    devices = _numbered(rows["device"]) * (1 + len(AVAILABILITY)) + _numbered(rows["kind"])
+    kept = [_last_of_each_pair(devices, _numbered(_texts(rows, "topic")))]
     for column in ATTRIBUTE_COLUMNS:  # each holds the attributes of one type
         bounds = rows[column].offsets.to_numpy()
         names = (rows[column].values if column == "nulls" else rows[column].keys)[bounds[0] : bounds[-1]]
         row_of_entry = np.repeat(np.arange(len(rows)), np.diff(bounds))
-        kept.append(row_of_entry[_last_of(devices[row_of_entry], _codes(names))])
+        kept.append(row_of_entry[_last_of_each_pair(devices[row_of_entry], _numbered(names))])
     kept_rows = np.unique(np.concatenate(kept))
 
     # A beat is a period of BEAT_S in which a device has published. Sort the distinct pairs of device and beat, packed
@@ -125,10 +130,10 @@ def with_devices(rows: pa.RecordBatch, keys: Sequence[str]) -> pa.RecordBatch:
         numbers = pa.array(map(station_name, numbers.dictionary.to_pylist()), pa.string()).take(numbers.indices)
         return pc.coalesce(texts, integers, numbers, marked(lambda about: about.names.get(name) or None))
 
-    *parts, names = map(part, keys)
+    *parts, names = map(part, keys)  # only the last key has fallbacks; the others are put before it, if present
     if names.null_count:
         device, topic = map(part, FALLBACKS)
-        path = pc.replace_substring_regex(topic, SPARKPLUG_TYPE, r"\1")
+        path = pc.replace_substring_regex(topic, SPARKPLUG_TYPE, r"\1")  # differs only for a Sparkplug topic
         names = pc.coalesce(names, pc.if_else(pc.equal(path, topic), None, path), device, topic)
     for one in reversed(parts):
         names = pc.coalesce(pc.binary_join_element_wise(one, names, ", "), one, names)
@@ -142,18 +147,18 @@ def _texts(rows: pa.RecordBatch, name: str) -> pa.Array:
     """Return each row's value of a text attribute, several times as fast as `pc.map_lookup`."""
     bounds = rows["strings"].offsets.to_numpy()  # where each row begins in the flat list of all rows' entries
     names, values = rows["strings"].values[bounds[0] : bounds[-1]].flatten()
-    entries, places = np.flatnonzero(pc.equal(names, name)), np.full(len(rows), -1)  # -1: the row lacks the attribute
-    places[np.searchsorted(bounds, entries + bounds[0], "right") - 1] = entries
-    return values.take(pa.array(places, mask=places < 0))
+    entries, indexes = np.flatnonzero(pc.equal(names, name)), np.full(len(rows), -1)  # -1: the row lacks the attribute
+    indexes[np.searchsorted(bounds, entries + bounds[0], "right") - 1] = entries
+    return values.take(pa.array(indexes, mask=indexes < 0))
 
 
-def _codes(texts: pa.Array) -> _Numbers:
+def _numbered(texts: pa.Array) -> _Numbers:
     """Number the distinct texts, and return each row's number."""
     codes: _Numbers = texts.dictionary_encode(null_encoding="encode").indices.to_numpy().astype(np.int64)
     return codes
 
 
-def _last_of(devices: _Numbers, codes: _Numbers) -> _Numbers:
+def _last_of_each_pair(devices: _Numbers, codes: _Numbers) -> _Numbers:
     """Return the index of the last occurrence of each distinct pair."""
-    places: _Numbers = len(codes) - 1 - np.unique((devices << 32 | codes)[::-1], return_index=True)[1]
-    return places
+    indexes: _Numbers = len(codes) - 1 - np.unique((devices << 32 | codes)[::-1], return_index=True)[1]
+    return indexes

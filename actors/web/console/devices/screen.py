@@ -9,14 +9,14 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
 from msgspec import Meta
 
 from actors.process.priority import give_way
 from actors.web.console.access import Caller, Forbidden, Unavailable
-from actors.web.console.devices.charts import DeviceChart, csv_of, is_drawable, not_charted, usefulness
+from actors.web.console.devices.charts import DeviceChart, csv_of, display_rank, is_drawable, not_charted
 from actors.web.console.devices.directory import WAIT_LIMIT_S, Directory, folder_of, kept_since_s
 from actors.web.console.devices.gateways import Gateways
 from actors.web.console.devices.index import PAGE_ROWS, ROWS_MAX, VALUES_MAX, Device, DeviceIndex, Order, Search
@@ -77,6 +77,18 @@ class _Chart(_One):
     """The start and end in Unix seconds, instead of `hours`."""
 
 
+class DeviceValues(NamedTuple):
+    name: str
+    values: dict[str, Value]
+
+
+class _ChartKey(NamedTuple):
+    directory: Directory
+    past_s: float
+    device: str
+    period_or_hours: object
+
+
 class DevicesScreen:
     def __init__(self, site: Site, watch: ClusterWatch) -> None:
         self.routes = {
@@ -96,11 +108,10 @@ class DevicesScreen:
         self._everything = Directory(site.config, EVERYTHING_ALLOWED, self._writer, self._retired)
         self._directories = {EVERYTHING_ALLOWED.receives: self._everything}
         self._gateways = Gateways(site.config, self._everything)
-        self._charts: dict[tuple[Directory, float, str, object], DeviceChart] = {}  # least recently used first
+        self._charts: dict[_ChartKey, DeviceChart] = {}  # least recently used first
         self._listeners: Counter[str] = Counter()
 
     async def run(self) -> None:
-        """Do the screen's background work until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._gateways.run())
@@ -124,7 +135,7 @@ class DevicesScreen:
         for receives, directory in list(self._directories.items()):
             if time.monotonic() - directory.used_s > IDLE_S and directory is not self._everything:
                 self._directories.pop(receives).close()
-        self._charts = {key: one for key, one in self._charts.items() if key[0] in self._directories.values()}
+        self._charts = {key: one for key, one in self._charts.items() if key.directory in self._directories.values()}
         with contextlib.suppress(OSError):  # the next update reports a fault of the folder
             for path in folder_of(self._config).glob(f"{'[0-9a-f]' * 16}.sqlite"):
                 if path.stat().st_mtime < kept_since_s(self._config):
@@ -149,7 +160,7 @@ class DevicesScreen:
             await directory.refresh()
         return directory
 
-    async def _shared(self, caller: Caller, key: object, query: Callable[[DeviceIndex, Search], Document]) -> Document:
+    async def _cached(self, caller: Caller, key: object, query: Callable[[DeviceIndex, Search], Document]) -> Document:
         """Run a query on the caller's index, and add the `note` that says in which way its answer is incomplete."""
         directory, past_s = await self._directory(caller), _past_s(caller)
         state = self._note(directory, caller)
@@ -196,11 +207,9 @@ class DevicesScreen:
         def query(index: DeviceIndex, search: Search) -> Document:
             return dict(zip(("total", "silent"), index.counts(search), strict=True))
 
-        return await self._shared(caller, "counts", query) | {"gateways": await self._gateway_rows(caller)}
+        return await self._cached(caller, "counts", query) | {"gateways": await self._gateway_rows(caller)}
 
-    async def devices_of(
-        self, caller: Caller, keys: Sequence[Mapping[str, Value]]
-    ) -> list[tuple[str, dict[str, Value]] | None]:
+    async def devices_of(self, caller: Caller, keys: Sequence[Mapping[str, Value]]) -> list[DeviceValues | None]:
         """Return the name and last values of the device behind each rule key, or None if the caller sees none."""
         since_s = time.time() - _past_s(caller)
 
@@ -208,10 +217,10 @@ class DevicesScreen:
             lookup = DeviceLookup(index, self._config.device_keys, directory.groupings)
             return [index.device(lookup.name_of(key) or "") for key in keys]
 
-        def describe(one: Device | None) -> tuple[str, dict[str, Value]] | None:
+        def describe(one: Device | None) -> DeviceValues | None:
             if one is None or one.seen_s <= since_s:
                 return None
-            return one.name, {name: value for name, (value, at_s) in one.values.items() if at_s > since_s}
+            return DeviceValues(one.name, {name: value for name, (value, at_s) in one.values.items() if at_s > since_s})
 
         with contextlib.suppress(KittiwakeError, OSError):  # the Devices screen shows the reason
             if any(keys) and self._config.output.path is not None:
@@ -239,7 +248,7 @@ class DevicesScreen:
             names = Counter(name for one in devices for name, (_, at_s) in one.values.items() if at_s > search.since)
             return {"names": sorted(name for name, _ in names.most_common(VALUES_MAX))}
 
-        return await self._shared(caller, "attributes", query) if _past_s(caller) else {"names": []}
+        return await self._cached(caller, "attributes", query) if _past_s(caller) else {"names": []}
 
     async def _retire(self, caller: Caller, asked: _One) -> Document:
         """Delete a device's row and its state in all rules, also in conditions that know it by other attributes."""
@@ -257,8 +266,8 @@ class DevicesScreen:
                 for name, rule in rules.items()
                 if rule and rule.per
             }
-            others = {name: lookup.own_key(device, per) for name, per in key_names.items() if identity.keys() - per}
-            return others | {"": identity}  # the row goes last, so that a failed request can be repeated
+            others = {name: lookup.unique_key(device, per) for name, per in key_names.items() if identity.keys() - per}
+            return others | {"": identity}  # "" is all rules and the row: last, so a failed request can be repeated
 
         keys = await directory.read(find)
         affected = sum([await admin.retire(key, condition=name) for name, key in keys.items() if key])
@@ -271,46 +280,46 @@ class DevicesScreen:
 
         def query(index: DeviceIndex, everything: Search) -> Document:
             search = everything._replace(search=words, silent=bool(asked.state), topic=asked.topic)
-            found, levels = index.counts(search)[0], index.levels(search)
+            found, _ = index.counts(search)
+            levels, more_levels = index.levels(search)
             pages = -(-found // PAGE_ROWS)
             page = max(min(asked.page, pages - 1), 0)
             return {
                 "found": found,
                 "page": page,
                 "pages": pages,
-                "devices": [self._row(one, search, VALUES_LISTED) for one in index.page(search, asked.order, page)],
-                "levels": [dict(zip(("name", "total", "silent", "seen_s"), one, strict=False)) for one in levels],
-                # Each row ends with the number of all levels.
-                "more_levels": levels[0][-1] - len(levels) if levels else 0,
+                "devices": [self._row(one, search, is_brief=True) for one in index.page(search, asked.order, page)],
+                "levels": [level._asdict() for level in levels],
+                "more_levels": more_levels,
             }
 
-        summary, listed = await asyncio.gather(self.summary(caller), self._shared(caller, repr(asked), query))
+        summary, listed = await asyncio.gather(self.summary(caller), self._cached(caller, repr(asked), query))
         gateways = summary["gateways"]
-        found = [one for one in gateways if words in one["name"].casefold()]
+        matching = [one for one in gateways if words in one["name"].casefold()]
         used = {one["gateway"] for one in listed["devices"]}
         return (summary | listed) | {
-            "gateways": found[:PAGE_ROWS],
-            "more_gateways": len(found[PAGE_ROWS:]),
+            "gateways": matching[:PAGE_ROWS],
+            "more_gateways": len(matching[PAGE_ROWS:]),
             "cut_off": [one["name"] for one in gateways if one["connected"] is False and one["name"] in used],
             "station": ", ".join(self._config.device_keys),
         }
 
-    def _row(self, device: Device, search: Search, most: int | None = None) -> Document:
-        """Describe a device with its last values, useful ones first. `most` leaves out those that only identify it."""
+    def _row(self, device: Device, search: Search, *, is_brief: bool = False) -> Document:
+        """Describe a device with its last values, useful ones first. A brief row has a few, none `not_charted`."""
         skipped = self._not_charted
         shown = [
-            (name in skipped, usefulness(name, value, device.values, self._config), name, value, seen_s)
+            (name in skipped, display_rank(name, value, device.values, self._config), name, value, seen_s)
             for name, (value, seen_s) in device.values.items()
-            if seen_s > search.since and not (most and name in skipped)
+            if seen_s > search.since and not (is_brief and name in skipped)
         ]
         values = [
             {"name": name, "text": _text(value), "seen_s": seen_s, "charted": not is_skipped and is_drawable(value)}
-            for is_skipped, _, name, value, seen_s in sorted(shown)[:most]
+            for is_skipped, _, name, value, seen_s in sorted(shown)[: VALUES_LISTED if is_brief else None]
         ]
         return {
             "name": device.name,
             "seen_s": device.seen_s,
-            "silent": device.due_s < search.clock,
+            "silent": device.silent_from_s < search.clock,
             "gateway": device.publisher if device.is_forwarded else None,
             "offline_s": device.offline_s if device.is_offline else None,
             "values": values,
@@ -319,13 +328,14 @@ class DevicesScreen:
     async def _device(self, caller: Caller, asked: _One) -> Document:
         def query(index: DeviceIndex, search: Search) -> Document:
             device = _visible(index, asked.device, search.since)
+            attributes = device.last_reading
             return self._row(device, search) | {
                 "interval_s": device.interval_s,
                 "has_more_values": device.has_more_values,
-                "message": _message(device.publisher, device.seen_s, device.last, device.payload, device.payload_bytes),
+                "message": _message(device.publisher, device.seen_s, attributes, device.payload, device.payload_bytes),
             }
 
-        document = await self._shared(caller, repr(asked), query)
+        document = await self._cached(caller, repr(asked), query)
         cut = [one["name"] for one in await self._gateway_rows(caller) if one["connected"] is False]
         problems = []
         if caller.is_operator and (topic := document["message"]["topic"]):
@@ -344,7 +354,7 @@ class DevicesScreen:
         if asked.period and asked.period[0] >= asked.period[1]:
             raise RejectedError("the chart's period must end after it starts")
         directory, past_s = await self._directory(caller), _past_s(caller)
-        key = directory, past_s, asked.device, asked.period or asked.hours
+        key = _ChartKey(directory, past_s, asked.device, asked.period or asked.hours)
 
         async def ask() -> Document:
             since_s = time.time() - past_s
@@ -357,8 +367,8 @@ class DevicesScreen:
             chart = self._charts.pop(key, None) or DeviceChart(self._config, directory.permitted, asked.device)
             self._charts[key] = chart
             if len(self._charts) > CHARTS_MAX:  # the permission with the most charts has to read one again
-                ((most, _),) = Counter(one[0] for one in self._charts).most_common(1)
-                del self._charts[next(one for one in self._charts if one[0] is most)]
+                ((busiest, _),) = Counter(one.directory for one in self._charts).most_common(1)
+                del self._charts[next(one for one in self._charts if one.directory is busiest)]
 
             def scan() -> Document:
                 is_complete = chart.advance(since_s, device.seen_s, ends, period)
@@ -371,7 +381,8 @@ class DevicesScreen:
 
     def _first_lines(self, device: Device, names: list[str]) -> list[str]:
         """Choose the attributes that a chart opens on. Text and minor attributes are a last resort."""
-        useful = [one for one in names if not any(usefulness(one, device.values[one][0], names, self._config)[:2])]
+        ranks = (display_rank(name, device.values[name][0], names, self._config) for name in names)
+        useful = [rank.name for rank in ranks if not (rank.is_minor or rank.is_text)]
         return useful[:LINES_AT_FIRST] or names[:1]
 
     async def _csv(self, caller: Caller, asked: _Chart) -> Document:
@@ -384,7 +395,7 @@ class DevicesScreen:
         directory, since_s = await self._directory(caller), time.time() - _past_s(caller)
         device = await directory.read(lambda index: _visible(index, asked.device, since_s))
         # Several devices may share a topic.
-        identity = {name: device.last.get(name) for name in ("topic", *self._config.device_keys, "device")}
+        identity = {name: device.last_reading.get(name) for name in ("topic", *self._config.device_keys, "device")}
         if not device.topic:
             raise RejectedError("this device publishes attributes without a topic, and has no payload")
         if self._listeners[caller.name] >= LISTENERS_PER_USER or self._listeners.total() >= LISTENERS_MAX:

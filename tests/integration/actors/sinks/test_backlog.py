@@ -137,7 +137,7 @@ async def test_an_output_that_fills_its_disk_is_drained_and_then_freed(tmp_path,
                 receiver.respond = lambda _: 200
                 await until(lambda: receiver.numbers[:41] == list(range(41)))  # beyond its queue
                 if freed_by == "age":
-                    monkeypatch.setattr(OutputWriter, "_time_s", lambda _: 1e10)
+                    monkeypatch.setattr(OutputWriter, "_retention_time_s", lambda _: 1e10)
                     await asyncio.gather(sent, publish(broker, numbered(1, v="x" * 8000)))
                     return
                 sent.cancel()

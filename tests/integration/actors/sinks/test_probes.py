@@ -55,7 +55,7 @@ async def test_all_keys_share_the_limit_of_refusals_and_the_proof_that_ends_it(t
         await publish(broker, numbered(36))
         await until(lambda: len(set(tried(receiver))) == 36 and len(receiver.requests) > 100)
         assert sink.progress.dead_letters == REFUSALS_MAX
-        sink.retry.now()  # as after a successful `sink test`
+        sink.retry.end_delays()  # as after a successful `sink test`
         await until(lambda: sink.progress.dead_letters == 36)
 
 

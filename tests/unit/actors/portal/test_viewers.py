@@ -114,7 +114,7 @@ def test_beyond_the_limit_of_pictures_new_areas_get_the_whole_city():
     for step in range(PICTURES_MAX + 50):
         portal.ask(viewer, ask(area=[0, step - 180, 1, step - 179]), 100 * step)
     assert len(portal.pictures) == PICTURES_MAX + 1
-    assert viewer.asked[1].query == MapQuery("no2")
+    assert viewer.asked.query == MapQuery("no2")
 
 
 def test_limits_of_viewers_and_of_queries():
