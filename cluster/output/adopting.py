@@ -27,7 +27,7 @@ from cluster.output.write_ahead import file_named
 
 def _write_ahead_files(local: ReadableDisk, slot: int) -> list[str]:
     folder = slot_folder(slot)
-    return [f"{folder}/{name}" for name in local.names(folder) if (parts := file_named(name)) and parts[0] == "wal"]
+    return [f"{folder}/{name}" for name in local.names(folder) if (parts := file_named(name)) and parts.kind == "wal"]
 
 
 def left_behind(local: ReadableDisk, slot: int) -> bool:
@@ -59,7 +59,7 @@ def adopt(disk: Disk, local: LocalDisk, run: str, active: Collection[int]) -> Ad
     for slot in slots_in(local):
         if slot in active or not left_behind(local, slot):
             continue
-        owner = local.owned(f"{slot_folder(slot)}/owner")
+        owner = local.try_lock(f"{slot_folder(slot)}/owner")
         if owner is None:
             continue
         with owner:
@@ -84,17 +84,17 @@ def seal_ended(disk: Disk, local: LocalDisk, wait_s: float = 0.0) -> Adopted:
 
     Waits up to `wait_s` for the cluster's last processes to exit. I/O errors are returned in `failed`, not raised.
     """
-    left = [slot for slot in slots_in(local) if left_behind(local, slot)]
-    if not left or disk.size(STORE_MARKER) >= 0:  # the store has imported these files
+    unsealed = [slot for slot in slots_in(local) if left_behind(local, slot)]
+    if not unsealed or disk.size(STORE_MARKER) >= 0:  # the store has imported these files
         return Adopted(0, {})
     try:
-        held = wait_for_lock(local, shared=False, wait_s=wait_s)
-        if held is None:
+        lock = wait_for_lock(local, shared=False, wait_s=wait_s)
+        if lock is None:
             return Adopted(0, {}, running=True)
-        with held:
+        with lock:
             return adopt(disk, local, "ended", ())
     except OSError as error:
-        return Adopted(0, dict.fromkeys(left, str(error)))
+        return Adopted(0, dict.fromkeys(unsealed, str(error)))
 
 
 def seal_ended_at(place: str) -> Adopted:
@@ -123,7 +123,7 @@ def compact(disk: Disk, local: LocalDisk, below_bytes: int, to_bytes: int, grace
     """
     done: dict[int, Compacted] = {}
     for slot in slots_in(disk):
-        owner = local.owned(f"{slot_folder(slot)}/owner")
+        owner = local.try_lock(f"{slot_folder(slot)}/owner")
         if owner is None:
             done[slot] = STILL_WRITTEN
             continue
@@ -139,18 +139,18 @@ def compact(disk: Disk, local: LocalDisk, below_bytes: int, to_bytes: int, grace
 def compact_slot(writer: SlotWriter, grace_s: float) -> Compacted:
     """Convert one log's write-ahead files to Parquet, merge its small segments, and close the writer."""
     try:
-        before = len(writer.log.manifest.segments)
+        segments_before = len(writer.log.manifest.segments)
         offset = writer.log.manifest.next
         writer.seal_all()
         while writer.tidying.step(time.time(), everything=True):
             pass
-        while writer.tidying.going:
+        while writer.tidying.pending_deletions:
             time.sleep(min(grace_s, 1.0))
             writer.tidying.step(time.time())
-        manifest, left = writer.log.manifest, writer.tidying.left
-        text = f"{manifest.next - offset} rows sealed, {before} segments are {len(manifest.segments)}"
-        for path, reason in left.items():
+        manifest, skipped = writer.log.manifest, writer.tidying.skipped
+        text = f"{manifest.next - offset} rows sealed, {segments_before} segments are {len(manifest.segments)}"
+        for path, reason in skipped.items():
             text += f"\n  {path} was not merged: {reason}"
-        return Compacted(text, failed=bool(left))
+        return Compacted(text, failed=bool(skipped))
     finally:
         writer.close()

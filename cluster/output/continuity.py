@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from cluster.output.disk import Disk, LocalDisk, ReadableDisk
 from cluster.output.errors import OutputError
-from cluster.output.extent import read_extent
+from cluster.output.extent import Extent, read_extent
 from cluster.output.manifest import FORMAT, read_newest, slot_folder, slots_in
 
 REMEDY = "put the latest manifest back or choose a new output.path; in a local folder, starting the broker rebuilds it"
@@ -74,25 +74,33 @@ def check_manifest(disk: Disk, local: ReadableDisk | None, slot: int) -> None:
     for path, segment in sorted(files.items()):
         if segment.slot != slot or path in manifest.segments:
             continue
-        replaced = starts.get(segment.first)  # the listed segment that a compaction would have merged into this one
-        is_lost_commit = segment.term > manifest.term or (replaced is not None and disk.size(replaced) < 0)
         if segment.term == manifest.term and segment.first >= manifest.next and local is not None:
             from cluster.output.write_ahead import read_wal  # slow to import
 
+            # The segment is past the manifest's end. After an interrupted seal, a write-ahead file still has its rows.
             wal_files = read_wal(local, slot, manifest.next)
-            # A power failure can cut a write-ahead file during its seal, but that leaves only one segment per day.
-            is_not_first = first_by_day.setdefault(path.partition("/")[0], segment.first) < segment.first
-            is_lost_commit = all(
-                file.first > segment.first or (is_not_first and file.next <= segment.first) for file in wal_files
+            # A power failure can cut that file short, but such a seal leaves only one segment per day.
+            is_first_of_day = first_by_day.setdefault(path.partition("/")[0], segment.first) >= segment.first
+            has_wal = any(
+                one.first <= segment.first and (is_first_of_day or segment.first < one.next) for one in wal_files
             )
-            if segment.term == extent.term and not is_lost_commit:
-                from pyarrow import BufferReader, parquet
-
-                with suppress(OSError, ValueError):  # a segment that is gone or unreadable has no rows to save
-                    rows = parquet.read_metadata(BufferReader(disk.read(path))).num_rows
-                    is_lost_commit = segment.first + rows > extent.appended
+            is_lost_commit = not has_wal or _exceeds_extent(disk, path, segment, extent)
+        else:
+            replaced = starts.get(segment.first)  # the listed segment that a compaction would have merged into this one
+            is_lost_commit = segment.term > manifest.term or (replaced is not None and disk.size(replaced) < 0)
         if is_lost_commit and read_newest(disk, slot) == manifest:  # otherwise a writer has committed meanwhile
             reason = f"the manifest is {state}, and segments such as {path} may have the only copy of their rows"
             raise OutputError(f"{reason}; {REMEDY}", file=folder)
     if extent.term > manifest.term or extent.sealed > manifest.next:
         raise OutputError(f"the manifest is {state}; {REMEDY}", file=folder)
+
+
+def _exceeds_extent(disk: Disk, path: str, segment: SegmentName, extent: Extent) -> bool:
+    """Return whether a segment has rows beyond those that its writer has recorded as appended."""
+    if segment.term == extent.term:
+        from pyarrow import BufferReader, parquet
+
+        with suppress(OSError, ValueError):  # a segment that is gone or unreadable has no rows to save
+            rows: int = parquet.read_metadata(BufferReader(disk.read(path))).num_rows
+            return segment.first + rows > extent.appended
+    return False

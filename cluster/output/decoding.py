@@ -26,13 +26,10 @@ from cluster.output.segments import STEP_ROWS, MemoryTaken
 BATCH_BYTES = 32 << 20
 """Target memory size of a decoded batch. A batch may be twice as large if row sizes vary."""
 UNCOUNTED_ROWS = 1024
-"""The number of rows to decode at once if a segment's decoded size is unknown.
-
-They take 64 MiB if each row has a 64 KiB string.
-"""
+"""The rows to decode at once if a segment's decoded size is unknown: 64 MiB if each has a 64 KiB string."""
 TABLE_BYTES = 1 << 30
 """Larger tables stay chunked, because one Arrow chunk holds at most 2 GiB of text."""
-_NAMES = [f"{column}.key_value.key" for column in ("numbers", "integers", "strings", "flags")]
+_ATTRIBUTE_NAME_COLUMNS = [f"{column}.key_value.key" for column in ("numbers", "integers", "strings", "flags")]
 
 
 def read_segment(
@@ -83,7 +80,7 @@ def scan_batches(
 ) -> Iterator[pa.RecordBatch]:
     """Like `read_batches`, but attribute names may stay dictionary-encoded, which is faster to decode and to search."""
     # Segments of unknown decoded size are read in small batches and joined, which needs plain names.
-    file = _opened(checked_bytes(disk, segment), segment, _NAMES if segment.step else None)
+    file = _opened(checked_bytes(disk, segment), segment, _ATTRIBUTE_NAME_COLUMNS if segment.step else None)
     return _in_range(file, segment, columns, rows_max, offsets)
 
 
@@ -91,7 +88,7 @@ def _in_range(
     file: pq.ParquetFile, segment: Segment, columns: list[str], rows_max: int, offsets: range
 ) -> Iterator[pa.RecordBatch]:
     needed = list(dict.fromkeys([*columns, "offset"]))
-    for group in _with_offsets(file, offsets):  # one at a time, because each has its own dictionaries
+    for group in _row_groups_with(file, offsets):  # one at a time, because each has its own dictionaries
         for batch in _decoded(file, segment, needed, [group], rows_max):
             ascending = int64s(pa.chunked_array([batch.column("offset")]))
             first, stop = np.searchsorted(ascending, (offsets.start, offsets.stop)).tolist()
@@ -113,7 +110,7 @@ def _batches(
         return
     groups = None
     if offsets is not None:
-        groups = _with_offsets(file, offsets)
+        groups = _row_groups_with(file, offsets)
         filter = (pc.field("offset") >= offsets.start) & (pc.field("offset") < offsets.stop) & filter
     elif filter is not None and file.num_row_groups > 1:
         import pyarrow.dataset as ds  # imported late, because it loads pandas, which takes a second
@@ -128,7 +125,7 @@ def _batches(
         yield from pa.Table.from_batches([batch]).filter(filter).select(columns).to_batches()
 
 
-def _with_offsets(file: pq.ParquetFile, offsets: range) -> list[int]:
+def _row_groups_with(file: pq.ParquetFile, offsets: range) -> list[int]:
     groups = []
     for group in range(file.num_row_groups):
         bounds = file.metadata.row_group(group).column(0).statistics  # column 0 is `offset`
@@ -141,7 +138,7 @@ def _decoded(
     file: pq.ParquetFile, segment: Segment, columns: list[str], groups: list[int] | None, rows_max: int
 ) -> Iterator[pa.RecordBatch]:
     """Decode these row groups (all if None) into batches limited by BATCH_BYTES and `rows_max`."""
-    is_measured = segment.step > 0
+    is_measured = segment.step > 0  # `step` is the largest decoded size of STEP_ROWS consecutive rows
     rows = max(BATCH_BYTES * min(STEP_ROWS, segment.rows) // segment.step, 1) if is_measured else UNCOUNTED_ROWS
     with _decoding(segment):
         batches = file.iter_batches(min(rows, rows_max), row_groups=groups, columns=columns, use_threads=False)
@@ -196,18 +193,10 @@ def checked_bytes(disk: Disk, segment: Segment) -> bytes:
     """Read a segment's file. Raises OutputError if its size or checksum differs from the manifest."""
     data = disk.read(segment.path)
     if len(data) != segment.bytes:
-        raise OutputError(
-            f"{len(data)} bytes, the manifest says {segment.bytes}",
-            file=segment.path,
-            expected=segment.bytes,
-            found=len(data),
-        )
+        reason = f"{len(data)} bytes, the manifest says {segment.bytes}"
+        raise OutputError(reason, file=segment.path, expected=segment.bytes, found=len(data))
     checksum = zlib.crc32(data)
     if checksum != segment.checksum:
-        raise OutputError(
-            f"its checksum is {checksum:08x}, the manifest says {segment.checksum:08x}",
-            file=segment.path,
-            expected=segment.checksum,
-            found=checksum,
-        )
+        reason = f"its checksum is {checksum:08x}, the manifest says {segment.checksum:08x}"
+        raise OutputError(reason, file=segment.path, expected=segment.checksum, found=checksum)
     return data

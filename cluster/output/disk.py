@@ -192,25 +192,25 @@ class LocalDisk:
         except FileNotFoundError:
             return -1
 
-    def owned(self, path: str, *, shared: bool = False) -> contextlib.ExitStack | None:
+    def try_lock(self, path: str, *, shared: bool = False) -> contextlib.ExitStack | None:
         """Try to take an exclusive or `shared` file lock without blocking.
 
         Returns a context that releases the lock when closed, or None if another process holds it.
         """
-        held = contextlib.ExitStack()
+        lock = contextlib.ExitStack()
         full = self.root / path
         full.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         descriptor = os.open(full, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        held.callback(os.close, descriptor)
+        lock.callback(os.close, descriptor)
         try:
             fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
         except BlockingIOError:
-            held.close()
+            lock.close()
             return None
         except OSError:
-            held.close()
+            lock.close()
             raise
-        return held
+        return lock
 
     @contextlib.contextmanager
     def locked(self, path: str) -> Iterator[None]:

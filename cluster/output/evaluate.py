@@ -55,17 +55,17 @@ class Kleene(NamedTuple):
 class _Attribute:
     """One attribute in a batch: for each type, the ascending row indexes and their values."""
 
-    floats: Rows
+    float_rows: Rows
     float_values: npt.NDArray[np.float64]
-    integers: Rows
+    integer_rows: Rows
     negative: Truth  # the integers' signs, kept apart because no numpy type spans -2**63 to 2**64 - 1
     low: npt.NDArray[np.uint64]  # the integers modulo 2**64
-    strings: Rows
+    string_rows: Rows
     string_codes: npt.NDArray[np.int64]  # indexes into `string_values`
     string_values: list[str]
-    flags: Rows
+    flag_rows: Rows
     flag_values: Truth
-    nulls: Rows
+    null_rows: Rows
     absent: Rows
 
 
@@ -77,7 +77,7 @@ class _Entries:
     """The index of each row's first entry, and that of the end, in the column's unsliced arrays."""
     codes: npt.NDArray[np.int32]  # the name of each entry, as a code
     names: dict[str, int]  # the code of each attribute name
-    begin: int  # added to an entry's index, this gives its index in `values`
+    values_offset: int  # added to an entry's index, this gives its index in `values`
     values: Any = None  # the unsliced Arrow array of a map's values; None for a list
 
     def of(self, name: str) -> npt.NDArray[np.int64]:
@@ -119,14 +119,14 @@ class _Batch:
             inner = self.result(tree.operand)
             return Kleene(~inner.true, inner.true)
         if isinstance(tree, GeoPredicate):
-            return self._place(tree)
-        return self._one(tree, self.attribute(tree.attribute))
+            return self._evaluate_geo(tree)
+        return self._evaluate_predicate(tree, self.attribute(tree.attribute))
 
     def _all_unknown(self) -> Kleene:
         count = self.batch.num_rows
         return Kleene(np.zeros(count, np.bool_), np.zeros(count, np.bool_))
 
-    def _one(self, predicate: Predicate, attribute: _Attribute) -> Kleene:
+    def _evaluate_predicate(self, predicate: Predicate, attribute: _Attribute) -> Kleene:
         assert not isinstance(predicate, GeoPredicate)
         name = predicate.attribute
         result = self._all_unknown()
@@ -136,18 +136,18 @@ class _Batch:
                 (result.true if outcome else result.false)[rows] = True
 
         put(attribute.absent, evaluate(predicate, {}))
-        put(attribute.nulls, evaluate(predicate, {name: None}))
+        put(attribute.null_rows, evaluate(predicate, {name: None}))
         for flag in (True, False):
-            put(attribute.flags[attribute.flag_values == flag], evaluate(predicate, {name: flag}))
+            put(attribute.flag_rows[attribute.flag_values == flag], evaluate(predicate, {name: flag}))
         outcomes = [evaluate(predicate, {name: text}) for text in attribute.string_values]
         for outcome in (True, False):
             has_outcome = np.array([one is outcome for one in outcomes], np.bool_)
             if has_outcome.any():
-                put(attribute.strings[has_outcome[attribute.string_codes]], outcome)
+                put(attribute.string_rows[has_outcome[attribute.string_codes]], outcome)
         if isinstance(predicate, Comparison | Range | Membership):
             for rows, holds in (
-                (attribute.floats, _floats_hold(predicate, attribute.float_values)),
-                (attribute.integers, _integers_hold(predicate, attribute.negative, attribute.low)),
+                (attribute.float_rows, _floats_hold(predicate, attribute.float_values)),
+                (attribute.integer_rows, _integers_hold(predicate, attribute.negative, attribute.low)),
             ):
                 if holds is not None:
                     result.true[rows] = holds
@@ -155,11 +155,11 @@ class _Batch:
         else:
             # Type tests and string predicates have the same result for every number.
             any_number = evaluate(predicate, {name: 0})
-            put(attribute.floats, any_number)
-            put(attribute.integers, any_number)
+            put(attribute.float_rows, any_number)
+            put(attribute.integer_rows, any_number)
         return result
 
-    def _place(self, predicate: GeoPredicate) -> Kleene:
+    def _evaluate_geo(self, predicate: GeoPredicate) -> Kleene:
         """Evaluate a box, circle or polygon once per distinct location. Non-numeric coordinates give unknown."""
         result = self._all_unknown()
         latitudes, longitudes = self._doubles(predicate.latitude), self._doubles(predicate.longitude)
@@ -175,39 +175,39 @@ class _Batch:
         """Return an attribute as doubles, with NaN for rows where it is not a number. Exact for valid coordinates."""
         attribute = self.attribute(name)
         doubles = np.full(self.batch.num_rows, np.nan)
-        doubles[attribute.floats] = attribute.float_values
+        doubles[attribute.float_rows] = attribute.float_values
         signed = attribute.low.view(np.int64).astype(np.float64)
-        doubles[attribute.integers] = np.where(attribute.negative, signed, attribute.low.astype(np.float64))
+        doubles[attribute.integer_rows] = np.where(attribute.negative, signed, attribute.low.astype(np.float64))
         return doubles
 
     def attribute(self, name: str) -> _Attribute:
         if name not in self.attributes:
-            self.attributes[name] = self._attribute(name)
+            self.attributes[name] = self._extract_attribute(name)
         return self.attributes[name]
 
-    def _attribute(self, name: str) -> _Attribute:
-        all_of = {column: self._entries(column) for column in COLUMNS}
-        at = {column: entries.of(name) for column, entries in all_of.items()}
-        numbers, integers, strings, flags = (all_of[column] for column in COLUMNS[:4])
-        taken = strings.values.take(pa.array(at["strings"] + strings.begin)).dictionary_encode()
-        pairs = halves(integers.values)[at["integers"] + integers.begin]
+    def _extract_attribute(self, name: str) -> _Attribute:
+        by_column = {column: self._entries(column) for column in COLUMNS}
+        at = {column: entries.of(name) for column, entries in by_column.items()}
+        numbers, integers, strings, flags = (by_column[column] for column in COLUMNS[:4])
+        texts = strings.values.take(pa.array(at["strings"] + strings.values_offset)).dictionary_encode()
+        pairs = halves(integers.values)[at["integers"] + integers.values_offset]
         present = np.zeros(self.batch.num_rows, np.bool_)
         rows = {}
-        for column, entries in all_of.items():
+        for column, entries in by_column.items():
             rows[column] = entries.rows[at[column]] if len(at[column]) else at[column]
             present[rows[column]] = True
         return _Attribute(
-            floats=rows["numbers"],
-            float_values=numbers.values.to_numpy(zero_copy_only=False)[at["numbers"] + numbers.begin],
-            integers=rows["integers"],
+            float_rows=rows["numbers"],
+            float_values=numbers.values.to_numpy(zero_copy_only=False)[at["numbers"] + numbers.values_offset],
+            integer_rows=rows["integers"],
             negative=pairs[:, 1] != 0,
             low=np.ascontiguousarray(pairs[:, 0]),
-            strings=rows["strings"],
-            string_codes=taken.indices.to_numpy(zero_copy_only=False).astype(np.int64),
-            string_values=taken.dictionary.to_pylist(),
-            flags=rows["flags"],
-            flag_values=flags.values.to_numpy(zero_copy_only=False)[at["flags"] + flags.begin],
-            nulls=rows["nulls"],
+            string_rows=rows["strings"],
+            string_codes=texts.indices.to_numpy(zero_copy_only=False).astype(np.int64),
+            string_values=texts.dictionary.to_pylist(),
+            flag_rows=rows["flags"],
+            flag_values=flags.values.to_numpy(zero_copy_only=False)[at["flags"] + flags.values_offset],
+            null_rows=rows["nulls"],
             absent=np.flatnonzero(~present),
         )
 
@@ -227,7 +227,7 @@ def _entries_of(column: Any) -> _Entries:
         begins=begins,
         codes=names.indices.to_numpy(zero_copy_only=False),
         names={name: code for code, name in enumerate(names.dictionary.to_pylist())},
-        begin=begin,
+        values_offset=begin,
         values=column.items if is_map else None,
     )
 
@@ -245,7 +245,7 @@ def _is_number(value: Scalar) -> bool:
     return type(value) is int or type(value) is float
 
 
-def _parts(predicate: Comparison | Range | Membership) -> list[tuple[str, int | float]] | None:
+def _numeric_comparisons(predicate: Comparison | Range | Membership) -> list[tuple[str, int | float]] | None:
     """Split a predicate into comparisons with numbers, as (operator, number). Return None if there are none."""
     if isinstance(predicate, Comparison):
         pairs: list[tuple[str, Scalar]] = [(predicate.operator, predicate.value)]
@@ -264,15 +264,12 @@ def _join(predicate: Comparison | Range | Membership, results: list[Truth]) -> T
 
 
 def _floats_hold(predicate: Comparison | Range | Membership, values: npt.NDArray[np.float64]) -> Truth | None:
-    """Evaluate a predicate on an array of floats. Return None if the predicate has no numeric operand.
-
-    Its result is then unknown for every number.
-    """
-    parts = _parts(predicate)
-    return None if parts is None else _join(predicate, [_float(values, *part) for part in parts])
+    """Evaluate a predicate on floats. Return None (unknown for every number) if it has no numeric operand."""
+    parts = _numeric_comparisons(predicate)
+    return None if parts is None else _join(predicate, [_compare_floats(values, *part) for part in parts])
 
 
-def _float(values: npt.NDArray[np.float64], operator: str, bound: int | float) -> Truth:
+def _compare_floats(values: npt.NDArray[np.float64], operator: str, bound: int | float) -> Truth:
     below, above = doubles_around(bound)
     if operator == "<":
         return values < above
@@ -300,11 +297,11 @@ def _integers_hold(
     predicate: Comparison | Range | Membership, negative: Truth, low: npt.NDArray[np.uint64]
 ) -> Truth | None:
     """Evaluate a predicate on integers. Returns None if the result is unknown for all numbers."""
-    parts = _parts(predicate)
-    return None if parts is None else _join(predicate, [_integer(negative, low, *part) for part in parts])
+    parts = _numeric_comparisons(predicate)
+    return None if parts is None else _join(predicate, [_compare_integers(negative, low, *part) for part in parts])
 
 
-def _integer(negative: Truth, low: npt.NDArray[np.uint64], operator: str, bound: int | float) -> Truth:
+def _compare_integers(negative: Truth, low: npt.NDArray[np.uint64], operator: str, bound: int | float) -> Truth:
     floor, ceiling = math.floor(bound), math.ceil(bound)
     if operator == "<":
         return _at_most(negative, low, ceiling - 1)

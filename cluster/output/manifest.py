@@ -65,10 +65,7 @@ class Segment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """A range of offsets that were lost because a write-ahead file is corrupt.
-
-    The range includes `last`. The corrupt file is kept at the path `file`.
-    """
+    """An inclusive range of offsets that were lost to a corrupt write-ahead file, which is kept at the path `file`."""
 
     first: int
     last: int
@@ -122,10 +119,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True, tag="change", tag_field=
 
 
 class _Versioned(msgspec.Struct):
-    """The format version in a manifest's first line.
-
-    It is decoded on its own, so that it can be read even if the format is too new.
-    """
+    """The format version in a manifest's first line, decoded on its own because the rest may be too new."""
 
     format: int = 1
 
@@ -231,10 +225,8 @@ class Manifest:
         self.lines += 1
 
 
-def read_on(manifest: Manifest, data: bytes, file: str, start: int = 0) -> int:
+def read_on(manifest: Manifest, data: bytes, file: str) -> int:
     """Apply the lines in `data` to the manifest, and return the size of any incomplete last line.
-
-    `start` is the position of `data` in the file.
 
     Raises:
         OutputError: A line fails its checksum because it is corrupt, or because lines are missing or reordered.
@@ -249,7 +241,7 @@ def read_on(manifest: Manifest, data: bytes, file: str, start: int = 0) -> int:
             if b"\0" in line and stop == len(data) - 1:
                 break  # after a power failure, the unwritten part of the last line reads as zeros
             raise OutputError(
-                f"line {manifest.lines + 1}, at byte {start + position}, is damaged or out of place: "
+                f"line {manifest.lines + 1}, at byte {position}, is damaged or out of place: "
                 f"its checksum is {checksum:08x}, it says {stated!r}",
                 file=file,
                 expected=checksum,
@@ -260,7 +252,7 @@ def read_on(manifest: Manifest, data: bytes, file: str, start: int = 0) -> int:
         manifest.apply(_decoder.decode(body))
         manifest.chain = checksum
         position = stop + 1
-        manifest.end = start + position
+        manifest.end = position
     return len(data) - position
 
 

@@ -5,6 +5,9 @@ epochs. The logs are therefore merged by epoch, and within an epoch by release t
 subscriber received them. Within a log, the segments of two days can overlap, so they are merged by offset.
 
 A request states where to continue, so any reader can serve it. Continuing an earlier scan only saves time.
+
+The last row of each decoded batch is merged even if it does not match, as a *progress row* with a null payload. It
+advances the offsets, so that a read in which nothing matches still ends after a bounded amount of work.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ SCAN_ROWS = 32_768
 BATCH_ROWS, BATCHES = 512, 8
 """Maximum rows per batch, and maximum batches or decoding steps per read."""
 
-_KEPT = ["offset", "slot", "epoch", "publisher", "instance", "sequence", "time_accepted", "time_released"]
+_SCALARS = ["offset", "slot", "epoch", "publisher", "instance", "sequence", "time_accepted", "time_released"]
 _Keys = np.ndarray[Any, Any]
 
 
@@ -70,7 +73,8 @@ class PastReader:
         else:
             self._scans[request.reader] = scan
             if len(self._scans) > SCANS_KEPT:
-                self._scans.popitem(last=False)[1].close()
+                _, oldest = self._scans.popitem(last=False)
+                oldest.close()
         return read
 
 
@@ -82,24 +86,24 @@ class _Scan:
         self._log = log = Log(disk)
         log.refresh()
         self._tree = tree_of_normal(decode_normal(request.normal_form))
-        self._gone_us = 0  # the latest time of requested rows that have expired or are in unreadable segments
+        self._unreadable_us = 0  # the latest time of requested rows that have expired or are in unreadable segments
         self._lost_us = 0  # the latest time at which a writer lost rows (`Checkpoint.lost_us`)
         self._stops_us = dict.fromkeys(request.restarts_us, 0)  # the last acceptance time before each restart
-        known = log.slots()
-        times = [one.time_first_us for one in log.segments()]
+        slots = log.slots()
+        known_times_us = [one.time_first_us for one in log.segments()]
         for slot, end in request.end.items():
-            if end > (known[slot].next if slot in known else 0):
+            if end > (slots[slot].next if slot in slots else 0):
                 reason = f"lacks rows that exit point {slot} has written: all machines must share output.path"
                 raise OutputError(reason, file=str(disk))
-            if slot in known:
+            if slot in slots:
                 manifest = log.manifest(slot)
                 self._lost_us = max(self._lost_us, manifest.lost_us)
                 if manifest.expired_us:
-                    times.append(manifest.expired_us)
+                    known_times_us.append(manifest.expired_us)
                 if request.offsets.get(slot, 0) < manifest.first and manifest.expired_us >= request.since_us:
-                    self._gone_us = max(self._gone_us, manifest.expired_us)
-        self._oldest_us = min(times, default=0)  # the earliest time known to be stored, now or formerly
-        self._merged = _merged([self._of_slot(slot) for slot in sorted(request.end)], self._release_order)
+                    self._unreadable_us = max(self._unreadable_us, manifest.expired_us)
+        self._oldest_us = min(known_times_us, default=0)  # the earliest time known to be stored, now or formerly
+        self._merged = _merged([self._read_slot(slot) for slot in sorted(request.end)], self._release_order)
         self._rest: pa.RecordBatch | None = None  # merged rows that did not fit in the previous batch
 
     def read(self) -> PastRead:
@@ -110,16 +114,24 @@ class _Scan:
             if rows is None:
                 offsets = request.end
                 break
-            ends = _ends(rows.column("payload").slice(0, BATCH_ROWS))
-            count = max(int(np.searchsorted(ends[1:] - ends[0], request.size, "right")), 1)
+            ends = _byte_offsets(rows.column("payload").slice(0, BATCH_ROWS))
+            count = max(int(np.searchsorted(ends[1:] - ends[0], request.size, "right")), 1)  # the rows that fit
             rows, self._rest = rows.slice(0, count), rows.slice(count)
             offsets.update(zip(rows.column("slot").to_pylist(), (_ints(rows, "offset") + 1).tolist(), strict=True))
             time_us = int(_ints(rows, "time_released")[-1])
-            if len(matching := rows.filter(rows.column("payload").is_valid())):  # null marks only progress
-                batches.append(_columns(matching))
+            if len(matching := rows.filter(rows.column("payload").is_valid())):  # drops the progress rows
+                batches.append(_notify_columns(matching))
         self.request = request._replace(offsets=offsets)
-        times = time_us, self._gone_us, self._lost_us, self._oldest_us
-        return PastRead(request.reader, tuple(batches), offsets, *times, stops_us=tuple(self._stops_us.items()))
+        return PastRead(
+            request.reader,
+            tuple(batches),
+            offsets,
+            time_us,
+            gone_us=self._unreadable_us,
+            lost_us=self._lost_us,
+            oldest_us=self._oldest_us,
+            stops_us=tuple(self._stops_us.items()),
+        )
 
     def close(self) -> None:
         """Free the open segments. Their generators refer to this scan, and a garbage collection may be hours away."""
@@ -133,7 +145,7 @@ class _Scan:
         keys: _Keys = np.maximum.accumulate(epochs + 1j * released)
         return keys
 
-    def _of_slot(self, slot: int) -> Iterator[pa.RecordBatch]:
+    def _read_slot(self, slot: int) -> Iterator[pa.RecordBatch]:
         request = self.request
         offsets = range(request.offsets.get(slot, 0), request.end[slot])
         segments = [
@@ -143,23 +155,23 @@ class _Scan:
         ]
         for group in _overlapping(segments):
             days = groupby(sorted(group, key=attrgetter("date", "first")), attrgetter("date"))
-            sources = [chain.from_iterable([self._of_segment(one, offsets) for one in day]) for _, day in days]
+            sources = [chain.from_iterable([self._read_segment(one, offsets) for one in day]) for _, day in days]
             yield from _merged(sources, lambda rows: _ints(rows, "offset"))
 
-    def _of_segment(self, segment: Segment, offsets: range) -> Iterator[pa.RecordBatch]:
+    def _read_segment(self, segment: Segment, offsets: range) -> Iterator[pa.RecordBatch]:
         try:
-            for batch in scan_batches(self._log.disk, segment, [*_KEPT, *COLUMNS], SCAN_ROWS, offsets):
+            for batch in scan_batches(self._log.disk, segment, [*_SCALARS, *COLUMNS], SCAN_ROWS, offsets):
                 yield self._matching(batch)
         except FileNotFoundError:
             self._log.refresh_slot(segment.slot)
             if segment.path not in self._log.manifest(segment.slot).segments:
                 raise _ReplacedError from None
-            self._gone_us = max(self._gone_us, segment.time_last_us)
+            self._unreadable_us = max(self._unreadable_us, segment.time_last_us)
         except OutputError:
-            self._gone_us = max(self._gone_us, segment.time_last_us)
+            self._unreadable_us = max(self._unreadable_us, segment.time_last_us)
 
     def _matching(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        """Return the matching rows with their payloads. The last row is kept in any case, to record the progress."""
+        """Return the matching rows with their payloads. If the last row does not match, it is a progress row."""
         accepted = _ints(batch, "time_accepted")
         for restart_us, stop_us in self._stops_us.items():
             self._stops_us[restart_us] = int(accepted.max(where=accepted < restart_us, initial=stop_us))
@@ -172,7 +184,7 @@ class _Scan:
         payloads = payloads_of(rows)
         if not is_last_wanted:
             payloads = pa.concat_arrays([payloads.slice(0, len(rows) - 1), pa.nulls(1, pa.binary())])
-        return rows.select(_KEPT).append_column("payload", payloads)
+        return rows.select(_SCALARS).append_column("payload", payloads)
 
 
 def _overlapping(segments: Iterable[Segment]) -> list[list[Segment]]:
@@ -191,8 +203,8 @@ def _merged(
     sources: Iterable[Iterator[pa.RecordBatch]], keys_of: Callable[[pa.RecordBatch], _Keys]
 ) -> Iterator[pa.RecordBatch]:
     """Merge sources of non-empty batches by key, and keep each source's own order. Keys ascend within a batch."""
-    heads: dict[Iterator[pa.RecordBatch], tuple[pa.RecordBatch, _Keys]] = {}
-    drained = list(sources)
+    heads: dict[Iterator[pa.RecordBatch], tuple[pa.RecordBatch, _Keys]] = {}  # the rest of each source's batch
+    drained = list(sources)  # the sources whose next batch is needed
     while True:
         for source in drained:
             if (batch := next(source, None)) is not None:
@@ -221,13 +233,12 @@ def _ints(rows: pa.RecordBatch, name: str) -> np.ndarray[Any, Any]:
     return values
 
 
-def _ends(payloads: pa.BinaryArray) -> np.ndarray[Any, Any]:
+def _byte_offsets(payloads: pa.BinaryArray) -> np.ndarray[Any, Any]:
     """Return the position of each value in the array's data, and that of the end."""
     return np.frombuffer(payloads.buffers()[1], np.int32, len(payloads) + 1, 4 * payloads.offset)
 
 
-def _columns(rows: pa.RecordBatch) -> StoredRows:
-    """Convert rows to the columns of a Notify frame."""
+def _notify_columns(rows: pa.RecordBatch) -> StoredRows:
     publishers = rows.column("publisher").dictionary_encode()
     origins = publishers.indices.to_numpy(), halves(rows.column("instance"))[:, 0], _ints(rows, "time_accepted")
     is_new = np.ones(len(rows), np.bool_)  # whether a row starts a run: its publisher, instance or time differs
@@ -235,11 +246,11 @@ def _columns(rows: pa.RecordBatch) -> StoredRows:
     codes, instances, times = (column[is_new].tolist() for column in origins)
     runs = list(zip(map(publishers.dictionary.to_pylist().__getitem__, codes), instances, times, strict=True))
     payloads = rows.column("payload")
-    ends = _ends(payloads)
+    ends = _byte_offsets(payloads)
     return (
         runs,
-        (is_new.cumsum() - 1).astype("<u4").tobytes(),
+        (is_new.cumsum() - 1).astype("<u4").tobytes(),  # each row's index in `runs`
         _ints(rows, "sequence").tobytes(),
-        np.diff(ends).astype("<u4").tobytes(),
-        payloads.buffers()[2][int(ends[0]) : int(ends[-1])].to_pybytes(),
+        np.diff(ends).astype("<u4").tobytes(),  # the lengths of the payloads
+        payloads.buffers()[2][int(ends[0]) : int(ends[-1])].to_pybytes(),  # Arrow's buffers: validity, offsets, data
     )

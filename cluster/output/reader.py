@@ -84,12 +84,8 @@ class Log:
                 raise OutputError(f"belongs to slot {manifest.slot}", file=path, expected=slot, found=manifest.slot)
             before = self._manifests.get(slot)
             if before is not None and manifest.next < before.next:
-                raise OutputError(
-                    f"ends at offset {manifest.next}, {before.next} was committed before",
-                    file=path,
-                    expected=before.next,
-                    found=manifest.next,
-                )
+                reason = f"ends at offset {manifest.next}, {before.next} was committed before"
+                raise OutputError(reason, file=path, expected=before.next, found=manifest.next)
             self._manifests[slot] = manifest
             return
         raise OutputError("manifests keep being replaced while they are read", file=folder)

@@ -54,10 +54,12 @@ def _rebuild(disk: LocalDisk, slot: int) -> None:
     with suppress(OutputError):
         read_on(old, data, "")  # applies the lines before the first damaged one
     files = {path: one for path, one in segment_files(disk).items() if one.slot == slot}
-    term = max(extent.term, int(name.split("-")[1]) if name else 0, *(one.term for one in files.values()))
+    old_term = int(name.split("-")[1]) if name else 0  # the name is manifest-TERM-ROLL
+    term = max(extent.term, old_term, *(one.term for one in files.values()))
     write_whole(disk, folder, DAMAGED + (name or manifest_name(term, 0)), data)
     listed: list[Segment] = []
-    bad = {path for path in files.keys() & old.segments if zlib.crc32(disk.read(path)) != old.segments[path].checksum}
+    checksums = {path: old.segments[path].checksum for path in files.keys() & old.segments}
+    bad = {path for path, checksum in checksums.items() if zlib.crc32(disk.read(path)) != checksum}
     # Of overlapping segments the first one wins, so intact ones come first, and among those the newest.
     for path in sorted(files, key=lambda path: (path not in bad, files[path].term, files[path].number), reverse=True):
         content = b"" if path in old.segments else disk.read(path)
@@ -72,7 +74,7 @@ def _rebuild(disk: LocalDisk, slot: int) -> None:
         disk.rename(path, path.replace("/", f"/_{DAMAGED}"))  # it is superseded or unreadable
     now_us = time.time_ns() // 1000
     end = max(extent.sealed, old.next, *(one.last + 1 for one in listed))
-    first = min((one.first for one in listed), default=end)
+    first = min((one.first for one in listed), default=end)  # all earlier offsets count as expired
     # Readers are warned of a loss, unless the extent confirms the log's end and no offset before it is missing.
     is_complete = (extent.term, extent.sealed) == (term, end) and sum(one.rows for one in listed) == end - first
     manifest = Manifest(slot, term + 1, old.claim, first, end, expired=first, inherited=old.inherited, lost=old.lost)

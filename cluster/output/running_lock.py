@@ -14,10 +14,7 @@ from cluster.output.manifest import FOLDER
 
 RUNNING = f"{FOLDER}/running"
 JOIN_S = 60.0
-"""How long a starting exit point waits for the output log's lock.
-
-Another process may hold the lock while it converts leftover write-ahead files to Parquet.
-"""
+"""How long a starting exit point waits for another process that is sealing leftover write-ahead files."""
 POLL_S = 0.05
 
 
@@ -36,6 +33,6 @@ def join(local: LocalDisk, wait_s: float = JOIN_S) -> ExitStack:
 def wait_for_lock(local: LocalDisk, shared: bool, wait_s: float) -> ExitStack | None:
     """Acquire the output log's lock in shared or exclusive mode. Return None after a timeout of `wait_s`."""
     end = time.monotonic() + wait_s
-    while (held := local.owned(RUNNING, shared=shared)) is None and time.monotonic() < end:
+    while (held := local.try_lock(RUNNING, shared=shared)) is None and time.monotonic() < end:
         time.sleep(POLL_S)
     return held

@@ -32,8 +32,8 @@ class Scrubber:
 
     def __init__(self, disk: LocalDisk) -> None:
         self._disk = disk
-        self._others_s = -math.inf  # when the other logs were last due
-        self._verified: dict[int, dict[str, tuple[int, float]]] = {}
+        self._others_checked_s = -math.inf
+        self._schedule: dict[int, dict[str, tuple[int, float]]] = {}
         """By slot and path, the file's modification time when it was last read, and when to read it again."""
         self.sound: set[str] = set()
         """The names of the segments that the latest step has verified."""
@@ -41,8 +41,8 @@ class Scrubber:
     def step(self, own: Manifest, now_s: float) -> Iterator[tuple[str, str]]:
         """Yield the path of each damaged file, with the effect. Findings may be repeated."""
         disk, manifests, self.sound = self._disk, [own], set()
-        if is_due := now_s - self._others_s >= OTHERS_S:
-            self._others_s = now_s
+        if is_due := now_s - self._others_checked_s >= OTHERS_S:
+            self._others_checked_s = now_s
         slots = slots_in(disk) if is_due else []
         is_lowest_writer = not any(left_behind(disk, one) for one in slots if one < own.slot)
         for slot in slots if is_lowest_writer else ():
@@ -56,10 +56,10 @@ class Scrubber:
                 except OutputError as error:
                     yield slot_folder(slot), f"is damaged: {error.reason.replace(REMEDY, 'a restart rebuilds it')}"
         for manifest in manifests:
-            yield from self._kept_files(manifest)
-            yield from self._segments(manifest, now_s)
+            yield from self._report_set_aside(manifest)
+            yield from self._verify_segments(manifest, now_s)
 
-    def _kept_files(self, manifest: Manifest) -> Iterator[tuple[str, str]]:
+    def _report_set_aside(self, manifest: Manifest) -> Iterator[tuple[str, str]]:
         """Describe the files that were set aside, possibly by a command that could not report them."""
         folder = slot_folder(manifest.slot)
         for name in self._disk.names(folder):
@@ -68,21 +68,22 @@ class Scrubber:
                 effect = REBUILT if "manifest" in name else f"{rows:,} rows in it or before it are lost"
                 yield f"{folder}/{name.removeprefix(DAMAGED)}", f"was damaged, missing or outdated: {effect}"
 
-    def _segments(self, manifest: Manifest, now_s: float) -> Iterator[tuple[str, str]]:
-        former, budget = self._verified.get(manifest.slot, {}), STEP_BYTES
-        verified = self._verified[manifest.slot] = {path: former[path] for path in former.keys() & manifest.segments}
+    def _verify_segments(self, manifest: Manifest, now_s: float) -> Iterator[tuple[str, str]]:
+        former, budget_bytes = self._schedule.get(manifest.slot, {}), STEP_BYTES
+        schedule = self._schedule[manifest.slot] = {path: former[path] for path in former.keys() & manifest.segments}
         for one in sorted(manifest.segments.values(), key=lambda one: -one.time_last_us):
             try:
                 stat = (self._disk.root / one.path).stat()
                 modified_ns, size = stat.st_mtime_ns, stat.st_size
             except OSError:
-                modified_ns = size = -1
+                modified_ns = size = -1  # a missing file counts as changed, once
+            # A file that is seen for the first time waits for the budget, unless its size is already wrong.
             initial_ns = modified_ns if size == one.bytes else _CHANGED
-            known_ns, due_s = verified.setdefault(one.path, (initial_ns, -math.inf))
-            if known_ns == modified_ns and (now_s < due_s or budget <= 0):
+            verified_ns, due_s = schedule.setdefault(one.path, (initial_ns, -math.inf))
+            if verified_ns == modified_ns and (now_s < due_s or budget_bytes <= 0):
                 continue
-            verified[one.path] = modified_ns, now_s + AGAIN_S
-            budget -= size
+            schedule[one.path] = modified_ns, now_s + AGAIN_S
+            budget_bytes -= size
             try:
                 checked_bytes(self._disk, one)
                 self.sound.add(one.path.rpartition("/")[2])
@@ -94,4 +95,4 @@ class Scrubber:
                 if due_s == _RETRY:
                     yield one.path, f"cannot be read: {error.strerror}"
                 else:
-                    verified[one.path] = _CHANGED, _RETRY
+                    schedule[one.path] = _CHANGED, _RETRY

@@ -76,7 +76,15 @@ def _ints(items: Sequence[Any], field: str) -> _Column:
 class _Group:
     """Consecutive records, viewed as one batch. `exit_point.matched.rows_of` defines which rows they contain.
 
-    An *entry* is a publication in one matcher's results. The entries of the same publication form one row.
+    A *run* is a publisher's consecutive publications. An *entry* is a publication in one matcher's results
+    (`MatcherHits`), and the entries of the same publication form one row. The results are packed arrays:
+
+        per entry          matched (its index in the record), lengths (of its payload), notifications (their count)
+        per notification   clients (the receiver), matches (their count)
+        per match          numbers (the client's number for the subscription)
+
+    With runs of 3 and 2 publications, matched = [0, 4] from one matcher and [4] from another give two rows:
+    `_run_of_row` is [0, 1], `_index_in_run` is [0, 1], and `_row_of_entry` is [0, 1, 1].
     """
 
     def __init__(self, records: list[Rows], with_payloads: bool) -> None:
@@ -88,15 +96,14 @@ class _Group:
         counts = _ints(self._runs, "count")
         run_begins = counts.cumsum() - counts  # a *place* is an index into the publications of all runs
         first_runs = np.cumsum([0, *(len(batch.runs) for batch in batches[:-1])])  # by record
-        entry_counts = [sum([len(hits.matched) for hits in batch.hits]) // 4 for batch in batches]
-        places = self._joined("matched") + run_begins[first_runs].repeat(entry_counts)
-        places, entries, place_of_entry = np.unique(places, return_index=True, return_inverse=True)
+        entry_counts = [sum([len(hits.matched) for hits in batch.hits]) // 4 for batch in batches]  # uint32
+        entry_places = self._joined("matched") + run_begins[first_runs].repeat(entry_counts)
+        places, entries, place_of_entry = np.unique(entry_places, return_index=True, return_inverse=True)
         runs = np.searchsorted(run_begins, places, "right") - 1  # the run of each matched publication
         in_run = places - run_begins[runs]
-        is_row = in_run >= _ints(self._runs, "skipped")[runs]
-        # For each row: the index of its run, its index within that run, its first entry, and its record.
-        self._run, self._in_run, self._entry = runs[is_row], in_run[is_row], entries[is_row]
-        self._record = np.searchsorted(first_runs, self._run, "right") - 1
+        is_row = in_run >= _ints(self._runs, "skipped")[runs]  # a run may start with duplicates
+        self._run_of_row, self._index_in_run, self._entry_of_row = runs[is_row], in_run[is_row], entries[is_row]
+        self._record_of_row = np.searchsorted(first_runs, self._run_of_row, "right") - 1
         self._row_of_entry = np.where(is_row, is_row.cumsum() - 1, -1)[place_of_entry]
         """-1 for the entries of duplicates, which are not stored."""
 
@@ -114,7 +121,7 @@ class _Group:
         return pa.Table.from_arrays([columns[name] for name in SCHEMA.names], schema=SCHEMA)
 
     def _scalars(self, slot: int) -> dict[str, Any]:
-        records, record, runs, run = self._records, self._record, self._runs, self._run
+        records, record, runs, run = self._records, self._record_of_row, self._runs, self._run_of_row
         in_record = np.arange(len(record)) - np.searchsorted(record, record)
         published = _ints(runs, "published_us")[run]
         return {
@@ -123,7 +130,7 @@ class _Group:
             "epoch": fixed(_ints(records, "matched.epoch")[record]),
             "publisher": strings([one.publisher for one in runs]).take(fixed(run)),
             "instance": decimals([one.instance for one in runs]).take(fixed(run)),
-            "sequence": fixed(_ints(runs, "first_sequence")[run] + self._in_run),
+            "sequence": fixed(_ints(runs, "first_sequence")[run] + self._index_in_run),
             "time_published": times(published, published != 0),
             "time_accepted": times(_ints(runs, "time_us")[run]),
             "time_released": times(_ints(records, "released_us")[record]),
@@ -131,7 +138,7 @@ class _Group:
 
     def _matches(self, names: Mapping[int, str]) -> dict[str, Any]:
         """Return the columns of each row's sorted subscription ids, and of its sorted, distinct client ids."""
-        rows = self._row_of_entry.repeat(self._joined("notifications"))
+        rows = self._row_of_entry.repeat(self._joined("notifications"))  # the row of each notification
         clients, client_codes = np.unique(self._joined("clients", U64), return_inverse=True)
         matches = self._joined("matches")
         # Each key holds a row, a client's rank and a subscription number, so that one sort orders all three.
@@ -141,12 +148,13 @@ class _Group:
         id_rows, codes = np.divmod(keys >> SUBSCRIPTION_BITS, width)
         ids = clients[codes] << SUBSCRIPTION_BITS | keys & (1 << SUBSCRIPTION_BITS) - 1
 
+        # The same for (row, rank of the client id). Equal keys are dropped, so that a row lists each id once.
         named = [client_name(client, names) for client in clients.tolist()]
         ranks = {name: rank for rank, name in enumerate(sorted(set(named)))}
         keys = rows * width + np.array([ranks[name] for name in named], np.int64)[client_codes]
         keys = np.sort(keys[keys >= 0])
         name_rows, codes = np.divmod(keys[np.diff(keys, prepend=-1) > 0], width)
-        bounds = np.arange(len(self._run) + 1)
+        bounds = np.arange(len(self._run_of_row) + 1)
         return {
             "subscriptions": lists("subscriptions", np.searchsorted(id_rows, bounds), fixed(ids)),
             "clients": lists("clients", np.searchsorted(name_rows, bounds), strings(list(ranks)).take(fixed(codes))),
@@ -156,8 +164,8 @@ class _Group:
         """Decode the rows' payloads, and yield their attribute columns in one or more parts."""
         lengths = self._joined("lengths")
         entries = cut(b"".join([hits.payload for hits in self._hits]), lengths.tolist())
-        payloads = list(map(entries.__getitem__, self._entry.tolist()))
-        steps = (lengths[self._entry] + ROW_BYTES).cumsum() // STEP_BYTES
+        payloads = list(map(entries.__getitem__, self._entry_of_row.tolist()))
+        steps = (lengths[self._entry_of_row] + ROW_BYTES).cumsum() // STEP_BYTES
         begins = (np.flatnonzero(np.diff(steps)) + 1).tolist()
         for begin, end in zip([0, *begins], [*begins, len(payloads)], strict=True):
             yield_gil()

@@ -53,7 +53,7 @@ def encode_segment(tables: Iterable[pa.Table]) -> tuple[bytes, int]:
         compression="zstd",
         compression_level=COMPRESSION_LEVEL,
         write_batch_size=PAGE_ROWS,
-        use_dictionary=["publisher", "epoch", "slot", *_LEAVES],
+        use_dictionary=["publisher", "epoch", "slot", *_NESTED_DICTIONARY_COLUMNS],
         write_statistics=["offset", "slot", "epoch", "publisher", "sequence", "time_accepted", "time_released"],
     ) as writer:
         row_group: list[pa.Table] = []
@@ -75,7 +75,7 @@ def encode_segment(tables: Iterable[pa.Table]) -> tuple[bytes, int]:
     return data, rows
 
 
-_LEAVES = [
+_NESTED_DICTIONARY_COLUMNS = [
     "numbers.key_value.key",
     "integers.key_value.key",
     "strings.key_value.key",
@@ -106,15 +106,15 @@ class MemoryTaken:
             self.step = max(self.step, self._bytes)
 
 
-class _Passing:
+class _Statistics:
     """An iterator over tables that collects a segment's statistics while the segment is written."""
 
     def __init__(self, tables: Iterable[pa.Table]) -> None:
         self._tables = tables
         self.slot = self.first = self.last = self.rows = 0
-        self.taken = MemoryTaken()
-        self.epochs: tuple[int, int] | None = None
-        self.times: tuple[int, int] | None = None
+        self.decoded_size = MemoryTaken()
+        self.epochs: tuple[int, int] | None = None  # (minimum, maximum)
+        self.times: tuple[int, int] | None = None  # (minimum, maximum)
 
     def __iter__(self) -> Iterator[pa.Table]:
         for number, table in enumerate(self._tables):
@@ -125,7 +125,7 @@ class _Passing:
             self.epochs = _widened(self.epochs, int64s(table.column("epoch")))
             self.times = _widened(self.times, int64s(table.column("time_accepted")))
             self.rows += len(table)
-            self.taken.add(table)
+            self.decoded_size.add(table)
             yield table
 
 
@@ -141,39 +141,39 @@ def write_segment(disk: Disk, tables: Iterable[pa.Table], day: str, name: str) -
         tables: One or more non-empty tables.
         name: A suffix that distinguishes the file from others with the same first offset.
     """
-    passing = _Passing(tables)
-    data, _ = encode_segment(passing)
+    statistics = _Statistics(tables)
+    data, _ = encode_segment(statistics)
     folder = folder_of(day)
-    full = f"{passing.slot:05d}-{passing.first:016d}-{name}.parquet"
+    full = f"{statistics.slot:05d}-{statistics.first:016d}-{name}.parquet"
     write_whole(disk, folder, full, data)
-    return _entry(f"{folder}/{full}", data, passing)
+    return _entry(f"{folder}/{full}", data, statistics)
 
 
 def describe_segment(path: str, data: bytes) -> Segment:
     """Decode a segment's file, and return its manifest entry. Raises pyarrow's errors, which include OSError."""
     batches = pq.ParquetFile(pa.BufferReader(data)).iter_batches(STEP_ROWS // 4, use_threads=False)
-    passing = _Passing(pa.Table.from_batches([batch]) for batch in batches)
-    for _ in passing:
+    statistics = _Statistics(pa.Table.from_batches([batch]) for batch in batches)
+    for _ in statistics:
         pass
-    return _entry(path, data, passing)
+    return _entry(path, data, statistics)
 
 
-def _entry(path: str, data: bytes, passing: _Passing) -> Segment:
-    assert passing.epochs is not None, "no rows"
-    assert passing.times is not None, "no rows"
+def _entry(path: str, data: bytes, statistics: _Statistics) -> Segment:
+    assert statistics.epochs is not None, "no rows"
+    assert statistics.times is not None, "no rows"
     return Segment(
         path=path,
-        slot=passing.slot,
-        first=passing.first,
-        last=passing.last,
-        rows=passing.rows,
+        slot=statistics.slot,
+        first=statistics.first,
+        last=statistics.last,
+        rows=statistics.rows,
         bytes=len(data),
         checksum=zlib.crc32(data),
         date=path.partition("/")[0].removeprefix("date="),
-        epoch_first=passing.epochs[0],
-        epoch_last=passing.epochs[1],
-        time_first_us=passing.times[0],
-        time_last_us=passing.times[1],
-        memory=passing.taken.memory,
-        step=passing.taken.step,
+        epoch_first=statistics.epochs[0],
+        epoch_last=statistics.epochs[1],
+        time_first_us=statistics.times[0],
+        time_last_us=statistics.times[1],
+        memory=statistics.decoded_size.memory,
+        step=statistics.decoded_size.step,
     )

@@ -72,32 +72,32 @@ class SlotLog:
         self._locks = disk if locks is None else locks
         self._folder = slot_folder(slot)
         self._lock = f"{self._folder}/lock"
-        self._made = 0  # the number of segments written, which makes their names unique
+        self._segments_written = 0  # makes their names unique
         with self._locks.locked(self._lock):
             name = newest(self._manifests.names(self._folder))
             self.manifest = Manifest(slot=slot)
             if name is not None:
                 path = f"{self._folder}/{name}"
                 self.manifest, _ = read_manifest(self._manifests.read(path), path)
-                held = self.manifest.claim
-                if held.run == claim.run and held.incarnation > claim.incarnation:
+                owner = self.manifest.claim
+                if owner.run == claim.run and owner.incarnation > claim.incarnation:
                     raise FencedError(
-                        f"incarnation {held.incarnation} has taken over the log of slot {slot}",
+                        f"incarnation {owner.incarnation} has taken over the log of slot {slot}",
                         expected=claim.incarnation,
-                        found=held.incarnation,
+                        found=owner.incarnation,
                     )
             # Write-ahead files can outlive their manifest, and a repeated term would overwrite them.
-            terms = [parts[1] for one in self._locks.names(self._folder) if (parts := file_named(one))]
+            terms = [parts.term for one in self._locks.names(self._folder) if (parts := file_named(one))]
             self.manifest.term = max([self.manifest.term, *terms]) + 1
             self.manifest.claim = claim
-            self._begin(0)
+            self._start_manifest(0)
 
     @property
     def term(self) -> int:
         """This writer's generation number (term), which is one higher than the previous writer's."""
         return self.manifest.term
 
-    def _begin(self, roll: int) -> None:
+    def _start_manifest(self, roll: int) -> None:
         """Replace the manifest with a new file that starts with a checkpoint. The caller holds the lock."""
         checkpoint = self.manifest.checkpoint()
         self.manifest.inherited = checkpoint.inherited
@@ -119,7 +119,7 @@ class SlotLog:
             is_replaced = (newest(disk.names(self._folder)) or "") > self._name
             if not is_replaced and zlib.crc32(data[: self.manifest.end]) != self._checksum:
                 write_whole(disk, self._folder, DAMAGED + self._name, data)
-                self._begin(self._roll + 1)
+                self._start_manifest(self._roll + 1)
 
     def publish(self) -> None:
         """Make all commits visible to readers. Without a store, they already are. Raises OSError."""
@@ -128,8 +128,8 @@ class SlotLog:
 
     def write(self, tables: Iterable[pa.Table], day: str) -> Segment:
         """Write a segment under a unique name, without committing it."""
-        self._made += 1
-        return write_segment(self.disk, tables, day, f"{self.term}.{self._made}")
+        self._segments_written += 1
+        return write_segment(self.disk, tables, day, f"{self.term}.{self._segments_written}")
 
     def seal(self, table: pa.Table, next: int, lost: Iterable[Lost] = ()) -> list[Segment]:
         """Write the table as one segment per day, and commit the log up to offset `next`. Return the segments."""
@@ -159,7 +159,7 @@ class SlotLog:
             lines_max = min(LINES_MAX, LINES_SLACK + 2 * len(self.manifest.segments))
             # An unexpected size means that a failed write has left bytes after which no line may follow.
             if self.manifest.lines >= lines_max or self._manifests.size(path) != self.manifest.end:
-                self._begin(self._roll + 1)
+                self._start_manifest(self._roll + 1)
                 path = f"{self._folder}/{self._name}"
             line, chain = encode_line(change, self.manifest.chain)
             file = self._manifests.append(path)

@@ -8,6 +8,9 @@
 
 A new writer recovers its predecessor's intact records, and seals them under their original offsets.
 
+Two metadata files accompany the rows. The *names* file maps the client numbers in the records to client ids. The
+*marks* file has each publisher's last written sequence number (watermark), which detects duplicates after a restart.
+
 One thread may call `append`, `name_clients` and `discard_marks`, a second `sync`, and a third everything else. The
 first thread never waits for a sync, not even for one in another thread.
 
@@ -54,17 +57,11 @@ from cluster.output.write_ahead import (
 )
 
 REWRITE_BYTES = 32 << 10
-"""The size threshold for compacting the files that store client ids and publishers' sequence numbers.
-
-A file is rewritten once it exceeds this size plus four times its live data.
-"""
+"""A names or marks file is rewritten once it exceeds this size plus four times its live data."""
 _ENTRY_BYTES = 40  # the estimated size of one client id or watermark in those files
 
 CHUNK_BYTES = 64 << 20
-"""Maximum estimated size of the rows converted to Parquet at once.
-
-It equals four write-ahead files of the default size.
-"""
+"""Maximum estimated size of the rows converted to Parquet at once: four write-ahead files of the default size."""
 
 
 def is_disk_full(error: OSError) -> bool:
@@ -77,7 +74,7 @@ class _Closed:
     """A closed write-ahead file waiting for conversion to Parquet. `next` is the offset after its last known row."""
 
     path: str
-    file: File | None
+    file: File | None  # None for a recovered file
     next: int
     size: int
     ended: list[int] = field(default_factory=list)
@@ -119,29 +116,20 @@ class SlotWriter:
         if not is_store and disk.size(STORE_MARKER) < 0:  # otherwise `disk` has only copies of the manifest
             check_manifest(disk, local, slot)
         self.log = SlotLog(disk, slot, claim, locks=local, store=local if is_store else None)
-        self._number = 0  # the number in the name of the latest file
+        self._file_number = 0  # the number in the name of the latest file
         self.sealed_rows = self.sealed_segments = self.sealed_bytes = 0
-        self._extent = extent = read_extent(disk, local, slot)
-        last_path = f"{self._folder}/{file_name('wal', extent.term, extent.number)}"
-        if extent.next > self.log.manifest.next:
-            local.append(last_path).close()  # if the file is missing, sealing an empty one records the loss
-        recovered_files = read_wal(local, slot, self.log.manifest.next, skip_marked=True, written=extent.next)
-        for recovered in recovered_files:
-            if recovered.path == last_path:
-                recovered.next = max(recovered.next, extent.next)
-            file = local.append(recovered.path)
-            file.sync()  # recovered rows must be as durable as acknowledged ones
-            file.close()
+        self._extent = read_extent(disk, local, slot)  # how far the log is known to have been written
+        recovered_files = self._recover_files()
         self.next = max([self.log.manifest.next, *(file.next for file in recovered_files)])
         self._synced_next = self.next  # the offset after the last synced row
         self._names: dict[int, str] = {}  # client ids by client key
-        self._inherited: dict[int, str] = {}  # client ids from the previous writer, for recovered rows only
+        self._recovered_names: dict[int, str] = {}  # client ids from the previous writer, for recovered rows only
         for record in read_records(local, slot, "names"):
             if isinstance(record, Names):
-                self._inherited.update(record.names)
-        self._ended: deque[list[int]] = deque([[], []])  # ended clients, whose ids are kept for one more file
+                self._recovered_names.update(record.names)
+        self._ended_clients: deque[list[int]] = deque([[], []])  # during the previous file and the current one
         self._marks = marks_in([], read_records(local, slot, "marks"))
-        self._finished: list[Key] = []  # becomes `_Closed.finished` at the next rotation
+        self._finished_publishers: list[Key] = []  # becomes `_Closed.finished` at the next rotation
         present = local.names(self._folder)
         self._keeps_payloads = PAYLOADS_FILE in present
         marked = marked_files(self._folder, present)
@@ -151,28 +139,41 @@ class SlotWriter:
         self._closed += (
             _Closed(one.path, None, one.next, local.size(one.path), is_recovered=True) for one in recovered_files
         )
-        self._taken = {
-            file.path: file for file in recovered_files
-        }  # the contents of the recovered files, until they are sealed
+        self._recovered = {file.path: file for file in recovered_files}  # their contents, until they are sealed
         self._appended = 0  # counts records, not rows
         self._file, self._path = self._create_wal()
-        self._begun = self._begin_wal(self._file)  # the size of the current file's header
+        self._header_bytes = self._write_header(self._file)  # of the current file
         self._file.sync()
         self._unsynced: list[File] = []  # rotated files that the next sync flushes and closes
-        self._synced = 0  # the synced bytes of the current file
-        self._names_file, self._names_path = self._begin_names({})
-        self._names_written = True  # whether the file of client ids needs a sync
-        self._marks_file, self._marks_path = self._begin_marks()
+        self._synced_bytes = 0  # of the current file
+        self._names_file, self._names_path = self._create_names_file({})
+        self._names_need_sync = True
+        self._marks_file, self._marks_path = self._create_marks_file()
         self._obsolete = [  # earlier writers' files of client ids and watermarks, and temporary ones
             f"{self._folder}/{name}"
             for name in local.names(self._folder)
             if (parts := file_named(name.removeprefix("_"))) is not None
-            and parts[0] != "wal"
-            and (parts[1] < self.log.term or name.startswith("_"))
+            and parts.kind != "wal"
+            and (parts.term < self.log.term or name.startswith("_"))
         ]
         self._guard = None if is_store else LossGuard(local, self.log)  # a store loses no acknowledged row
         self.tidying = Tidying(self.log, settings or TidySettings())
         self._record_extent()
+
+    def _recover_files(self) -> list[WalFile]:
+        """Read and sync earlier writers' write-ahead files. The offsets of rows that they have lost are not reused."""
+        local, extent = self._local, self._extent
+        last_path = f"{self._folder}/{file_name('wal', extent.term, extent.number)}"
+        if extent.next > self.log.manifest.next:
+            local.append(last_path).close()  # if the file is missing, sealing an empty one records the loss
+        recovered_files = read_wal(local, self.slot, self.log.manifest.next, skip_marked=True, written=extent.next)
+        for recovered in recovered_files:
+            if recovered.path == last_path:
+                recovered.next = max(recovered.next, extent.next)
+            file = local.append(recovered.path)
+            file.sync()  # recovered rows must be as durable as acknowledged ones
+            file.close()
+        return recovered_files
 
     def keep_payloads(self, keeps: bool) -> None:
         """Set whether the segments get the original payloads, which write-ahead files always have. Raises OSError.
@@ -201,7 +202,7 @@ class SlotWriter:
             position, next_offset = self._file.position, self.next
             records = []
             for matched in batch:
-                records.append(encode_record(Rows(next_offset, released_us, self._synced, matched)))
+                records.append(encode_record(Rows(next_offset, released_us, self._synced_bytes, matched)))
                 next_offset += matched.rows
             try:
                 self._file.write(b"".join(records))
@@ -225,17 +226,17 @@ class SlotWriter:
         """
         with self._mutex:
             self._names.update(names)
-            self._ended[-1] += ended
+            self._ended_clients[-1] += ended
             for client, _ in names:
-                self._inherited.pop(client, None)
+                self._recovered_names.pop(client, None)
             self._write_names(Names(names, ended))
 
     def discard_marks(self, finished: list[Key]) -> None:
         """Delete the watermarks of finished publishers, once the rows that were appended so far are sealed."""
         with self._mutex:
             has_rows = self.open_bytes or self._closed
-            if len(self._finished) < MARKS_REMEMBERED:  # nothing is sealed while object storage is unavailable
-                self._finished += [key for key in finished if has_rows or key in self._marks.upto]
+            if len(self._finished_publishers) < MARKS_REMEMBERED:  # an outage of object storage stops all sealing
+                self._finished_publishers += [key for key in finished if has_rows or key in self._marks.upto]
 
     def _write_names(self, record: Names) -> None:
         position = self._names_file.position
@@ -245,12 +246,12 @@ class SlotWriter:
             if not is_disk_full(error):
                 raise
             self._names_file.cut(position)
-        self._names_written = True
+        self._names_need_sync = True
 
     @property
     def open_bytes(self) -> int:
         """The size of the current write-ahead file, excluding its header."""
-        return self._file.position - self._begun
+        return self._file.position - self._header_bytes
 
     @property
     def closed_bytes(self) -> int:
@@ -271,8 +272,8 @@ class SlotWriter:
         with self._mutex:
             appended, file, position = self._appended, self._file, self._file.position
             rotated, self._unsynced, next_offset = self._unsynced, [], self.next
-            names = self._names_file if self._names_written else None
-            self._names_written = False
+            names = self._names_file if self._names_need_sync else None
+            self._names_need_sync = False
         for one in rotated:
             one.sync()
             one.close()
@@ -282,7 +283,7 @@ class SlotWriter:
         with self._mutex:
             self._synced_next = next_offset
             if file is self._file:
-                self._synced = max(self._synced, position)
+                self._synced_bytes = max(self._synced_bytes, position)
         return appended
 
     def rotate(self) -> bool:
@@ -297,27 +298,27 @@ class SlotWriter:
             file, path = self._create_wal()
             with self._mutex:
                 try:
-                    begun = self._begin_wal(file)
+                    header_bytes = self._write_header(file)
                 except OSError:
                     file.close()
                     self._local.remove(path)
                     raise
                 self._unsynced.append(self._file)
-                ended = self._ended.popleft()
-                self._ended.append([])
-                finished, self._finished = self._finished, []
+                ended = self._ended_clients.popleft()  # an id is kept for one more file after its client has ended
+                self._ended_clients.append([])
+                finished, self._finished_publishers = self._finished_publishers, []
                 self._closed.append(_Closed(self._path, self._file, self.next, self._file.position, ended, finished))
-                self._file, self._path, self._begun, self._synced = file, path, begun, 0
+                self._file, self._path, self._header_bytes, self._synced_bytes = file, path, header_bytes, 0
         return bool(self._closed)
 
     def _create_wal(self) -> tuple[File, str]:
-        self._number += 1
-        path = f"{self._folder}/{file_name('wal', self.log.term, self._number)}"
+        self._file_number += 1
+        path = f"{self._folder}/{file_name('wal', self.log.term, self._file_number)}"
         file = self._local.create(path)
         self._local.sync_folder(self._folder)
         return file, path
 
-    def _begin_wal(self, file: File) -> int:
+    def _write_header(self, file: File) -> int:
         """Write a write-ahead file's header, and return its size."""
         file.write(encode_record(FileHead(self.slot, self.next)))
         return file.position
@@ -356,8 +357,9 @@ class SlotWriter:
     def _record_extent(self, *, durably: bool = False) -> None:
         if is_local(self.log.disk, self._local):
             manifest, number = self.log.manifest, int(self._path.rpartition("-")[2])
-            ends = manifest.next, self._synced_next, self.next
-            if (extent := Extent(manifest.term, number, *ends, manifest.lost_us, this_boot())) != self._extent:
+            sealed, synced, appended = manifest.next, self._synced_next, self.next
+            extent = Extent(manifest.term, number, sealed, synced, appended, manifest.lost_us, this_boot())
+            if extent != self._extent:
                 write_extent(self._local, self.slot, extent)
                 self._extent = extent
             if durably:
@@ -369,41 +371,24 @@ class SlotWriter:
         Call this while the files cannot be converted to Parquet. It requires a store, which tears no file.
         """
         for closed in list(self._closed):
-            if closed.path in self._taken and self._taken[closed.path].discarded:
+            if closed.path in self._recovered and self._recovered[closed.path].discarded:
                 break  # an imported file, whose stale rows can be recognised only by reading the later files too
             if not closed.is_marked:
-                found = self._taken.get(closed.path) or read_wal_file(self._local, self.slot, closed.path)
-                self._save_marks(found, closed.finished)
-                self._taken.pop(closed.path, None)
+                contents = self._recovered.get(closed.path) or read_wal_file(self._local, self.slot, closed.path)
+                self._save_marks(contents, closed.finished)
+                self._recovered.pop(closed.path, None)
                 self._local.create(marker_of(closed.path)).close()
                 closed.is_marked = True
         self._local.sync_folder(self._folder)
 
     def _seal(self, closed: _Closed, yield_gil: Callable[[], None]) -> None:
         try:
-            contents = self._taken.get(closed.path) or read_wal_file(self._local, self.slot, closed.path, closed.next)
+            recovered = self._recovered.get(closed.path)
+            contents = recovered or read_wal_file(self._local, self.slot, closed.path, closed.next)
         except FileNotFoundError:
             contents = WalFile(closed.path)
         damaged_path = f"{self._folder}/{DAMAGED}{closed.path.rpartition('/')[2]}"
-        stop = max(closed.next, contents.next)
-        # An attempt that was ended by a crash or a full disk may have sealed some of the rows already.
-        rows = [one for one in contents.rows if one.offset >= self.log.manifest.next]
-        lost = self._lost(contents, stop, damaged_path)
-        if rows or lost or stop > self.log.manifest.next:
-            with self._mutex:
-                names = {**self._inherited, **self._names}
-            # A file without usable rows still needs one empty chunk, which advances the log and records the lost
-            # offsets.
-            chunks = list(_chunks(rows)) or [[]]
-            ends = [*(chunk[0].offset for chunk in chunks[1:]), max(stop, self.log.manifest.next)]
-            for chunk, end in zip(chunks, ends, strict=True):
-                lost_in_chunk = [one for one in lost if self.log.manifest.next <= one.first < end]
-                table = table_of_rows(self.slot, chunk, names, yield_gil, with_payloads=self._keeps_payloads)
-                for segment in self.log.seal(table, end, lost_in_chunk):
-                    self.sealed_rows += segment.rows
-                    self.sealed_segments += 1
-                    self.sealed_bytes += segment.bytes
-            self.log.publish()
+        self._commit_rows(contents, max(closed.next, contents.next), damaged_path, yield_gil)
         # The watermarks must be durable before the file is deleted, because it is their only other record.
         if not closed.is_marked:
             self._save_marks(contents, closed.finished)
@@ -416,41 +401,63 @@ class SlotWriter:
             self._local.remove(marker_of(closed.path))
         # Make this deletion durable first: if the file reappeared, later files would be needed to spot its stale rows.
         self._local.sync_folder(self._folder)
-        self._taken.pop(closed.path, None)
+        self._recovered.pop(closed.path, None)
+        self._discard_unused_metadata(closed)
+
+    def _commit_rows(self, contents: WalFile, stop: int, damaged_path: str, yield_gil: Callable[[], None]) -> None:
+        """Write a file's rows as segments, and advance the log to the offset `stop`. Missing rows count as lost."""
+        # An attempt that was ended by a crash or a full disk may have sealed some of the rows already.
+        rows = [one for one in contents.rows if one.offset >= self.log.manifest.next]
+        lost = self._lost_ranges(contents, stop, damaged_path)
+        if rows or lost or stop > self.log.manifest.next:
+            with self._mutex:
+                names = {**self._recovered_names, **self._names}
+            # A file without usable rows needs one empty chunk, which advances the log and records the loss.
+            chunks = list(_chunks(rows)) or [[]]
+            ends = [*(chunk[0].offset for chunk in chunks[1:]), max(stop, self.log.manifest.next)]
+            for chunk, end in zip(chunks, ends, strict=True):
+                lost_in_chunk = [one for one in lost if self.log.manifest.next <= one.first < end]
+                table = table_of_rows(self.slot, chunk, names, yield_gil, with_payloads=self._keeps_payloads)
+                for segment in self.log.seal(table, end, lost_in_chunk):
+                    self.sealed_rows += segment.rows
+                    self.sealed_segments += 1
+                    self.sealed_bytes += segment.bytes
+            self.log.publish()
+
+    def _discard_unused_metadata(self, closed: _Closed) -> None:
         with self._mutex:
             for client in closed.ended:
                 self._names.pop(client, None)
             # The previous writer's client names and files are needed until the last of its write-ahead files is sealed.
             has_recovered = len(self._closed) > 1 and self._closed[1].is_recovered
             if not has_recovered:
-                self._inherited = {}
+                self._recovered_names = {}
         if not has_recovered:
             for path in self._obsolete:
                 self._local.remove(path)
             self._obsolete = []
-        self._rewrite_names()
+        self._compact_names_file()
 
-    def _lost(self, file: WalFile, stop: int, kept: str) -> list[Lost]:
-        """Return the offset ranges that are missing from a corrupt write-ahead file."""
+    def _lost_ranges(self, file: WalFile, stop: int, damaged_path: str) -> list[Lost]:
         lost: list[Lost] = []
         expected = self.log.manifest.next
         for rows in file.rows:
             if rows.offset > expected:
-                lost.append(Lost(expected, rows.offset - 1, kept))
+                lost.append(Lost(expected, rows.offset - 1, damaged_path))
             expected = max(expected, rows.offset + rows.matched.rows)
         if stop > expected:
-            lost.append(Lost(expected, stop - 1, kept))
+            lost.append(Lost(expected, stop - 1, damaged_path))
         return lost
 
     # Publisher watermarks and client ids
 
     def _save_marks(self, file: WalFile, finished: list[Key]) -> None:
         """Persist each publisher's last sequence number in a write-ahead file before the file is deleted."""
-        fresh = self._marks.take_all([rows.matched for rows in file.rows])
+        changed = self._marks.take_all([rows.matched for rows in file.rows])
         while len(self._marks) > MARKS_REMEMBERED:
             self._marks.evict_oldest()
         deleted = [(*key, 0) for key in finished if self._marks.remove(key)]  # sequence 0 deletes a watermark
-        record = _marks(self._marks, fresh)
+        record = _marks_record(self._marks, changed)
         record.marks.extend(deleted)
         position = self._marks_file.position
         try:
@@ -461,40 +468,37 @@ class SlotWriter:
                 self._marks_file.cut(position)
             raise
         if position > REWRITE_BYTES + 4 * _ENTRY_BYTES * len(self._marks):
-            before, path = self._marks_file, self._marks_path
-            self._marks_file, self._marks_path = self._begin_marks()  # on a full disk, the old file stays in use
-            before.close()
-            self._local.remove(path)
+            old_file, old_path = self._marks_file, self._marks_path
+            self._marks_file, self._marks_path = self._create_marks_file()  # on a full disk, the old file stays in use
+            old_file.close()
+            self._local.remove(old_path)
 
-    def _begin_marks(self) -> tuple[File, str]:
-        return self._begin("marks", encode_record(_marks(self._marks, self._marks.upto)))
+    def _create_marks_file(self) -> tuple[File, str]:
+        return self._create_metadata("marks", encode_record(_marks_record(self._marks, self._marks.upto)))
 
-    def _begin_names(self, names: dict[int, str]) -> tuple[File, str]:
-        return self._begin("names", encode_record(Names(list(names.items()), [])))
+    def _create_names_file(self, names: dict[int, str]) -> tuple[File, str]:
+        return self._create_metadata("names", encode_record(Names(list(names.items()), [])))
 
-    def _rewrite_names(self) -> None:
+    def _compact_names_file(self) -> None:
         if self._names_file.position <= REWRITE_BYTES + 4 * _ENTRY_BYTES * len(self._names):
             return
         with self._mutex:
             saved = dict(self._names)
-        begun = self._begin_names(saved)  # syncs, so appends must not be locked out
-        before, path = self._names_file, self._names_path
+        created = self._create_names_file(saved)  # syncs, so appends must not be locked out
+        old_file, old_path = self._names_file, self._names_path
         with self._syncing:
             with self._mutex:
-                self._names_file, self._names_path = begun
+                self._names_file, self._names_path = created
                 self._write_names(Names(list(self._names.items() - saved.items()), []))
             self._names_file.sync()
-            before.close()
-        self._local.remove(path)
+            old_file.close()
+        self._local.remove(old_path)
 
-    def _begin(self, kind: str, first: bytes) -> tuple[File, str]:
-        """Atomically create a metadata file with one initial record, and open it for appending.
-
-        `kind` selects a file of client ids or of publishers' sequence numbers.
-        """
-        self._number += 1
-        name = file_name(kind, self.log.term, self._number)
-        write_whole(self._local, self._folder, name, first)
+    def _create_metadata(self, kind: str, record: bytes) -> tuple[File, str]:
+        """Atomically create a "names" or "marks" file with one record, and open it for appending."""
+        self._file_number += 1
+        name = file_name(kind, self.log.term, self._file_number)
+        write_whole(self._local, self._folder, name, record)
         path = f"{self._folder}/{name}"
         return self._local.append(path), path
 
@@ -504,7 +508,8 @@ class SlotWriter:
             is_finished = not self.open_bytes and not self._closed
             if self._guard is not None:
                 is_finished = self._guard.close(is_sealed=is_finished)
-            if is_finished and not self.tidying.going:  # or the write-ahead file makes another writer adopt the log
+            # A remaining write-ahead file makes another writer adopt the log, and finish the work.
+            if is_finished and not self.tidying.pending_deletions:
                 for path in (self._path, self._names_path, *self._obsolete):
                     self._local.remove(path)
             for file in (self._file, self._names_file, self._marks_file, *self._unsynced):
@@ -530,7 +535,7 @@ def _chunks(rows: Iterable[Rows]) -> Iterator[list[Rows]]:
         yield chunk
 
 
-def _marks(marks: WrittenMarks, keys: Iterable[Key]) -> Marks:
+def _marks_record(marks: WrittenMarks, keys: Iterable[Key]) -> Marks:
     """Build a record of these publishers' last written sequence numbers, skipping publishers no longer tracked."""
     known = [key for key in keys if key in marks.upto]
     unmatched = [(*key, marks.unmatched[key].pairs()) for key in known if key in marks.unmatched]

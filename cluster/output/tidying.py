@@ -31,10 +31,7 @@ from cluster.output.slot_log import SlotLog
 MERGE_COUNT = 16
 """Once there are this many small segments, they are merged, even if the result is still small."""
 UNCOUNTED_ROWS = 16_384
-"""The row count below which a segment's decoded size is not measured.
-
-Even at 64 KiB per row, such a segment takes at most 1 GiB.
-"""
+"""The decoded size of a segment with fewer rows is not measured. Even at 64 KiB per row, it is at most 1 GiB."""
 SWEEP_S = 600.0
 """Interval between searches for segment files that a replaced writer or a failed upload has left behind."""
 FULL_SWEEP_S, RECENT_DAYS = 86_400.0, 2
@@ -86,11 +83,11 @@ class Tidying:
     def __init__(self, log: SlotLog, settings: TidySettings) -> None:
         self._log = log
         self._settings = settings
-        self._going: deque[tuple[float, str]] = deque()  # (time of deletion, path) of unlisted files, oldest first
+        self._deletions: deque[tuple[float, str]] = deque()  # (time of deletion, path) of unlisted files, oldest first
         self._swept_s = self._fully_swept_s = -math.inf
         self.merged = 0
         self.expired = 0
-        self.left: dict[str, str] = {}
+        self.skipped: dict[str, str] = {}
         """The reason why each skipped segment could not be merged, by path."""
         self.budget_notice = ""
         """What the budget did when it was last exceeded, for the operator."""
@@ -99,17 +96,17 @@ class Tidying:
         """Run one compaction or retention task, and return False if none was due.
 
         `now_s` is the Unix time. With `everything`, any two adjacent small segments are merged. Read errors are
-        recorded in `left`; write errors raise OSError or FencedError.
+        recorded in `skipped`; write errors raise OSError or FencedError.
         """
         self._log.publish()  # readers must learn that a file is replaced before the file is deleted
         self._unlink(now_s)
         if now_s - self._swept_s >= SWEEP_S:
-            is_full = now_s - self._fully_swept_s >= FULL_SWEEP_S
-            self._sweep(now_s, days=None if is_full else RECENT_DAYS)
+            is_full_sweep = now_s - self._fully_swept_s >= FULL_SWEEP_S
+            self._sweep(now_s, days=None if is_full_sweep else RECENT_DAYS)
             self._swept_s = now_s
-            if is_full:
+            if is_full_sweep:
                 self._fully_swept_s = now_s
-        worked = self._expire(now_s) or self._count() or self._merge(now_s, 2 if everything else MERGE_COUNT)
+        worked = self._expire(now_s) or self._measure_one() or self._merge(now_s, 2 if everything else MERGE_COUNT)
         self._log.publish()
         return worked
 
@@ -124,33 +121,36 @@ class Tidying:
         """
         self._log.publish()
         self._sweep(0, keep_alive)
-        if self._going:
+        if self._deletions:
             # A commit that failed may have reached the manifest's file. Its segment is left to the next writer.
             listed = read_newest(self._log.disk, self._log.slot).segments
-            for _, path in self._going:
+            for _, path in self._deletions:
                 if path not in listed:
                     keep_alive()
                     self._log.disk.remove(path)
-            self._going = deque(one for one in self._going if one[1] in listed)
+            self._deletions = deque((due_s, path) for due_s, path in self._deletions if path in listed)
 
     def free(self, now_s: float) -> bool:
         """Delete replaced and expired files at once, on a full disk. Return whether there were any. Raises OSError."""
-        going = self.going
+        pending_before = self.pending_deletions
         self.finish()
-        return self._expire(now_s, is_full=True) or self.going < going
+        return self._expire(now_s, is_disk_full=True) or self.pending_deletions < pending_before
 
     @property
-    def going(self) -> int:
+    def pending_deletions(self) -> int:
         """The number of replaced or expired segment files that are kept a little longer for current readers."""
-        return len(self._going)
+        return len(self._deletions)
 
     def _unlink(self, now_s: float) -> None:
-        while self._going and self._going[0][0] <= now_s:
-            self._log.disk.remove(self._going[0][1])
-            self._going.popleft()
+        while self._deletions:
+            due_s, path = self._deletions[0]
+            if due_s > now_s:
+                break
+            self._log.disk.remove(path)
+            self._deletions.popleft()
 
     def _delete_later(self, paths: list[str], now_s: float) -> None:
-        self._going.extend((now_s + self._settings.grace_s, path) for path in paths)
+        self._deletions.extend((now_s + self._settings.grace_s, path) for path in paths)
 
     def _sweep(self, now_s: float, keep_alive: Callable[[], None] = lambda: None, days: int | None = None) -> None:
         """Schedule the deletion of orphaned segment files, in the folders of all days or of the newest `days`.
@@ -158,7 +158,7 @@ class Tidying:
         An orphan is a file of this writer or an earlier one that the manifest does not list. Files of later writers
         are kept, because this writer may have been replaced without knowing it.
         """
-        known = self._log.manifest.segments.keys() | {path for _, path in self._going}
+        known = self._log.manifest.segments.keys() | {path for _, path in self._deletions}
         slot, term = self._log.slot, self._log.term
         folders = [name for name in self._log.disk.names("") if name.startswith("date=")]
         for folder in folders if days is None else folders[-days:]:
@@ -169,19 +169,19 @@ class Tidying:
             ours = [path for path, one in parsed.items() if one and one.slot == slot and one.term <= term]
             self._delete_later([path for path in ours if path not in known], now_s)
 
-    def _expire(self, now_s: float, *, is_full: bool = False) -> bool:
+    def _expire(self, now_s: float, *, is_disk_full: bool = False) -> bool:
         manifest = self._log.manifest
-        gone = list(self._settings.expired(manifest, now_s, self._exceeds_budget))
-        if not gone:
+        expired = list(self._settings.expired(manifest, now_s, self._exceeds_budget))
+        if not expired:
             return False
-        first = max(manifest.first, *(one.last + 1 for one in gone))
-        paths = [one.path for one in gone]
+        first = max(manifest.first, *(one.last + 1 for one in expired))
+        paths = [one.path for one in expired]
         # The commit needs the files' space. If it fails, readers report the same gap, and they expire again.
-        for path in paths if is_full else ():
+        for path in paths if is_disk_full else ():
             self._log.disk.remove(path)
         self._log.commit(Change(why="expire", first=first, next=manifest.next, removed=paths))
         self._delete_later(paths, now_s)
-        self.expired += len(gone)
+        self.expired += len(expired)
         return True
 
     def _exceeds_budget(self, oldest: Segment, total: int) -> bool:
@@ -197,41 +197,41 @@ class Tidying:
         )
         return not is_inherited
 
-    def _count(self) -> bool:
+    def _measure_one(self) -> bool:
         """Measure the decoded size of one large segment that has no memory statistics in the manifest."""
         for one in self._log.manifest.segments.values():
-            if not one.memory and one.rows >= UNCOUNTED_ROWS and one.path not in self.left:
+            if not one.memory and one.rows >= UNCOUNTED_ROWS and one.path not in self.skipped:
                 break
         else:
             return False
         try:
-            taken = measure(self._log.disk, one)
+            size = measure(self._log.disk, one)
         except ObjectStorageError:
             raise  # the segment is not to blame
         except (OutputError, OSError, MemoryError) as error:
-            self.left[one.path] = _reason(error)
+            self.skipped[one.path] = _reason(error)
             return True
-        counted = msgspec.structs.replace(one, memory=taken.memory, step=taken.step)
-        self._commit("count", [counted], [one])
+        measured = msgspec.structs.replace(one, memory=size.memory, step=size.step)
+        self._commit("count", [measured], [one])
         return True
 
-    def _merge(self, now_s: float, count: int) -> bool:
-        group = self._group(count)
+    def _merge(self, now_s: float, count_min: int) -> bool:
+        group = self._next_group(count_min)
         if not group:
             return False
         added: list[Segment] = []
         try:
-            for tables in _parts(self._tables(group), 2 * self._settings.memory_bytes, 2 * self._settings.rows):
+            for tables in _split(self._read_tables(group), 2 * self._settings.memory_bytes, 2 * self._settings.rows):
                 added.append(self._log.write(tables, group[0].date))
         except Exception as error:
             with suppress(OSError):
                 for one in added:
                     self._log.disk.remove(one.path)
             if isinstance(error, _UnreadableError):
-                self.left[error.segment.path] = str(error)
+                self.skipped[error.segment.path] = str(error)
             elif isinstance(error, pa.ArrowException | MemoryError):
                 # Writing the merged segment failed, so no single input is to blame.
-                self.left.update((one.path, _reason(error)) for one in group)
+                self.skipped.update((one.path, _reason(error)) for one in group)
             else:
                 raise
             return True
@@ -244,7 +244,7 @@ class Tidying:
         manifest, paths = self._log.manifest, [one.path for one in removed]
         self._log.commit(Change(why=why, first=manifest.first, next=manifest.next, added=added, removed=paths))
 
-    def _tables(self, group: list[Segment]) -> Iterator[pa.Table]:
+    def _read_tables(self, group: list[Segment]) -> Iterator[pa.Table]:
         """Yield the rows of these segments in batches. Raises _UnreadableError."""
         for one in group:
             try:
@@ -258,38 +258,34 @@ class Tidying:
             except (OutputError, OSError, MemoryError) as error:
                 raise _UnreadableError(one, _reason(error)) from error
 
-    def _group(self, count: int) -> list[Segment]:
+    def _next_group(self, count_min: int) -> list[Segment]:
         """Return the next segments to merge, a single segment to split, or an empty list."""
         settings = self._settings
         span_us = math.inf if settings.age_s is None else settings.age_s * 1e6 * SPAN_SHARE
         by_day: dict[str, list[Segment]] = {}
         for each in sorted(self._log.manifest.segments.values(), key=lambda one: (one.first, one.path)):
-            if each.memory > SPLIT_AT * settings.memory_bytes and each.path not in self.left:
+            if each.memory > SPLIT_AT * settings.memory_bytes and each.path not in self.skipped:
                 return [each]
             by_day.setdefault(each.date, []).append(each)
         for segments in by_day.values():
-            group: list[Segment] = []
+            group: list[Segment] = []  # adjacent small segments
             size = _Size(0, 0, 0)
-            # `group` collects adjacent small segments. It ends at a segment that is not small, at one that would make
-            # it too large or span too long a time, and at the None that marks the end of the day.
-            ahead: list[Segment | None] = [*segments, None]
-            for one in ahead:
-                small = one is not None and one.path not in self.left and _Size.of(one).is_small(settings)
-                full = one is not None and (
-                    size.bytes + one.bytes > settings.to_bytes
-                    or (bool(group) and one.time_last_us - group[0].time_first_us > span_us)
-                )
-                # A short group is left to grow, or the same rows would be rewritten for each new segment.
-                if (not small or full) and len(group) >= 2 and (len(group) >= count or not size.is_small(settings)):
-                    return group
-                if one is None or not small or full:
+            for one in segments:
+                is_small = one.path not in self.skipped and _Size.of(one).is_small(settings)
+                exceeds_span = bool(group) and one.time_last_us - group[0].time_first_us > span_us
+                if not is_small or exceeds_span or size.bytes + one.bytes > settings.to_bytes:  # it ends the group
+                    if len(group) >= count_min:
+                        return group
                     group, size = [], _Size(0, 0, 0)
-                if one is not None and small:
+                if is_small:
                     group.append(one)
                     size = _Size(size.bytes + one.bytes, size.memory + one.memory, size.rows + one.rows)
                     # The merged segment will not be small, so it is never merged again, and there is no reason to wait.
                     if len(group) >= 2 and not size.is_small(settings):
                         return group
+            # A shorter group is left to grow, or the same rows would be rewritten for each new segment.
+            if len(group) >= count_min:
+                return group
         return []
 
 
@@ -308,7 +304,7 @@ class _Size(NamedTuple):
         return self.bytes < settings.below_bytes and self.memory < settings.memory_bytes and self.rows < settings.rows
 
 
-def _parts(tables: Iterator[pa.Table], memory_bytes: int, rows: int) -> Iterator[Iterator[pa.Table]]:
+def _split(tables: Iterator[pa.Table], memory_bytes: int, rows: int) -> Iterator[Iterator[pa.Table]]:
     """Split tables into groups within the memory and row limits. Consume each group before requesting the next."""
     ahead = next(tables, None)
 

@@ -12,6 +12,7 @@ A log that is being written may show temporary notes.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -28,11 +29,13 @@ from cluster.output.rows import int64s
 from cluster.output.segments import ROW_GROUP, by_day
 from cluster.output.write_ahead import file_named, read_wal
 
+NO_SLOT = -1
+
 
 class Finding(NamedTuple):
     problem: bool
     """True if data is lost, duplicated or corrupt, False for a note."""
-    slot: int  # -1 if the finding belongs to no single slot
+    slot: int  # NO_SLOT if the finding belongs to no single slot
     file: str
     """The affected file, or empty if the finding concerns an exit point's whole log."""
     what: str
@@ -40,6 +43,10 @@ class Finding(NamedTuple):
     def __str__(self) -> str:
         place = self.file or f"slot {self.slot}"
         return f"{'problem' if self.problem else 'note'}: {place}: {self.what}"
+
+
+_problem = partial(Finding, True)
+_note = partial(Finding, False)
 
 
 class Verified(NamedTuple):
@@ -68,14 +75,14 @@ def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
             check_manifest(disk, write_ahead, slot)
             log.refresh_slot(slot)
         except OutputError as error:
-            findings.append(Finding(True, slot, error.file, error.reason))
+            findings.append(_problem(slot, error.file, error.reason))
             continue
         if slot not in log.slots():
             if any(name.startswith("wal-") for name in (local or disk).names(slot_folder(slot))):
-                findings.append(Finding(True, slot, "", "has write-ahead files and no manifest"))
+                findings.append(_problem(slot, "", "has write-ahead files and no manifest"))
             continue
         if torn := log.torn(slot):
-            findings.append(Finding(False, slot, "", f"{torn} bytes at the manifest's end are an incomplete line"))
+            findings.append(_note(slot, "", f"{torn} bytes at the manifest's end are an incomplete line"))
         offsets = _Offsets()
         for segment in log.segments(slot):
             listed.add(segment.path)
@@ -89,7 +96,7 @@ def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
             except OffsetsGoneError:
                 continue  # deleted by retention during the check
             except OutputError as error:
-                findings.append(Finding(True, slot, error.file or segment.path, error.reason))
+                findings.append(_problem(slot, error.file or segment.path, error.reason))
                 continue
             listed.update(one.path for one in log.segments(slot))
             findings += checked.findings()
@@ -125,10 +132,7 @@ class _SegmentCheck:
 
     def findings(self) -> Iterator[Finding]:
         segment = self._segment
-
-        def wrong(what: str) -> Finding:
-            return Finding(True, segment.slot, segment.path, what)
-
+        wrong = partial(_problem, segment.slot, segment.path)
         if self.rows != segment.rows:
             yield wrong(f"{self.rows} rows, the manifest says {segment.rows}")
         if self.rows and (self._first, self._last) != (segment.first, segment.last):
@@ -159,26 +163,25 @@ class _Offsets:
     """Finds duplicate and missing offsets in one exit point's log."""
 
     def __init__(self) -> None:
-        self._found = _Duplicates()
+        self._duplicates = _Duplicates()
 
     def add(self, table: pa.Table) -> None:
-        self._found.add(int64s(table.column("offset")))
+        self._duplicates.add(int64s(table.column("offset")))
 
     def findings(self, log: Log, slot: int) -> Iterator[Finding]:
-        found = self._found
-        if found.count:
-            yield Finding(True, slot, "", f"{found.count} offsets are duplicated, starting at {found.first}")
+        duplicates = self._duplicates
+        if duplicates.count:
+            yield _problem(slot, "", f"{duplicates.count} offsets are duplicated, starting at {duplicates.first}")
         position, stop = log.slots()[slot]
-        missing: list[tuple[int, int]] = []
+        missing: list[tuple[int, int]] = []  # (count, first offset) for each range between the recorded losses
         for one in sorted(log.lost(slot), key=lambda one: one.first):
-            yield Finding(True, slot, one.file, f"offsets {one.first} to {one.last} were lost to damage")
-            missing.append(found.numbers.missing(position, min(one.first, stop)))
+            yield _problem(slot, one.file, f"offsets {one.first} to {one.last} were lost to damage")
+            missing.append(duplicates.numbers.missing(position, min(one.first, stop)))
             position = max(position, one.last + 1)
-        missing.append(found.numbers.missing(position, stop))
-        gaps = [(count, least) for count, least in missing if count]
-        if gaps:
-            count = sum(count for count, _ in gaps)
-            yield Finding(True, slot, "", f"{count} offsets are missing, the first {gaps[0][1]}")
+        missing.append(duplicates.numbers.missing(position, stop))
+        if gap_starts := [start for count, start in missing if count]:
+            total = sum(count for count, _ in missing)
+            yield _problem(slot, "", f"{total} offsets are missing, the first {gap_starts[0]}")
 
 
 class _Publications:
@@ -195,7 +198,7 @@ class _Publications:
         for (publisher, instance), one in sorted(self._seen.items()):
             if one.count:
                 text = f"{one.count} publications of {publisher!r} ({instance}) are duplicated, starting at {one.first}"
-                yield Finding(True, -1, "all slots", text)
+                yield _problem(NO_SLOT, "all slots", text)
 
 
 def _by_publisher(table: pa.Table) -> Iterator[tuple[tuple[str, int], np.ndarray]]:
@@ -224,18 +227,18 @@ def _check_unlisted(disk: Disk, local: ReadableDisk | None, log: Log, listed: se
     for path in paths:
         if path in listed:
             continue
-        slot = name.slot if (name := segment_named(path.partition("/")[2])) else -1
+        slot = name.slot if (name := segment_named(path.partition("/")[2])) else NO_SLOT
         if slot not in log.slots():  # no writer deletes it
-            yield Finding(False, -1, path, unlisted)
+            yield _note(NO_SLOT, path, unlisted)
         elif slot not in stopped:
-            yield Finding(False, slot, path, f"{counted} until the slot's writer deletes it")
+            yield _note(slot, path, f"{counted} until the slot's writer deletes it")
         elif path not in stopped[slot] and disk.size(path) >= 0:
-            yield Finding(True, slot, path, f"{counted}; `kittiwake output compact` deletes it")
+            yield _problem(slot, path, f"{counted}; `kittiwake output compact` deletes it")
 
 
 def _has_stopped(local: ReadableDisk, slot: int) -> bool:
     """Return whether the slot's last writer is known to have stopped cleanly, which leaves only its watermarks."""
-    kinds = {parts[0] for name in local.names(slot_folder(slot)) if (parts := file_named(name))}
+    kinds = {parts.kind for name in local.names(slot_folder(slot)) if (parts := file_named(name))}
     return "marks" in kinds and "wal" not in kinds
 
 
@@ -244,16 +247,16 @@ def _check_write_ahead(local: ReadableDisk, log: Log) -> Iterator[Finding]:
         written = read_extent(log.disk, local, slot).next
         files = read_wal(local, slot, sealed.next, written=written)
         if written > (end := max([read_newest(log.disk, slot).next, *(file.next for file in files)])):
-            yield Finding(True, slot, "", f"the write-ahead files lack the offsets {end} to {written - 1}")
+            yield _problem(slot, "", f"the write-ahead files lack the offsets {end} to {written - 1}")
         for file in files:
             waiting = sum(one.matched.rows for one in file.rows if one.offset >= sealed.next)
             for begin, end in file.damaged:
-                yield Finding(True, slot, file.path, f"bytes {begin} to {end} are damaged")
+                yield _problem(slot, file.path, f"bytes {begin} to {end} are damaged")
             if file.torn:
-                yield Finding(False, slot, file.path, f"{file.torn} bytes at its end are torn")
+                yield _note(slot, file.path, f"{file.torn} bytes at its end are torn")
             if waiting:
-                yield Finding(False, slot, file.path, f"{waiting} rows wait to be sealed")
+                yield _note(slot, file.path, f"{waiting} rows wait to be sealed")
         for name in local.names(slot_folder(slot)):
             if name.startswith(DAMAGED):
                 kind = "manifest, which has been rebuilt" if "manifest" in name else "write-ahead file"
-                yield Finding(True, slot, f"{slot_folder(slot)}/{name}", f"is a damaged {kind}")
+                yield _problem(slot, f"{slot_folder(slot)}/{name}", f"is a damaged {kind}")

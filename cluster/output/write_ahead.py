@@ -38,6 +38,7 @@ _HEAD = struct.Struct("<4sII")
 _NAME = re.compile(r"(wal|names|marks)-(\d{10})-(\d{10})")
 _MARKED = "marked-"
 PAYLOADS_FILE = "payloads"
+_NO_RECORD = -1  # lower than every offset
 
 MARKS_REMEMBERED = 1_000_000
 """Maximum number of recent publishers whose last sequence number an exit point's log keeps (200 bytes each)."""
@@ -161,10 +162,15 @@ def file_name(kind: str, term: int, number: int) -> str:
     return f"{kind}-{term:010d}-{number:010d}"
 
 
-def file_named(name: str) -> tuple[str, int, int] | None:
-    """Parse a log file's name into (kind, writer generation, file number), or return None for any other file."""
+class FileName(NamedTuple):
+    kind: str  # "wal", "names" or "marks"
+    term: int
+    number: int
+
+
+def file_named(name: str) -> FileName | None:
     found = _NAME.fullmatch(name)
-    return None if found is None else (found[1], int(found[2]), int(found[3]))
+    return None if found is None else FileName(found[1], int(found[2]), int(found[3]))
 
 
 @dataclass(slots=True)
@@ -173,7 +179,7 @@ class WalFile:
 
     path: str
     first: int = 0
-    """The file's first offset, even if those rows are corrupt. -1 if the file has no valid record."""
+    """The file's first offset, even if those rows are corrupt. _NO_RECORD if the file has no valid record."""
     next: int = 0
     """The offset after the last valid row."""
     rows: list[Rows] = field(default_factory=list)
@@ -209,22 +215,22 @@ def read_wal(
     skipped = set(marked_files(folder, names) if skip_marked else ())
     for name in names:
         parts, path = file_named(name), f"{folder}/{name}"
-        if parts is None or parts[0] != "wal" or path in skipped:
+        if parts is None or parts.kind != "wal" or path in skipped:
             continue
         try:
             files.append(read_wal_file(disk, slot, path, written))
         except FileNotFoundError:
             continue
     # A later file's first offset invalidates the rows of earlier files from that offset on.
-    stop: int | None = None
+    superseded_from: int | None = None
     for file in reversed(files):
-        if stop is not None:
-            kept = [rows for rows in file.rows if rows.offset < stop]
+        if superseded_from is not None:
+            kept = [rows for rows in file.rows if rows.offset < superseded_from]
             file.discarded = sum(rows.matched.rows for rows in file.rows[len(kept) :])
             file.rows = kept
-            file.first, file.next = min(file.first, stop), min(file.next, stop)
-        if file.first >= 0:
-            stop = file.first if stop is None else min(stop, file.first)
+            file.first, file.next = min(file.first, superseded_from), min(file.next, superseded_from)
+        if file.first != _NO_RECORD:
+            superseded_from = file.first if superseded_from is None else min(superseded_from, file.first)
     _discard_after_tear(files, sealed, written)
     return files
 
@@ -235,17 +241,17 @@ def _discard_after_tear(files: list[WalFile], sealed: int, written: int) -> None
     Files are synced in order, so the rows in those files were never acknowledged. If a later file was synced, the gap
     is corruption instead, and the later rows are kept.
     """
-    end: int | None = None
+    previous_end: int | None = None
     for at, file in enumerate(files):
-        if file.first < 0:
+        if file.first == _NO_RECORD:
             continue
-        if end is not None and file.first > max(end, sealed):
+        if previous_end is not None and file.first > max(previous_end, sealed):
             was_synced = file.first <= written or any(rows.synced for later in files[at:] for rows in later.rows)
             if not was_synced:
                 file.discarded += sum(rows.matched.rows for rows in file.rows)
                 file.rows = []
-                file.first = file.next = max(end, sealed)
-        end = file.next
+                file.first = file.next = max(previous_end, sealed)
+        previous_end = file.next
 
 
 def read_wal_file(disk: ReadableDisk, slot: int, path: str, written: int = 0) -> WalFile:
@@ -254,19 +260,19 @@ def read_wal_file(disk: ReadableDisk, slot: int, path: str, written: int = 0) ->
     Raises:
         OutputError: The file belongs to another slot or contains records of the wrong kind.
     """
-    file = WalFile(path, first=-1)
+    file = WalFile(path, first=_NO_RECORD)
     data = disk.read(path)
-    found = scan(data, written=written)
-    file.damaged = found.damaged
-    file.torn = 0 if found.torn is None else len(data) - found.torn
-    for _, _, record in found.whole:
+    scanned = scan(data, written=written)
+    file.damaged = scanned.damaged
+    file.torn = 0 if scanned.torn is None else len(data) - scanned.torn
+    for _, _, record in scanned.whole:
         match record:
             case FileHead(of, offset):
                 if of != slot:
                     raise OutputError(f"belongs to slot {of}", file=path, expected=slot, found=of)
                 file.first = file.next = offset
             case Rows():
-                if file.first < 0:
+                if file.first == _NO_RECORD:
                     file.first = record.offset  # the header is corrupt
                 file.rows.append(record)
                 file.next = record.offset + record.matched.rows
@@ -279,7 +285,7 @@ def read_records(disk: ReadableDisk, slot: int, kind: str) -> list[Record]:
     """Read an exit point's saved client ids (`kind` "names") or publishers' last sequence numbers ("marks")."""
     folder = slot_folder(slot)
     for _ in range(5):
-        chosen = [name for name in disk.names(folder) if (parts := file_named(name)) and parts[0] == kind]
+        chosen = [name for name in disk.names(folder) if (parts := file_named(name)) and parts.kind == kind]
         try:
             return [
                 place.record

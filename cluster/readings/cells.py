@@ -23,20 +23,14 @@ MISSING: Final = frozenset(
 )
 """Lower-case placeholders that mean "no value" in a numeric column."""
 
-KNOWN_MAX: Final = 200_000
+CACHED_CELLS: Final = 200_000
 """Maximum number of distinct cells that are cached, across all columns."""
 
-MANY: Final = 256
-"""The number of distinct new cells above which type inference tries a fast path.
+BULK_CELLS: Final = 256
+"""With more distinct new cells than this, type inference first checks in bulk whether they are all numbers."""
 
-The fast path checks in bulk whether all of a batch's new cells are numbers.
-"""
-
-KNOWN_LENGTH: Final = 64
-"""Maximum length of a cached cell.
-
-Cells that do not match their column's type are cached even if they are longer.
-"""
+CACHED_LENGTH: Final = 64
+"""Maximum length of a cached cell. Cells that do not match their column's type are cached at any length."""
 
 NUMBER_LENGTH: Final = 400
 """Longer cells are treated as text: no valid number has so many digits, and int() would take quadratic time."""
@@ -68,7 +62,7 @@ _NEGATIVE = re.compile(r"(\d[^()+-]*)-|\((\d[^()+-]*)\)", re.ASCII)
 """Matches a negative number as accounting programs write it: `20.2-` or `(20.2)`."""
 _DECIMALS = re.compile(r"\.\d{1,2}(?!\d)|\.\d{4}", re.ASCII)  # a point that cannot be a thousands separator
 _PADDED = re.compile(r"\n-?0\d", re.ASCII)
-_WIDE = {0x2212: "-", **{code: chr(code - 0xFEE0) for code in range(0xFF0B, 0xFF1A)}}
+_TO_ASCII = {0x2212: "-", **{code: chr(code - 0xFEE0) for code in range(0xFF0B, 0xFF1A)}}
 _INTEGER = re.compile(r"[+-]?(?:0|[1-9]\d*)", re.ASCII)
 _NUMBER = re.compile(r"[+-]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d+)?", re.ASCII)
 _GROUPED = re.compile(rf"[+-]?\d{{1,3}}(?P<mark>[.,{_MARKS}])\d{{3}}(?:(?P=mark)\d{{3}})*(?:[.,]\d*)?", re.ASCII)
@@ -100,13 +94,13 @@ IS_NAME: Final = "is the column's name"
 class Evidence:
     """Counts how many cells of a CSV column look like integers, decimals, words and so on, to infer its type."""
 
-    __slots__ = ("_cache_limit", "_seen", "counts", "first")
+    __slots__ = ("_cache_limit", "_seen", "counts", "examples")
 
     def __init__(self, columns: int = 1) -> None:
-        self._cache_limit = KNOWN_MAX // columns
+        self._cache_limit = CACHED_CELLS // columns
         self.counts: dict[str, int] = {}
         """The number of distinct cells of each lexical form (shape), such as integer or decimal comma."""
-        self.first: dict[str, tuple[int, str]] = {}
+        self.examples: dict[str, tuple[int, str]] = {}
         """The line number and text of the first cell of each lexical form (shape)."""
         self._seen: set[str] = set()
 
@@ -118,7 +112,7 @@ class Evidence:
             self._seen.clear()
         self._seen |= new
         counts = self.counts
-        if len(new) > MANY:
+        if len(new) > BULK_CELLS:
             shape = _plain_shape(new)
             if shape:
                 counts[shape] = counts.get(shape, 0) + len(new)
@@ -128,10 +122,10 @@ class Evidence:
             if shape not in counts:
                 counts[shape] = 0
                 place = next(place for place, one in enumerate(cells) if one in new and shape_of(one) == shape)
-                self.first[shape] = (lines[place], cells[place].strip())
+                self.examples[shape] = (lines[place], cells[place].strip())
             counts[shape] += 1
 
-    def any(self, *shapes: str) -> int:
+    def count(self, *shapes: str) -> int:
         """Return the number of distinct cells that have any of these lexical forms (shapes)."""
         return sum(self.counts.get(shape, 0) for shape in shapes)
 
@@ -152,7 +146,7 @@ def _plain_shape(cells: set[str]) -> str:
 
 def _to_ascii(cell: str) -> str:
     """Convert full-width digits and signs, and the Unicode minus, to ASCII."""
-    return cell if cell.isascii() else cell.translate(_WIDE)
+    return cell if cell.isascii() else cell.translate(_TO_ASCII)
 
 
 def shape_of(cell: str) -> str:
@@ -192,14 +186,15 @@ def kind_of(evidence: Evidence) -> ColumnKind:
     A column of integers is text if it contains a code such as `0002`, or at least as many words as numbers. A column
     with decimals is numeric even if some cells are words, such as `fault` from a broken sensor.
     """
-    numbers = evidence.any(*NUMBERS)
-    words, truths, mixed = evidence.any("word"), evidence.any("truth"), evidence.any("mixed", "measured")
+    numbers = evidence.count(*NUMBERS)
+    words, truths, mixed = evidence.count("word"), evidence.count("truth"), evidence.count("mixed", "measured")
     if not numbers:
-        return ColumnKind.TRUTH if truths and words + mixed <= 1 and not evidence.any(*CODES) else ColumnKind.TEXT
-    if evidence.any(*POINT, *COMMA, *EITHER):
-        mixed += evidence.any("code", "huge")
-    elif evidence.any(*CODES) or words >= numbers:
+        return ColumnKind.TRUTH if truths and words + mixed <= 1 and not evidence.count(*CODES) else ColumnKind.TEXT
+    if evidence.count(*POINT, *COMMA, *EITHER):
+        mixed += evidence.count("code", "huge")
+    elif evidence.count(*CODES) or words >= numbers:
         return ColumnKind.TEXT
+    # A numeric column tolerates a few cells that mix digits and text: one, or one for every four numbers.
     return ColumnKind.NUMBER if mixed <= max(1, numbers // 4) and mixed < numbers else ColumnKind.TEXT
 
 
@@ -213,7 +208,7 @@ class Column(dict[str, Value | Odd]):
 
     def __init__(self, name: str, kind: ColumnKind, decimal: str = ".", columns: int = 1) -> None:
         super().__init__()
-        self._cache_limit = KNOWN_MAX // columns
+        self._cache_limit = CACHED_CELLS // columns
         self._cached_characters = 0
         self._has_overflowed = False  # the cache is then of little use, so `read` tries to bypass it
         self.name = name
@@ -221,16 +216,16 @@ class Column(dict[str, Value | Odd]):
         self.decimal = decimal
         self.odd: set[str] = set()
         """The cached cells that are not empty and do not match the column's type."""
-        self.gaps: set[str] = set()
+        self.empty: set[str] = set()
         """The cached cells that are empty."""
 
     def trim_cache(self) -> None:
-        if len(self) > self._cache_limit or self._cached_characters > self._cache_limit * KNOWN_LENGTH:
+        if len(self) > self._cache_limit or self._cached_characters > self._cache_limit * CACHED_LENGTH:
             self._cached_characters = 0
             self._has_overflowed = True
             self.clear()
             self.odd.clear()
-            self.gaps.clear()
+            self.empty.clear()
 
     def read(self, cells: Sequence[str]) -> list[Value | Odd]:
         """Parse a batch of cells. An empty cell gives EMPTY, and an invalid one an `Odd` with the reason."""
@@ -259,8 +254,8 @@ class Column(dict[str, Value | Odd]):
     def __missing__(self, cell: str) -> Value | Odd:
         value = self._value(cell)
         if isinstance(value, Odd):
-            (self.gaps if value is EMPTY else self.odd).add(cell)
-        if len(cell) <= KNOWN_LENGTH or isinstance(value, Odd):
+            (self.empty if value is EMPTY else self.odd).add(cell)
+        if len(cell) <= CACHED_LENGTH or isinstance(value, Odd):
             self._cached_characters += len(cell)
             self[cell] = value
         return value

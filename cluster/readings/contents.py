@@ -34,7 +34,7 @@ STDIN: Final = "-"
 
 _GZIP = b"\x1f\x8b"
 _ZIP = b"PK\x03\x04"
-_MARKS = (
+_BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),  # test before UTF-16, whose byte order mark is a prefix of this one
     (codecs.BOM_UTF16_LE, "utf-16"),
@@ -42,10 +42,7 @@ _MARKS = (
 )
 _LINE_END = re.compile(r"\r\n|\r|\n")
 _WESTERN = re.compile(r"[A-Za-z\d\s\"'(/.,;\t|-][À-ÖØ-öø-þŒœŠšŽžŸ]{1,2}(?![À-þ])|[°µ²³·¹ºª€£§«»¿¡–—‘’“”…½¼¾±×\xa0]")
-"""Matches non-ASCII characters that are typical of Western European text.
-
-These are one or two letters in a word, or a common symbol.
-"""
+"""Matches the non-ASCII characters of Western European text: one or two letters in a word, or a common symbol."""
 
 
 class Contents:
@@ -59,8 +56,8 @@ class Contents:
         self.path = Path(path)
         self.name = "stdin" if str(path) == STDIN else self.path.name
         self.pipe = str(path) == STDIN or _is_pipe(self.path)
-        self._rest: IO[bytes] | None = None  # a pipe's stream, until `blocks` takes it
-        self._first = b""  # the sample that was already read from a pipe
+        self._unread_pipe: IO[bytes] | None = None  # a pipe's stream, until `blocks` takes it
+        self._sample = b""  # the sample that was already read from a pipe
         self._size = 1
         if self.pipe:
             self._open_pipe()
@@ -75,41 +72,41 @@ class Contents:
         peek = getattr(raw, "peek", None)
         if peek is not None and peek(2)[:2] == _GZIP:
             raw = cast("IO[bytes]", gzip.GzipFile(fileobj=raw))
-        self._rest = raw
-        first = bytearray()
+        self._unread_pipe = raw
+        sample = bytearray()
         try:
-            while len(first) < PIPE_BYTES and (chunk := _read(raw, PIPE_BYTES - len(first))):
-                first += chunk
-                if b"\n" in first and _silent(raw):
+            while len(sample) < PIPE_BYTES and (chunk := _read(raw, PIPE_BYTES - len(sample))):
+                sample += chunk
+                if b"\n" in sample and _silent(raw):
                     break
         except DAMAGED:
             pass  # reported later, when the contents are read
-        self._first = bytes(first)
+        self._sample = bytes(sample)
 
     def first_part(self) -> bytes:
         """Return the initial bytes used for format detection. They may end in the middle of a line or character."""
         if self.pipe:
-            return self._first
+            return self._sample
         contents, disk = open_binary(self.path)
-        found = bytearray()
+        sample = bytearray()
         with disk, contents:
             try:
-                while len(found) < SAMPLE_BYTES and (chunk := _read(contents, SAMPLE_BYTES - len(found))):
-                    found += chunk
+                while len(sample) < SAMPLE_BYTES and (chunk := _read(contents, SAMPLE_BYTES - len(sample))):
+                    sample += chunk
             except DAMAGED as error:
-                if b"\n" not in found:
+                if b"\n" not in sample:
                     raise ReadingsError(f"{self.path}: damaged: {error}") from error
-        return bytes(found)
+        return bytes(sample)
 
     def blocks(self, encoding: str) -> Blocks:
         """Stream the whole text from the beginning. Raises ReadingsError for a pipe that has already been read."""
         if not self.pipe:
             contents, disk = open_binary(self.path)
             return Blocks(contents, disk, self._size, encoding)
-        if self._rest is None:
+        if self._unread_pipe is None:
             raise ReadingsError(f"{self.name}: a pipe can be read once")
-        contents, self._rest = self._rest, None
-        return Blocks(contents, None, self._size, encoding, self._first)
+        contents, self._unread_pipe = self._unread_pipe, None
+        return Blocks(contents, None, self._size, encoding, self._sample)
 
 
 class Blocks:
@@ -119,14 +116,14 @@ class Blocks:
     """
 
     def __init__(
-        self, contents: IO[bytes], disk: IO[bytes] | None, size: int, encoding: str, first: bytes = b""
+        self, contents: IO[bytes], disk: IO[bytes] | None, size: int, encoding: str, sample: bytes = b""
     ) -> None:
         self.too_long: set[int] = set()
         """The 1-based numbers of the lines so far that exceed LINE_BYTES_MAX. Each is yielded as an empty line."""
         self._contents = contents
-        self._disk = disk
+        self._raw_file = disk
         self._size = size
-        self._first = first
+        self._sample = sample
         self._decoder = codecs.getincrementaldecoder(encoding)(
             "surrogateescape" if encoding.startswith("utf-8") else "replace"
         )
@@ -136,13 +133,13 @@ class Blocks:
 
     def __exit__(self, *_: object) -> None:
         self._contents.close()
-        if self._disk is not None:
-            self._disk.close()
+        if self._raw_file is not None:
+            self._raw_file.close()
 
     @property
     def fraction(self) -> float:
         """The fraction of the file read so far, from 0 to 1. Always 0 for a pipe."""
-        return 0.0 if self._disk is None or self._disk.closed else min(1.0, self._disk.tell() / self._size)
+        return 0.0 if self._raw_file is None or self._raw_file.closed else min(1.0, self._raw_file.tell() / self._size)
 
     def __iter__(self) -> Iterator[str]:
         """Yield text blocks that end at a line break, except perhaps the last. Errors from a corrupt file propagate."""
@@ -152,8 +149,9 @@ class Blocks:
         line = 1  # number of the current line
         for chunk in self._chunks():
             text = self._decoder.decode(chunk, not chunk)
-            # Find the end of the last complete line. A final CR may be half of a CRLF. An empty chunk ends the file.
-            end = text.rfind("\n") + 1 or text.rfind("\r", 0, max(0, len(text) - 1)) + 1 if chunk else len(text)
+            # A final CR does not count as a line break, because it may be half of a CRLF.
+            after_break = text.rfind("\n") + 1 or text.rfind("\r", 0, max(0, len(text) - 1)) + 1
+            end = after_break if chunk else len(text)  # an empty chunk ends the file, and so the last line
             if chunk and not end:
                 length += len(text)
                 skipping = skipping or length > LINE_BYTES_MAX
@@ -162,30 +160,27 @@ class Blocks:
                 else:
                     pieces.append(text)
                 continue
-            head = text[:end]
-            if skipping or _is_too_long(pieces, head):
+            complete = text[:end]
+            if skipping or _is_too_long(pieces, complete):
                 self.too_long.add(line)
-                first = _LINE_END.search(head)
-                pieces, head = [], "\n" + (head[first.end() :] if first else "")
-            block = "".join((*pieces, head))
+                line_end = _LINE_END.search(complete)
+                pieces, complete = [], "\n" + (complete[line_end.end() :] if line_end else "")
+            block = "".join((*pieces, complete))
             if block:
                 yield block
                 line += block.count("\n") or block.count("\r")
             pieces, length, skipping = [text[end:]], len(text) - end, False
 
     def _chunks(self) -> Iterator[bytes]:
-        if self._first:
-            yield self._first
+        if self._sample:
+            yield self._sample
         while chunk := _read(self._contents, BLOCK_BYTES):
             yield chunk
         yield b""
 
 
 def _is_too_long(pieces: list[str], head: str) -> bool:
-    """Return whether a line that spans several reads exceeds LINE_BYTES_MAX.
-
-    `pieces` holds the start of the line, and `head` starts with the rest.
-    """
+    """Return whether the line that starts with `pieces` and ends within `head` exceeds LINE_BYTES_MAX."""
     if sum(map(len, pieces)) + len(head) <= LINE_BYTES_MAX // 4:  # a character is at most 4 bytes in UTF-8
         return False
     end = _LINE_END.search(head)
@@ -193,7 +188,7 @@ def _is_too_long(pieces: list[str], head: str) -> bool:
     return len(line.encode("utf-8", "surrogatepass")) > LINE_BYTES_MAX
 
 
-def encoding_of(first: bytes) -> str:
+def encoding_of(sample: bytes) -> str:
     """Detect a text's encoding from its first bytes, by byte order mark or by content. The default is UTF-8.
 
     Windows-1252 is chosen only if the sample has no UTF-8 sequences and its non-ASCII bytes look Western European.
@@ -201,25 +196,25 @@ def encoding_of(first: bytes) -> str:
     Raises:
         ReadingsError: The data is a ZIP file, such as an Excel workbook.
     """
-    if first.startswith(_ZIP):
+    if sample.startswith(_ZIP):
         raise ReadingsError("this is a workbook or another ZIP file; save the sheet as CSV")
-    for mark, encoding in _MARKS:
-        if first.startswith(mark):
+    for mark, encoding in _BYTE_ORDER_MARKS:
+        if sample.startswith(mark):
             return encoding
-    if len(first) >= 4 and b"\0" in first[:4]:
-        if first[0] and not first[1]:
+    if len(sample) >= 4 and b"\0" in sample[:4]:
+        if sample[0] and not sample[1]:
             return "utf-16-le"
-        if first[1] and not first[0]:
+        if sample[1] and not sample[0]:
             return "utf-16-be"
     try:
-        codecs.getincrementaldecoder("utf-8")().decode(first)
+        codecs.getincrementaldecoder("utf-8")().decode(sample)
         return "utf-8"
     except UnicodeDecodeError:
         pass
-    if re.search(rb"[\xc3-\xf4][\x80-\xbf]", first):  # partly valid UTF-8: assume that only some lines are corrupt
+    if re.search(rb"[\xc3-\xf4][\x80-\xbf]", sample):  # partly valid UTF-8: assume that only some lines are corrupt
         return "utf-8"
     try:
-        text = first.decode("cp1252")
+        text = sample.decode("cp1252")
     except UnicodeDecodeError:
         return "utf-8"
     non_ascii = len(re.findall(r"[^\0-\x7f]", text))
@@ -228,10 +223,7 @@ def encoding_of(first: bytes) -> str:
 
 
 def blocks_of(text: str) -> Iterator[str]:
-    """Split a text into blocks of complete lines.
-
-    This bounds the memory of `lines_of`, which needs four times the size of its input.
-    """
+    """Split a text into blocks of complete lines, because `lines_of` needs four times its input's size in memory."""
     start = 0
     while start < len(text):
         end = text.find("\n", start + BLOCK_BYTES) + 1 or len(text)

@@ -27,10 +27,7 @@ class ReadingColumns(msgspec.Struct, frozen=True, kw_only=True):
     latitude: str = "lat"
     longitude: str = "lon"
     others: tuple[str, ...] = ("altitude", "station_id")
-    """The names of numeric attributes that are not measurements.
-
-    Used only for publications without a `quantity` attribute.
-    """
+    """The numeric attributes that are not measurements, in a publication without a `quantity` attribute."""
     timezone: str = "UTC"
     """The IANA time zone that defines days and hours of the day."""
     stamps: Literal["end", "start"] = "end"

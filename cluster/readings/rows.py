@@ -19,9 +19,9 @@ from cluster.readings.contents import LINE_BYTES_MAX, lines_of
 from cluster.readings.source import DAMAGED
 
 _LINE_END = re.compile(r"\r\n|\r|\n")
-_OPEN: Final = "a quote is opened and not closed"
-_ENDLESS: Final = f"a field is longer than {csv.field_size_limit()} characters, or its quote is not closed"
-_STRAY: Final = f"{_OPEN} on this line"
+_UNCLOSED: Final = "a quote is opened and not closed"
+_TOO_LONG: Final = f"a field is longer than {csv.field_size_limit()} characters, or its quote is not closed"
+_STRAY: Final = f"{_UNCLOSED} on this line"
 _NUMBER = re.compile(r"\s*[+-]?\d[\d.,]*\s*")
 _SENTINEL: Final = "\x1fend\x1f"  # an extra last line, which an unclosed quote swallows
 
@@ -43,37 +43,37 @@ class RowBatch(NamedTuple):
 
 def read_rows(blocks: Iterable[str], separator: str, line: int = 0) -> Iterator[RowBatch]:
     """Parse blocks of complete lines into batches of rows. `line` is the number of lines before the first block."""
-    coming = iter(blocks)
-    held = ""  # the start of a row that continues in the next block
+    source = iter(blocks)
+    unfinished = ""  # the start of a row that continues in the next block
     damage = ""
     ended = False
     while not ended:
         try:
-            block = next(coming, None)
+            block = next(source, None)
         except DAMAGED as error:
             block, damage = None, str(error)
         ended = block is None
-        text = held + (block or "")
-        lines, quoted = list(lines_of(text)), '"' in text
-        held = ""
-        while lines and not held:
-            rows, trouble = _parse(lines, separator, quoted)
-            if not trouble and len(rows) == len(lines):  # the usual case: one row per line
-                yield RowBatch(rows, range(line + 1, line + len(lines) + 1))
-                line += len(lines)
+        text = unfinished + (block or "")
+        unparsed, quoted = list(lines_of(text)), '"' in text
+        unfinished = ""
+        while unparsed and not unfinished:
+            rows, trouble = _parse(unparsed, separator, quoted)
+            if not trouble and len(rows) == len(unparsed):  # the usual case: one row per line
+                yield RowBatch(rows, range(line + 1, line + len(unparsed) + 1))
+                line += len(unparsed)
                 break
             end_lines = _line_numbers(rows, line)
-            lines = lines[end_lines[-1] - line :] if rows else lines  # keep the lines that are not parsed yet
+            unparsed = unparsed[end_lines[-1] - line :] if rows else unparsed
             line = end_lines[-1] if rows else line
-            if trouble == _OPEN and not ended and sum(map(len, lines)) <= LINE_BYTES_MAX:
-                held, trouble = "".join(lines), ""  # the next block may close the quote
-            elif trouble == _OPEN:
+            if trouble == _UNCLOSED and not ended and sum(map(len, unparsed)) <= LINE_BYTES_MAX:
+                unfinished, trouble = "".join(unparsed), ""  # the next block may close the quote
+            elif trouble == _UNCLOSED:
                 yield RowBatch(rows, end_lines, trouble, line + 1)
-                yield from _rows_after_open_quote(lines[1:], separator, line + 1)
-                line += len(lines)
+                yield from _rows_after_open_quote(unparsed[1:], separator, line + 1)
+                line += len(unparsed)
                 break
             elif trouble:
-                line, lines = line + 1, lines[1:]  # skip the faulty line
+                line, unparsed = line + 1, unparsed[1:]  # skip the faulty line
             if rows or trouble:
                 yield RowBatch(rows, end_lines, trouble, line)
     if damage:
@@ -87,9 +87,9 @@ def _rows_after_open_quote(lines: list[str], separator: str, line: int) -> Itera
     """
     begin = 0
     for at, one in enumerate(lines):
-        if '"' in one and _parse([one], separator, True)[1] == _OPEN:
+        if '"' in one and _parse([one], separator, True)[1] == _UNCLOSED:
             yield from read_rows(["".join(lines[begin:at])], separator, line + begin)
-            yield RowBatch([], (), _OPEN, line + at + 1)
+            yield RowBatch([], (), _UNCLOSED, line + at + 1)
             begin = at + 1
     yield from read_rows(["".join(lines[begin:])], separator, line + begin)
 
@@ -97,7 +97,7 @@ def _rows_after_open_quote(lines: list[str], separator: str, line: int) -> Itera
 def _parse(lines: list[str], separator: str, quoted: bool) -> tuple[list[list[str]], str]:
     """Parse CSV lines up to the first error, and return the rows and the error message.
 
-    The error is _OPEN if the text ends inside quotes. `quoted` is whether the lines contain any quote character.
+    The error is _UNCLOSED if the text ends inside quotes. `quoted` is whether the lines contain any quote character.
     """
     reader = csv.reader([*lines, _SENTINEL] if quoted else lines, delimiter=separator, skipinitialspace=True)
     rows: list[list[str]] = []
@@ -112,14 +112,15 @@ def _parse(lines: list[str], separator: str, quoted: bool) -> tuple[list[list[st
             rows.append(row)
             begin = end
     except csv.Error as error:
-        return rows, _ENDLESS if "field larger" in str(error) else str(error)
+        return rows, _TOO_LONG if "field larger" in str(error) else str(error)
     if quoted and rows.pop() != [_SENTINEL]:
-        return rows, _OPEN
+        return rows, _UNCLOSED
     return rows, ""
 
 
 def _has_stray_quote(lines: list[str], separator: str) -> bool:
     """Return whether a multi-line CSV row is probably several rows joined by a stray quote."""
+    # Strict parsing rejects text after a closing quote, so harmless spaces are removed first. `(?!)` matches nothing.
     padding = re.compile(rf'" +(?={re.escape(separator)}|[\r\n]|$)' if separator != " " else "(?!)")
     try:
         unpadded = (padding.sub('"', line) for line in lines)

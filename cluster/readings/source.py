@@ -44,10 +44,7 @@ class Trouble:
 
 @dataclass(slots=True)
 class Note:
-    """A warning that some input was altered or omitted.
-
-    `line` is the first occurrence, and `count` the number of occurrences.
-    """
+    """A warning that some input was altered or omitted `count` times, first on `line`."""
 
     file: str
     line: int

@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from cluster.readings.cells import (
     COMMA,
@@ -57,13 +57,12 @@ _UNITS: Final = frozenset(
 _SIGNED = re.compile(r".*[%‰°²³µμΩ].*|[A-Za-z]+/[A-Za-z]+\d?|[A-Za-z /]+[-^]-?\d")
 
 _LOGGERS: Final = {"TOA5": 4, "TOACI1": 2}
-"""The number of header lines in each Campbell Scientific logger format.
+"""The header lines of Campbell Scientific loggers, by the format's name in the first cell. Line 2 has the names."""
 
-Such a file starts with the format's name, and has the column names in line 2.
-"""
 
-Row = tuple[int, list[str]]
-"""A CSV row: the number of the line on which it ends, and its fields."""
+class Row(NamedTuple):
+    line: int  # the number of the line on which the row ends
+    cells: list[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,10 +94,7 @@ class TableForm:
     notes: list[str] = field(default_factory=list)
     """Descriptions of detection results that may surprise the user."""
     usual: str = ","
-    """The separator that the file extension implies.
-
-    The format description from `str()` mentions the actual separator only if it differs from this one.
-    """
+    """The separator that the file extension implies, which `str()` therefore does not mention."""
     keep_totals: bool = False
 
     def batches(self, blocks: Iterable[str], line: int = 0) -> Iterator[RowBatch]:
@@ -130,34 +126,32 @@ def detect_form(text: str, encoding: str, options: TableOptions, source: str) ->
     Raises:
         ReadingsError: The file has no header or is ambiguous. The message starts with `source`.
     """
-    text, separator, skipped = _separator(text, options)
+    text, separator, skipped = _detect_separator(text, options)
     first = next(read_rows(blocks_of(text), separator), None)
     if first is not None and first.trouble and not first.rows:
         raise ReadingsError(f"{source}: its first row is not valid CSV: {first.trouble}")
-    head = _rows(text, separator, HEAD_ROWS, skipped)
+    head = _first_rows(text, separator, HEAD_ROWS, skipped)
     if not head:
         raise ReadingsError(f"{source}: empty; the first row of a CSV file names the attributes")
     if not options.keep_totals:
-        sorted_rows = without_totals([RowBatch([row for _, row in head], [line for line, _ in head])], head[0][0])
-        head = [
-            one for batch in sorted_rows if not batch.is_summary for one in zip(batch.lines, batch.rows, strict=True)
-        ]
-    header_at, data_at = _names(head, options, source)
+        batches = without_totals([RowBatch([row.cells for row in head], [row.line for row in head])], head[0].line)
+        head = [row for batch in batches if not batch.is_summary for row in map(Row, batch.lines, batch.rows)]
+    header_at, data_at = _find_header(head, options, source)
     names_line, names = head[header_at]
-    columns = _columns(names, head[data_at:], options, source)
-    form = TableForm(encoding, separator, names_line, head[data_at - 1][0], [], keep_totals=options.keep_totals)
+    columns = _column_names(names, head[data_at:], options, source)
+    form = TableForm(encoding, separator, names_line, head[data_at - 1].line, [], keep_totals=options.keep_totals)
     left_out = [line for line, _ in head[header_at + 1 : data_at]]
     if left_out:
         many = len(left_out) > 1
         form.notes.append(f"lines {left_out[0]} to {left_out[-1]} left out" if many else f"line {left_out[0]} left out")
     if columns and columns[0] is None and not names[0].strip() and any(row[0].strip() for _, row in head[data_at:]):
         form.notes.append("column 1, which has no name, left out")
-    evidence = _gather(text, form, skipped, columns)
-    _decide(form, columns, evidence, _quoted_codes(text, separator, len(columns), evidence), options, source)
+    evidence = _gather_evidence(text, form, skipped, columns)
+    _add_columns(form, columns, evidence, _quoted_codes(text, separator, len(columns), evidence), options, source)
     return form
 
 
-def _separator(text: str, options: TableOptions) -> tuple[str, str, int]:
+def _detect_separator(text: str, options: TableOptions) -> tuple[str, str, int]:
     """Detect the separator, and return (remaining text, separator, number of lines skipped).
 
     A first line such as `sep=;`, which spreadsheets write, sets the separator and is skipped.
@@ -167,30 +161,28 @@ def _separator(text: str, options: TableOptions) -> tuple[str, str, int]:
         return text[declared.end() :], options.separator or declared[1], 1
     if options.separator is not None:
         return text, options.separator, 0
-    # For each separator that gives several columns: the share of rows that have the most common width, that width, and
-    # the first such row.
-    fits: dict[str, tuple[float, int, list[str]]] = {}
+    shares: dict[str, float] = {}  # by separator that gives several columns: the share of rows of the usual width
+    first_rows: dict[str, list[str]] = {}  # the first of those rows
     for separator in SEPARATORS:
-        rows = [row for _, row in _rows(text, separator, HEAD_ROWS) if any(map(str.strip, row))]
+        rows = [row for _, row in _first_rows(text, separator, HEAD_ROWS) if any(map(str.strip, row))]
         (width, count), *_ = Counter(map(len, rows)).most_common(1) or [(0, 0)]
         if width > 1:
-            first = next(row for row in rows if len(row) == width)
-            fits[separator] = (count / len(rows), width, first)
-    spaced_share, spaced_width, _ = fits.pop(" ", (0.0, 0, []))
-    if not fits:
+            shares[separator] = count / len(rows)
+            first_rows[separator] = next(row for row in rows if len(row) == width)
+    spaced_share = shares.pop(" ", 0.0)
+    if not shares:
         # Prose contains spaces too, so accept space as the separator only if it yields a numeric column.
-        if spaced_share > 0.9 and spaced_width > 2:
-            rows = [row for _, row in _rows(text, " ", HEAD_ROWS)][1:]
+        if spaced_share > 0.9 and len(first_rows[" "]) > 2:
+            rows = [row for _, row in _first_rows(text, " ", HEAD_ROWS)][1:]
             if rows and any(all(shape_of(cell) in NUMBERS for cell in cells) for cells in zip(*rows, strict=False)):
                 return text, " ", 0
         return text, ",", 0
-    best = max(fits, key=lambda separator: fits[separator][0])
+    best = max(shares, key=lambda separator: shares[separator])
     # With decimal commas, the comma also gives rows of equal width. Another separator wins if it fits about as well and
     # occurs in the first of those rows.
     if best == ",":
-        share, _, names = fits[","]
-        for other, (fit, _, _) in fits.items():
-            if other != "," and fit >= 0.9 * share and other in ",".join(names):
+        for other, share in shares.items():
+            if other != "," and share >= 0.9 * shares[","] and other in ",".join(first_rows[","]):
                 return text, other, 0
     return text, best, 0
 
@@ -203,24 +195,24 @@ def _width(row: list[str]) -> int:
     return width
 
 
-def _rows(text: str, separator: str, most: int, line: int = 0) -> list[Row]:
+def _first_rows(text: str, separator: str, most: int, line: int = 0) -> list[Row]:
     """Return about the first `most` non-empty rows. `line` is the number of lines before `text`."""
     found: list[Row] = []
     for rows, lines, *_ in read_rows(blocks_of(text), separator, line):
-        found += [(at, row) for at, row in zip(lines, rows, strict=True) if row]
+        found += [Row(at, row) for at, row in zip(lines, rows, strict=True) if row]
         if len(found) >= most:
             break
     return found
 
 
-def _names(head: list[Row], options: TableOptions, source: str) -> tuple[int, int]:
+def _find_header(head: list[Row], options: TableOptions, source: str) -> tuple[int, int]:
     """Return the indexes of the header row and of the first data row among the file's first rows (`head`)."""
     if options.names_in_line is not None:
-        for place, (line, _) in enumerate(head):
+        for index, (line, _) in enumerate(head):
             if line == options.names_in_line:
-                return place, place + 1 + _units(head, place)
+                return index, index + 1 + _count_unit_rows(head, index)
         raise ReadingsError(f"{source}: no names in line {options.names_in_line}, which is empty or is not there")
-    before_data = _LOGGERS.get(head[0][1][0].strip(), 0)  # by the file's first cell
+    before_data = _LOGGERS.get(head[0].cells[0].strip(), 0)  # by the file's first cell
     if len(head) >= before_data > 0:
         return 1, before_data
     widths = Counter(_width(row) for _, row in head if _width(row))
@@ -228,37 +220,38 @@ def _names(head: list[Row], options: TableOptions, source: str) -> tuple[int, in
         raise ReadingsError(f"{source}: empty; the first row of a CSV file names the attributes")
     # Titles and notes are narrower than the table, so only rows of the usual width can be the header or data.
     usual = max(widths, key=lambda width: (widths[width], width))
-    full = [place for place, (_, row) in enumerate(head) if _width(row) >= usual or len(row) == usual]
-    numeric, digits = _numeric(head, full), _numeric(head, full, r".*\d.*")
-    first_data = next((place for place in full if _is_data(head[place][1], numeric, digits)), len(head))
-    above = [place for place in full if place < first_data]
+    full = [index for index, (_, row) in enumerate(head) if _width(row) >= usual or len(row) == usual]
+    numeric, digits = _numeric_columns(head, full), _numeric_columns(head, full, r".*\d.*")
+    first_data = next((index for index in full if _is_data(head[index].cells, numeric, digits)), len(head))
+    above = [index for index in full if index < first_data]
     if not above and first_data < len(head):
-        place = _without_names(head, first_data, source)
-        return place, place + 1
+        index = _fallback_header(head, first_data, source)
+        return index, index + 1
     # Several full rows may precede the data. The first that names every column is preferred, and a row that starts with
     # `#` is taken only if no other row looks like a header.
-    fully_named = [place for place in above if _is_names(head[place][1], usual)]
-    uncommented = [place for place in above if not head[place][1][0].startswith("#")]
-    almost_named = [place for place in uncommented if _is_names(head[place][1], usual - 1)]  # one column may be unnamed
-    place = ([place for place in uncommented if place in fully_named] or almost_named or fully_named or above or [0])[0]
-    return place, place + 1 + _units(head, place)
+    fully_named = [index for index in above if _is_header(head[index].cells, usual)]
+    uncommented = [index for index in above if not head[index].cells[0].startswith("#")]
+    one_unnamed = [index for index in uncommented if _is_header(head[index].cells, usual - 1)]
+    preferred = [index for index in uncommented if index in fully_named]
+    index = next(iter(preferred or one_unnamed or fully_named or above), 0)
+    return index, index + 1 + _count_unit_rows(head, index)
 
 
-def _numeric(head: list[Row], full: list[int], pattern: str | None = None) -> set[int]:
+def _numeric_columns(head: list[Row], full: list[int], pattern: str | None = None) -> set[int]:
     """Return the indexes of the columns that are mostly numeric.
 
     Only the last third of the rows is examined, to avoid titles and headers. If `pattern` is given, count cells that
     match it instead of numbers.
     """
-    later = [head[place][1] for place in full[-((len(full) + 2) // 3) :]]
-    found = set()
+    later = [head[index].cells for index in full[-((len(full) + 2) // 3) :]]
+    columns = set()
     for column in range(max(map(len, later), default=0)):
         cells = [row[column] for row in later if column < len(row) and row[column].strip()]
         fits = _is_number if pattern is None else re.compile(pattern, re.DOTALL).fullmatch
         fitting = sum(map(bool, map(fits, cells)))
         if fitting > 0.7 * len(cells):
-            found.add(column)
-    return found
+            columns.add(column)
+    return columns
 
 
 def _is_number(cell: str) -> bool:
@@ -273,18 +266,18 @@ def _is_data(row: list[str], numeric: set[int], digits: set[int]) -> bool:
     """
     cells = {column: cell.strip() for column, cell in enumerate(row)}
     cells = {column: cell for column, cell in cells.items() if cell and cell.lower() not in MISSING}
-    full = [cell for column, cell in cells.items() if column in numeric]
-    others = [cell for column, cell in cells.items() if column in digits - numeric]
-    named = bool(others) and not any(re.search(r"\d", cell) for cell in others)
-    return bool(full) and all(map(_is_number, full)) and not named
+    numeric_cells = [cell for column, cell in cells.items() if column in numeric]
+    digit_cells = [cell for column, cell in cells.items() if column in digits - numeric]
+    has_only_words = bool(digit_cells) and not any(re.search(r"\d", cell) for cell in digit_cells)
+    return bool(numeric_cells) and all(map(_is_number, numeric_cells)) and not has_only_words
 
 
-def _is_names(row: list[str], usual: int) -> bool:
+def _is_header(row: list[str], usual: int) -> bool:
     """Return whether a row could be the header: it has at least `usual` non-empty cells, and no numbers."""
     return sum(bool(cell.strip()) for cell in row) >= usual and not any(map(_is_number, row))
 
 
-def _without_names(head: list[Row], first: int, source: str) -> int:
+def _fallback_header(head: list[Row], first: int, source: str) -> int:
     """Return the index of the header row in a file that has no obvious header.
 
     Used when no full-width row precedes the data. Raises ReadingsError if no header is found. The apparent data row is
@@ -302,7 +295,7 @@ def _without_names(head: list[Row], first: int, source: str) -> int:
     above, names = head[first - 1]
     first_cells = [row[0].strip() for _, row in head[first:] if row[0].strip()]
     if len(names) == len(row) - 1 and first_cells == [str(number) for number in range(1, len(first_cells) + 1)]:
-        head[first - 1] = (above, ["", *names])  # R writes row numbers in a column without a header
+        head[first - 1] = Row(above, ["", *names])  # R writes row numbers in a column without a header
         return first - 1
     raise ReadingsError(
         f"{source}: line {above} has {_width(names)} names, and line {line} has {len(row)} fields. Decimal "
@@ -310,11 +303,11 @@ def _without_names(head: list[Row], first: int, source: str) -> int:
     )
 
 
-def _units(head: list[Row], place: int) -> int:
+def _count_unit_rows(head: list[Row], index: int) -> int:
     """Return the number of rows below the header that contain units or aggregation labels instead of data."""
-    names = head[place][1]
-    below = [row for _, row in head[place + 1 :]]
-    numeric = _numeric([head[place], *head[place + 1 :]], list(range(len(below) + 1)))
+    names = head[index].cells
+    below = [row for _, row in head[index + 1 :]]
+    numeric = _numeric_columns(head[index:], list(range(len(below) + 1)))
     count = 0
     for row in below[:3]:
         cells = [row[column].strip() for column in numeric if column < len(row)]
@@ -332,7 +325,7 @@ def _is_unit(cell: str) -> bool:
     return plain in _UNITS or plain in MISSING or _SIGNED.fullmatch(plain) is not None
 
 
-def _columns(names: list[str], data: list[Row], options: TableOptions, source: str) -> list[str | None]:
+def _column_names(names: list[str], data: list[Row], options: TableOptions, source: str) -> list[str | None]:
     """Validate and return the column names, with None for an unnamed column that is empty or a row index."""
     if len(names) > COLUMNS_MAX:
         raise ReadingsError(f"{source}: {len(names)} columns, the limit is {COLUMNS_MAX}")
@@ -366,11 +359,8 @@ def _columns(names: list[str], data: list[Row], options: TableOptions, source: s
     return columns
 
 
-def _gather(text: str, form: TableForm, skipped: int, columns: list[str | None]) -> list[Evidence]:
-    """Collect statistics on each column's cells, for type inference.
-
-    The cells of the complete data rows are counted by lexical form. `skipped` is the number of lines before `text`.
-    """
+def _gather_evidence(text: str, form: TableForm, skipped: int, columns: list[str | None]) -> list[Evidence]:
+    """Count the lexical forms in each column of the data rows. `skipped` is the number of lines before `text`."""
     width, after = len(columns), form.data_line
     evidence = [Evidence(width) for _ in columns]
     names = [name or "" for name in columns]
@@ -396,25 +386,22 @@ def _gather(text: str, form: TableForm, skipped: int, columns: list[str | None])
 
 
 def _quoted_codes(text: str, separator: str, width: int, evidence: list[Evidence]) -> set[int]:
-    """Return the indexes of columns with quoted integers, which are read as text.
-
-    This applies only if the file has another numeric column that is not quoted.
-    """
+    """Return the columns of quoted integers. They are read as text, but only if another numeric column is unquoted."""
     lines = list(islice(lines_of(text[:BLOCK_BYTES]), 1, HEAD_ROWS))
     if not any('"' in line for line in lines):
         return set()
     rows = [row for row in csv.reader(lines, delimiter=separator, quoting=csv.QUOTE_NONE) if len(row) == width]
     bare, quoted = set(), set()
-    for place, cells in enumerate(zip(*rows, strict=True)):
+    for index, cells in enumerate(zip(*rows, strict=True)):
         marked = {cell.strip().startswith('"') for cell in cells if cell.strip()}
-        if marked == {True} and evidence[place].any("whole") and not evidence[place].any(*POINT, *COMMA, *EITHER):
-            quoted.add(place)
-        elif marked == {False} and kind_of(evidence[place]) is ColumnKind.NUMBER:
-            bare.add(place)
+        if marked == {True} and evidence[index].count("whole") and not evidence[index].count(*POINT, *COMMA, *EITHER):
+            quoted.add(index)
+        elif marked == {False} and kind_of(evidence[index]) is ColumnKind.NUMBER:
+            bare.add(index)
     return quoted if bare else set()
 
 
-def _decide(
+def _add_columns(
     form: TableForm,
     names: list[str | None],
     evidence: list[Evidence],
@@ -424,13 +411,13 @@ def _decide(
 ) -> None:
     """Choose each column's type and decimal mark, and add it to `form`. The columns in `codes` are read as text."""
     marks = [
-        "".join(mark for mark, shapes in ((".", POINT), (",", COMMA)) if column.any(*shapes)) for column in evidence
+        "".join(mark for mark, shapes in ((".", POINT), (",", COMMA)) if column.count(*shapes)) for column in evidence
     ]
     kinds = [
-        ColumnKind.TEXT if name in options.text or place in codes else kind_of(column)
-        for place, (name, column) in enumerate(zip(names, evidence, strict=True))
+        ColumnKind.TEXT if name in options.text or index in codes else kind_of(column)
+        for index, (name, column) in enumerate(zip(names, evidence, strict=True))
     ]
-    everywhere = {mark for kind, used in zip(kinds, marks, strict=True) if kind is ColumnKind.NUMBER for mark in used}
+    file_marks = {mark for kind, used in zip(kinds, marks, strict=True) if kind is ColumnKind.NUMBER for mark in used}
     as_text = []
     for name, column, own_marks, kind in zip(names, evidence, marks, kinds, strict=True):
         if name is None:
@@ -438,8 +425,8 @@ def _decide(
             continue
         decimal = "."
         if kind is ColumnKind.NUMBER:
-            decimal = _decimal(name, column, own_marks, everywhere, form.separator == ";", options, source)
-        elif name not in options.text and column.any(*NUMBERS, "measured"):
+            decimal = _decimal_mark(name, column, own_marks, file_marks, form.separator == ";", options, source)
+        elif name not in options.text and column.count(*NUMBERS, "measured"):
             as_text.append(name)
         form.columns.append(Column(name, kind, decimal, len(names)))
     if as_text:
@@ -447,14 +434,14 @@ def _decide(
         form.notes.append(f"{', '.join(shown)} as text")
 
 
-def _decimal(
-    name: str, evidence: Evidence, own: str, everywhere: set[str], semicolons: bool, options: TableOptions, source: str
+def _decimal_mark(
+    name: str, evidence: Evidence, own: str, file_marks: set[str], semicolons: bool, options: TableOptions, source: str
 ) -> str:
     """Determine a numeric column's decimal mark.
 
     Args:
         own: The decimal marks in this column's unambiguous cells.
-        everywhere: The decimal marks in the unambiguous cells of all columns.
+        file_marks: The decimal marks in the unambiguous cells of all columns.
         semicolons: Whether the separator is `;`. That suggests decimal commas, so `1.013` next to `998` is ambiguous.
 
     Raises:
@@ -468,17 +455,16 @@ def _decimal(
     if options.decimal is not None:
         return options.decimal
     if not doubts:
-        return everywhere.copy().pop() if len(everywhere) == 1 else "."
+        return file_marks.copy().pop() if len(file_marks) == 1 else "."
     if not own and len(doubts) == 1:
+        has_point, has_integers = doubts == ["point_or_thousands"], "whole" in evidence.counts
         # `1.234` is a decimal unless something in the file suggests decimal commas.
-        plain = everywhere == {"."} or (not everywhere and not (semicolons and "whole" in evidence.counts))
-        if doubts == ["point_or_thousands"] and plain:
+        if file_marks == {"."} or (has_point and not file_marks and not (semicolons and has_integers)):
             return "."
         # In a file with decimal commas, `1.234` next to `980` means 1234, but `1,234` next to `980` is ambiguous.
-        whole = "whole" in evidence.counts
-        if everywhere == {"."} or (everywhere == {","} and whole == (doubts == ["point_or_thousands"])):
-            return everywhere.copy().pop()
-    line, cell = evidence.first[doubts[0]]
+        if file_marks == {","} and (has_integers if has_point else not has_integers):
+            return ","
+    line, cell = evidence.examples[doubts[0]]
     mark = "," if "," in cell else "."
     small, large = cell.replace(mark, "."), cell.replace(mark, "")
     raise ReadingsError(

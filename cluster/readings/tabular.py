@@ -85,7 +85,7 @@ class _Pass:
 
     def publications(self) -> Iterator[Publication]:
         report = self._report
-        for rows, lines, trouble, at, damaged, is_summary in self._form.batches(self._blocks):
+        for rows, lines, trouble, trouble_line, damaged, is_summary in self._form.batches(self._blocks):
             self._progress.fraction = self._blocks.fraction
             if is_summary:
                 text = f"the row {label_of(rows[0])[:40]!r} is a summary and is left out; --keep-totals publishes it"
@@ -109,7 +109,7 @@ class _Pass:
             if damaged:
                 report.trouble(self._file, 0, trouble)
             elif trouble:
-                self._refuse(at, trouble)
+                self._refuse(trouble_line, trouble)
 
     def _note_joined_lines(self, rows: list[list[str]], lines: Sequence[int]) -> None:
         """Warn about multi-line cells that may be caused by a stray quote.
@@ -142,23 +142,23 @@ class _Pass:
             return None
         names = []
         values = []
-        gaps = False
+        has_empty = False
         for column, cells in zip(self._columns, zip(*rows, strict=True), strict=True):
             if column is None:
                 continue
             converted = column.read(cells)
             if not column.odd.isdisjoint(cells):
                 return None
-            if column.gaps.issuperset(cells):
+            if column.empty.issuperset(cells):
                 continue
-            gaps = gaps or not column.gaps.isdisjoint(cells)
+            has_empty = has_empty or not column.empty.isdisjoint(cells)
             names.append(column.name)
             values.append(converted)
         publications = (dict(zip(names, row, strict=True)) for row in zip(*values, strict=True))
-        if not gaps:
+        if not has_empty:
             return cast("Iterator[Publication]", publications)
-        full = ({name: value for name, value in one.items() if value is not EMPTY} for one in publications)
-        return cast("Iterator[Publication]", filter(None, full))
+        filled = ({name: value for name, value in one.items() if value is not EMPTY} for one in publications)
+        return cast("Iterator[Publication]", filter(None, filled))
 
     def _convert_rows(self, rows: list[list[str]], lines: Sequence[int]) -> Iterator[Publication]:
         """Convert a batch row by row (the slow path), and report invalid rows and cells."""

@@ -53,13 +53,13 @@ class Times:
     """The number of readings whose timestamp cannot be parsed."""
     example: Value = None
     """The first timestamp that could not be parsed."""
-    _before: float = -math.inf  # the previous valid timestamp
+    _previous: float = -math.inf  # the previous valid timestamp
 
     def at(self, publication: Publication) -> float | None:
         """Return a reading's Unix time, or None if it is missing, invalid, or from a clock that was never set."""
         value = publication.get(self.attribute)
         at = None if value is None else seconds_at(value, self.order)
-        return None if at is not None and at < EARLIEST <= self.last else at
+        return None if at is not None and at < EARLIEST <= self.last else at  # unless all times are that early
 
     def add(self, value: Value) -> None:
         at = seconds_at(value, self.order)
@@ -71,8 +71,8 @@ class Times:
         self.count += 1
         self.first = min(self.first, at)
         self.last = max(self.last, at)
-        self.ascending = self.ascending and at >= self._before
-        self._before = at
+        self.ascending = self.ascending and at >= self._previous
+        self._previous = at
 
 
 def survey_times(publications: Iterable[Publication], attribute: str, order: Order | None = None) -> Times:
@@ -85,9 +85,9 @@ def survey_times(publications: Iterable[Publication], attribute: str, order: Ord
     if (first := next(publications, None)) is not None:
         attribute, publications = spelled_as_in(first, attribute), chain([first], publications)
     candidates = [Times(attribute, order)]
-    day_first = month_first = False
+    day_first = month_first = False  # whether any date has shown that order
     others: dict[str, Value] = {}
-    doubtful: Value = None
+    doubtful: Value = None  # the first date that needs a day-month order, once there is one
     readings = 0
     for publication in publications:
         readings += 1

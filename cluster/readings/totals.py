@@ -51,10 +51,10 @@ def without_totals(batches: Iterable[RowBatch], after_line: int) -> Iterator[Row
     Args:
         after_line: The last line before the data. Rows up to it are never summaries.
     """
-    sorter = _Sorter(after_line)
+    classifier = _Classifier(after_line)
     for batch in batches:
-        yield from sorter.sort(batch)
-    yield from sorter.finish()
+        yield from classifier.classify(batch)
+    yield from classifier.decide(is_end=True)
 
 
 def label_of(row: list[str]) -> str:
@@ -62,57 +62,53 @@ def label_of(row: list[str]) -> str:
     return next(filter(str.strip, row), "").strip()
 
 
-class _Sorter:
+class _Classifier:
     def __init__(self, after_line: int) -> None:
         self._after_line = after_line
-        self._previous: list[str] = []
-        """The most recent data row."""
-        self._held: list[tuple[int, list[str]]] = []  # (line number, row) of the undecided candidates and footnotes
-        self._names: set[str] = set()
+        self._last_reading: list[str] = []
+        self._undecided: list[tuple[int, list[str]]] = []  # (line number, row) of the candidates and footnotes
+        self._reading_labels: set[str] = set()
         """The labels that look like a summary's, such as `Max`, but were found on data rows."""
 
-    def sort(self, batch: RowBatch) -> Iterator[RowBatch]:
+    def classify(self, batch: RowBatch) -> Iterator[RowBatch]:
         rows, lines = batch.rows, batch.lines
         # One search over all first cells lets the usual batch, which has no label, skip the loop.
         starts = "\n".join([row[0] or label_of(row) for row in rows if row])
-        begin = 0
-        for at, row in enumerate(rows) if self._held or _LABEL.search(starts) else ():
+        begin = 0  # the first row that is neither yielded nor undecided
+        for at, row in enumerate(rows) if self._undecided or _LABEL.search(starts) else ():
             if lines[at] <= self._after_line or not (filled := sum(map(bool, map(str.strip, row)))):
                 continue
             # A line of text below a candidate, such as the source of the data, is no reading, and is held with it.
-            is_footnote = filled == 1 and len(row) != 1 and bool(self._held) and not _AMOUNT.match(label_of(row))
-            if len(self._held) < HELD_MAX and (is_footnote or self._is_candidate(row)):
+            is_footnote = filled == 1 and len(row) != 1 and bool(self._undecided) and not _AMOUNT.match(label_of(row))
+            if len(self._undecided) < HELD_MAX and (is_footnote or self._is_candidate(row)):
                 yield RowBatch(rows[begin:at], lines[begin:at])
-                self._held.append((lines[at], row))
+                self._undecided.append((lines[at], row))
                 begin = at + 1
             elif filled > 1 or len(row) > 1:
                 # A reading follows, so the held rows were not the end of the table.
-                yield from self._release(is_end=False)
-                self._previous = row
-        if not self._held and rows and lines[-1] > self._after_line:
-            self._previous = next((row for row in reversed(rows) if any(row)), self._previous)
+                yield from self.decide(is_end=False)
+                self._last_reading = row
+        if not self._undecided and rows and lines[-1] > self._after_line:
+            self._last_reading = next((row for row in reversed(rows) if any(row)), self._last_reading)
         yield batch._replace(rows=rows[begin:], lines=lines[begin:]) if begin else batch
-
-    def finish(self) -> Iterator[RowBatch]:
-        return self._release(is_end=True)
 
     def _is_candidate(self, row: list[str]) -> bool:
         label = label_of(row)
-        if not self._previous or not (found := _LABEL.fullmatch(label)) or label.lower() in self._names:
+        if not self._last_reading or not (found := _LABEL.fullmatch(label)) or label.lower() in self._reading_labels:
             return False
         if any(_DATE.search(cell.strip()) for cell in row):
             return False
         return bool(_DATE.search(self._above_label(row)) or (not found["phrase"] and any(map(_AMOUNT.match, row))))
 
-    def _release(self, *, is_end: bool) -> Iterator[RowBatch]:
-        held, self._held = self._held, []
-        labels = [_LABEL.fullmatch(label_of(row)) for _, row in held]
+    def decide(self, *, is_end: bool) -> Iterator[RowBatch]:
+        undecided, self._undecided = self._undecided, []
+        labels = [_LABEL.fullmatch(label_of(row)) for _, row in undecided]
         # A single last row with a label such as `Max` may be a reading, so its position alone does not decide.
-        is_footer = is_end and (len(held) > 1 or any(label and not label["name"] for label in labels))
-        for (line, row), label in zip(held, labels, strict=True):
+        is_footer = is_end and (len(undecided) > 1 or any(label and not label["name"] for label in labels))
+        for (line, row), label in zip(undecided, labels, strict=True):
             is_summary = is_footer or (label is not None and bool(label["part"] or self._is_out_of_place(row)))
             if label is not None and not is_summary:
-                self._names.add(label[0].lower())
+                self._reading_labels.add(label[0].lower())
             yield RowBatch([row], [line], is_summary=is_summary)
 
     def _is_out_of_place(self, row: list[str]) -> bool:
@@ -123,4 +119,4 @@ class _Sorter:
     def _above_label(self, row: list[str]) -> str:
         """Return the cell above this row's label, taken from the most recent data row."""
         column = next(column for column, cell in enumerate(row) if cell.strip())
-        return self._previous[column].strip() if column < len(self._previous) else ""
+        return self._last_reading[column].strip() if column < len(self._last_reading) else ""

@@ -24,12 +24,13 @@ from cluster.spark.attributes import number
 _CIRCLE_ERROR = 1e-13
 """An upper bound on the relative error of the haversine, which is a few times 2**-53."""
 _RADIANS = math.pi / 180
+_X1, _Y1, _X2, _Y2 = range(4)  # the elements of an edge: x is the longitude, and y the latitude
 
 
 def inside(predicate: GeoPredicate, rows: DataFrame) -> Column:
     """Return whether a row's position is in the box, circle or polygon, or null if a coordinate is not a number."""
     y, x = number(F.lit(predicate.latitude)), number(F.lit(predicate.longitude))
-    is_place = y.between(-90, 90) & x.between(-180, 180)
+    is_valid = y.between(-90, 90) & x.between(-180, 180)
     if isinstance(predicate, WithinBox):
         contains = _in_box(predicate, y, x)
     else:
@@ -37,11 +38,11 @@ def inside(predicate: GeoPredicate, rows: DataFrame) -> Column:
             _in_circle(predicate, y, x) if isinstance(predicate, NearPoint) else _in_area(predicate.area, y, x)
         )
         position = F.array(y, x)
-        close = [row[0] for row in rows.where(is_place & is_close).select(position).distinct().collect()]
+        close = [row[0] for row in rows.where(is_valid & is_close).select(position).distinct().collect()]
         if close:
             accepted = [one for one in close if is_inside(predicate, *one)]
             contains = F.when(is_close, F.array_contains(_constant(accepted, 2), position)).otherwise(contains)
-    return F.when(y.isNotNull() & x.isNotNull() & ~F.isnan(y) & ~F.isnan(x), is_place & contains)
+    return F.when(y.isNotNull() & x.isNotNull() & ~F.isnan(y) & ~F.isnan(x), is_valid & contains)
 
 
 def _constant(doubles: object, depth: int) -> Column:
@@ -70,22 +71,22 @@ def _in_circle(circle: NearPoint, y: Column, x: Column) -> tuple[Column, Column]
 def _in_area(wkt: str, y: Column, x: Column) -> tuple[Column, Column]:
     """Return whether a position seems to be inside an area, and whether it is too close to the boundary to be sure.
 
-    The test counts the edges that a ray from the position crosses. An edge is the list [x1, y1, x2, y2].
+    The test counts the edges that a ray from the position crosses.
     """
     polygons = [[[[*a, *b] for a, b in pairwise(ring)] for ring in polygon] for polygon in read_wkt(wkt)]
 
     def products(edge: Column) -> tuple[Column, Column]:
         """Return the two terms of the cross product, whose sign shows on which side of the edge the position is."""
-        return (edge[2] - edge[0]) * (y - edge[1]), (edge[3] - edge[1]) * (x - edge[0])
+        return (edge[_X2] - edge[_X1]) * (y - edge[_Y1]), (edge[_Y2] - edge[_Y1]) * (x - edge[_X1])
 
     def touches(edge: Column) -> Column:
         left, right = products(edge)
-        is_level = y.between(F.least(edge[1], edge[3]), F.greatest(edge[1], edge[3]))
+        is_level = y.between(F.least(edge[_Y1], edge[_Y2]), F.greatest(edge[_Y1], edge[_Y2]))
         return is_level & (F.abs(left - right) <= RELATIVE_ERROR * (F.abs(left) + F.abs(right)) + UNDERFLOW)
 
     def is_crossed(edge: Column) -> Column:
         left, right = products(edge)
-        return ((edge[1] > y) != (edge[3] > y)) & ((left > right) == (edge[3] > edge[1]))
+        return ((edge[_Y1] > y) != (edge[_Y2] > y)) & ((left > right) == (edge[_Y2] > edge[_Y1]))
 
     def covers(polygon: Column) -> Column:
         # The position must be inside the first ring, and outside the others, which are holes.

@@ -122,16 +122,10 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
         ends = _ends(log)
         if self._target is not None:
             # Rows and slots added after the AvailableNow trigger started are left for the next run.
-            ends = {
-                slot: max(min(end, self._target.get(slot, 0)), min(end, begin.get(slot, 0)))
-                for slot, end in ends.items()
-            }
+            ends = {slot: min(end, max(self._target.get(slot, 0), begin.get(slot, 0))) for slot, end in ends.items()}
         if not self._options.fail_on_data_loss:
             # Skip rows deleted by retention, so that they do not count towards the read limit.
-            slots = log.slots()
-            begin = {slot: max(begin.get(slot, 0), one.first) for slot, one in slots.items()} | {
-                slot: offset for slot, offset in begin.items() if slot not in slots
-            }
+            begin |= {slot: max(begin.get(slot, 0), one.first) for slot, one in log.slots().items()}
         rows_max = limit.max_rows if isinstance(limit, ReadMaxRows) else None
         end = offsets.advance(begin, ends, rows_max)
         # If only the ID differed, Spark would run an empty micro-batch.

@@ -146,7 +146,7 @@ def test_rows_that_cannot_be_sealed_are_reported(tmp_path: Path, monkeypatch: py
         raise PermissionError(errno.EACCES, "Permission denied", path)
 
     with monkeypatch.context() as patched:
-        patched.setattr(LocalDisk, "owned", refused)
+        patched.setattr(LocalDisk, "try_lock", refused)
         done = CliRunner().invoke(main, ["output", "tail", str(place)])
     assert done.exit_code == 0
     assert "slot 3: rows that wait to be sealed are not read: [Errno 13] Permission denied" in done.stderr
@@ -154,9 +154,9 @@ def test_rows_that_cannot_be_sealed_are_reported(tmp_path: Path, monkeypatch: py
 
 def test_an_exit_point_that_starts_waits_for_who_seals(tmp_path: Path) -> None:
     disk = LocalDisk(tmp_path)
-    sealing = disk.owned(RUNNING)
+    sealing = disk.try_lock(RUNNING)
     assert sealing is not None
     with sealing, pytest.raises(OutputError, match="another process is sealing the log"):
         join(disk, 0.0)
     with join(disk), join(disk, 0.0):
-        assert disk.owned(RUNNING) is None
+        assert disk.try_lock(RUNNING) is None

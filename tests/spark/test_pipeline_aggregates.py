@@ -29,7 +29,7 @@ from cluster.spark.pipeline.changes import read_changes
 from cluster.spark.pipeline.columns import FIXED
 from cluster.spark.pipeline.delta import Table
 from cluster.spark.pipeline.periods import Grid
-from cluster.spark.pipeline.state import CHANGES_MAX, State, noted
+from cluster.spark.pipeline.state import CHANGES_MAX, State, add_changes
 from tests.spark.support import query
 from tests.support.output.pipeline_oracle import rows_of
 
@@ -73,7 +73,7 @@ class Meters:
     def follow(self):
         self.source.refresh()
         state, batch = self.source.state, self.source.state.batch + 1
-        changes = noted(state.changes, batch, self.source.changed_ranges())
+        changes = add_changes(state.changes, batch, self.source.changed_ranges())
         self.source.commit(replace(state, batch=batch, changes=changes), [])
         self.update()
 
@@ -153,7 +153,7 @@ def test_a_table_may_be_named_like_a_period_that_is_not_in_use():
 def test_old_changes_are_merged_and_never_lost():
     changes = []
     for batch in range(50):
-        changes = noted(changes, batch, [(batch, batch)])
+        changes = add_changes(changes, batch, [(batch, batch)])
     assert len(changes) == CHANGES_MAX
     assert all(any(one.first_us <= at <= min(one.last_us, one.batch) for one in changes) for at in range(50))
 

@@ -103,4 +103,4 @@ def test_a_merge_of_large_files_takes_few():
 def test_a_correction_rewrites_only_the_files_of_its_windows():
     full = [file(rows=files.AGGREGATE_FILE_ROWS, times=one) for one in [(0, 10), (10, 20), (21, 30), (31, 40)]]
     last = file(times=(41, 42))
-    assert files.to_correct([*full, last], [50, 10, -5, 40]) == [full[0], full[1], full[3]]
+    assert files.with_windows([*full, last], [50, 10, -5, 40]) == [full[0], full[1], full[3]]

@@ -10,6 +10,8 @@ adjacent periods), day, year, mean, coverage and complete.
 
 from __future__ import annotations
 
+from functools import reduce
+
 from pyspark.sql import Column, DataFrame, Window
 from pyspark.sql import functions as F
 
@@ -29,9 +31,9 @@ def hours_of(day: Column, timezone: str) -> Column:
     return (midnight_s(F.date_add(day, 1)) - midnight_s(day)) / HOUR_S
 
 
-def hourly_means(found: DataFrame) -> DataFrame:
+def hourly_means(readings: DataFrame) -> DataFrame:
     """Return station, quantity, start and mean for each hour with a reading. Works on streams too."""
-    hours = found.groupBy(*PLACE, F.window("moment", "1 hour").alias("hour")).agg(F.avg("value").alias("mean"))
+    hours = readings.groupBy(*PLACE, F.window("moment", "1 hour").alias("hour")).agg(F.avg("value").alias("mean"))
     return hours.select(*PLACE, F.col("hour.start").alias("start"), "mean")
 
 
@@ -106,10 +108,7 @@ def periods(hours: DataFrame, averagings: set[Averaging], timezone: str, coverag
         frames.append(day_periods(hours, timezone, coverage))
     if "year" in averagings:
         frames.append(year_periods(hours, timezone, coverage))
-    whole = frames[0]
-    for frame in frames[1:]:
-        whole = whole.unionByName(frame)
-    return whole
+    return reduce(lambda left, right: left.unionByName(right), frames)
 
 
 def _periods(

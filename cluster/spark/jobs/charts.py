@@ -37,10 +37,7 @@ def name_of(quantity: str) -> str:
 
 
 def exceeded(compliance: Sequence[Compliance], set_: str) -> dict[str, list[Compliance]]:
-    """Return the air quality limits that were exceeded, grouped by station.
-
-    Only the limits in the set named `set_` count. Stations that exceeded none are omitted.
-    """
+    """Return the exceeded limits of the set named `set_`, by station. Stations that exceeded none are omitted."""
     found: dict[str, list[Compliance]] = {}
     for one in compliance:
         if one.set == set_ and not one.kept:

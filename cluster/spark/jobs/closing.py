@@ -24,16 +24,16 @@ WATERMARK: Final = "spark.watermarkDelayMs"
 """The metadata key by which Spark marks a column as watermarked."""
 
 
-def closing(found: DataFrame, time: str, options: JobOptions) -> DataFrame:
+def closing(readings: DataFrame, time: str, options: JobOptions) -> DataFrame:
     """Add Spark watermarks to a stream of sensor readings, so that windows over the column `time` can close."""
     # With multiple stateful operators allowed, Spark would reject more than one watermark.
-    found.sparkSession.conf.set("spark.sql.streaming.statefulOperator.allowMultiple", "false")
+    readings.sparkSession.conf.set("spark.sql.streaming.statefulOperator.allowMultiple", "false")
     delay_s = options.watermark_s + options.columns.ahead_s  # timestamps may be up to `ahead_s` in the future
     group = F.pmod(F.hash("station"), F.lit(GROUPS))
     earlier = F.col(time) - F.make_dt_interval(days=F.lit(FAR_DAYS))
     for number in range(GROUPS):
         group_time = F.when(F.col("believed"), F.when(group == number, F.col(time)).otherwise(earlier))
         latest = f"latest_{number}"
-        found = found.withColumn(latest, F.coalesce(group_time, F.timestamp_seconds(F.lit(0))))
-        found = found.withWatermark(latest, f"{delay_s} seconds")
-    return found.withColumn(time, F.col(time).alias(time, metadata={WATERMARK: 1000 * delay_s}))
+        readings = readings.withColumn(latest, F.coalesce(group_time, F.timestamp_seconds(F.lit(0))))
+        readings = readings.withWatermark(latest, f"{delay_s} seconds")
+    return readings.withColumn(time, F.col(time).alias(time, metadata={WATERMARK: 1000 * delay_s}))

@@ -36,10 +36,7 @@ SPAN_COLUMNS = (
 
 
 class EpochSeen(msgspec.Struct, frozen=True):
-    """The time span in which one cluster membership version (epoch) appears in the log.
-
-    `first` and `last` are the times of the first and last publication delivered under it.
-    """
+    """The times of the first and the last publication that the log has for one view of the cluster (epoch)."""
 
     epoch: int
     first: datetime
@@ -48,10 +45,7 @@ class EpochSeen(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ClusterChange:
-    """One resize or recovery of the cluster, with its start and end time.
-
-    It consists of consecutive changes of the membership view.
-    """
+    """One resize or recovery of the cluster, which consists of consecutive view changes."""
 
     number: int
     label: str
@@ -114,7 +108,7 @@ def transitions(
         is_close = bool(changes) and (now.first - changes[-1].end).total_seconds() < margin_s
         if changes and operation == previous_operation and (operation is not None or is_close):
             past = changes.pop()
-            step = ClusterChange(past.number, past.label, past.first_epoch, now.epoch, past.start, max(past.end, end))
+            step = replace(past, last_epoch=now.epoch, end=max(past.end, end))
         else:
             label = f"view {before.epoch} to {now.epoch}" if operation is None else (operations or ())[operation][0]
             step = ClusterChange(len(changes) + 1, label, before.epoch, now.epoch, now.first, end)

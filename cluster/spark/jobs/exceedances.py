@@ -52,20 +52,20 @@ def limits_frame(spark: SparkSession, limits: Limits) -> DataFrame:
     return spark.createDataFrame(rows, LIMIT_COLUMNS)
 
 
-def compare_with_limits(found: DataFrame, limits: Limits, timezone: str) -> DataFrame:
+def compare_with_limits(readings: DataFrame, limits: Limits, timezone: str) -> DataFrame:
     """Join each hourly, daily or yearly mean with its limits. The column `above` is true beyond either bound.
 
-    If limits have groups, `found` must come from `excursions.readings_with_limits`. A station's means then belong to
+    If limits have groups, `readings` must come from `excursions.readings_with_limits`. A station's means then belong to
     the group of its newest reading.
     """
     of_means = [limit for limit in limits.limits if limit.averaging != "reading"]
     wanted: set[Averaging] = {limit.averaging for limit in of_means} or {"hour"}
-    found = found.where(F.col("quantity").isin(sorted({limit.quantity for limit in of_means})))
-    hours = hourly_means(found).cache()
+    readings = readings.where(F.col("quantity").isin(sorted({limit.quantity for limit in of_means})))
+    hours = hourly_means(readings).cache()
     whole = periods(hours, wanted, timezone, limits.coverage).where(F.col("complete") | (F.col("averaging") == "year"))
-    joined = whole.join(F.broadcast(limits_frame(found.sparkSession, limits)), ["quantity", "averaging"])
+    joined = whole.join(F.broadcast(limits_frame(readings.sparkSession, limits)), ["quantity", "averaging"])
     if any(limit.where for limit in of_means):
-        newest = found.groupBy("station", "quantity").agg(F.max_by("applying", "time").alias("applying"))
+        newest = readings.groupBy("station", "quantity").agg(F.max_by("applying", "time").alias("applying"))
         joined = joined.join(newest, ["station", "quantity"]).where(excursions.applies(limits))
     return _with_excess(joined)
 
@@ -83,15 +83,19 @@ def _peak() -> list[Column]:
     return [F.max_by("mean", "excess").alias("peak"), F.max_by("value", "excess").alias("value")]
 
 
+def _islands(compared: DataFrame) -> DataFrame:
+    """Return the means beyond their limit, with a column `island` that is equal within a run of adjacent periods."""
+    order = Window.partitionBy("limit", "station").orderBy("ordinal")
+    # The ordinals 4, 5, 9 minus the row numbers 1, 2, 3 give the islands 3, 3, 6.
+    return compared.where("above").withColumn("island", F.col("ordinal") - F.row_number().over(order))
+
+
 def episodes(compared: DataFrame) -> DataFrame:
     """Return the episodes: consecutive averaging periods above an air quality limit, if they last long enough.
 
     `last` is the start of a run's last period, and `hours` its duration (whole days for eight-hour means).
     """
-    above = compared.where("above")
-    order = Window.partitionBy("limit", "station").orderBy("ordinal")
-    # The ordinal minus the row number is constant within a run of consecutive periods, so it identifies the run.
-    islands = above.withColumn("island", F.col("ordinal") - F.row_number().over(order))
+    islands = _islands(compared)
     runs = islands.groupBy("limit", "station", "island").agg(
         *(F.first(name).alias(name) for name in ("set", "quantity", "averaging", "unit", "consecutive")),
         F.min_by("year", "ordinal").alias("year"),
@@ -109,13 +113,9 @@ def episodes(compared: DataFrame) -> DataFrame:
 
 
 def exceedances(compared: DataFrame) -> DataFrame:
-    """Return the averaged readings that exceed an air quality limit.
-
-    If a limit requires several consecutive periods above it, shorter runs are left out.
-    """
-    order = Window.partitionBy("limit", "station").orderBy("ordinal")
+    """Return the means beyond a limit, except runs that have fewer consecutive periods than the limit requires."""
     island = Window.partitionBy("limit", "station", "island")
-    above = compared.where("above").withColumn("island", F.col("ordinal") - F.row_number().over(order))
+    above = _islands(compared)
     long_enough = above.withColumn("run", F.count("mean").over(island)).where(F.col("run") >= F.col("consecutive"))
     return long_enough.select(*_columns())
 
@@ -160,9 +160,9 @@ def compliance(compared: DataFrame, runs: DataFrame) -> DataFrame:
 
 
 def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
-    limits = _given(options)
-    found = excursions.readings_with_limits(log, options.columns, limits)
-    compared = compare_with_limits(found, limits, options.columns.timezone).cache()
+    limits = _required_limits(options)
+    readings = excursions.readings_with_limits(log, options.columns, limits)
+    compared = compare_with_limits(readings, limits, options.columns.timezone).cache()
     runs = episodes(compared)
     tables = [
         FinishedTable(EXCEEDANCES, exceedances(compared)),
@@ -170,7 +170,7 @@ def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
         FinishedTable(COMPLIANCE, compliance(compared, runs)),
     ]
     if any(limit.averaging == "reading" for limit in limits.limits):
-        single = excursions.compare(found, limits).cache()
+        single = excursions.compare(readings, limits).cache()
         tables.append(FinishedTable(excursions.EXCURSIONS, excursions.excursions(single)))
         tables.append(FinishedTable(excursions.TIME_IN_RANGE, excursions.time_in_range(single)))
     return tables
@@ -181,19 +181,19 @@ def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
 
     An exceedance is deleted again if a late reading lowers the hour's mean to the limit or below.
     """
-    limits = _given(options)
+    limits = _required_limits(options)
     ungrouped = [family[0] for family in limits.families() if not family[0].where]
     hourly = Limits(limits=tuple(each for each in ungrouped if each.averaging == "hour" and each.consecutive == 1))
     if not hourly.limits:
         raise ConfigError("limits: none is hourly, and streaming supports only hourly limits without groups")
     quantities = sorted({limit.quantity for limit in hourly.limits})
-    found = followed(log, options.columns).where(F.col("quantity").isin(quantities))
+    readings = followed(log, options.columns).where(F.col("quantity").isin(quantities))
     limit_rows = F.broadcast(limits_frame(log.sparkSession, hourly))
-    joined = hour_periods(hourly_means(closing(found, "moment", options)), options.columns.timezone).join(
+    joined = hour_periods(hourly_means(closing(readings, "moment", options)), options.columns.timezone).join(
         limit_rows, ["quantity", "averaging"]
     )
     marked = _with_excess(joined)
-    return [Stream(EXCEEDANCES, marked.select(*_columns(), "above"), apply=_apply)]
+    return [Stream(EXCEEDANCES, marked.select(*_columns(), "above"), apply=_upsert_exceedances)]
 
 
 def _columns() -> tuple[str, ...]:
@@ -203,12 +203,12 @@ def _columns() -> tuple[str, ...]:
     )
 
 
-def _apply(rows: pa.Table, number: int, folder: Path) -> None:
+def _upsert_exceedances(rows: pa.Table, number: int, folder: Path) -> None:
     bare = rows.drop_columns("above")
     upsert(folder, EXCEEDANCES, bare.filter(rows["above"]), bare.filter(pc.invert(rows["above"])))
 
 
-def _given(options: JobOptions) -> Limits:
+def _required_limits(options: JobOptions) -> Limits:
     if not options.limits.limits:
         raise ConfigError("limits: none")
     return options.limits

@@ -258,10 +258,10 @@ def _compliance(compared: DataFrame, runs: DataFrame) -> list[Compliance]:
     return [Compliance(*row) for row in frame.orderBy("limit", "station", "year").collect()]
 
 
-def _excursions(found: DataFrame, options: JobOptions) -> tuple[list[TimeInRange], list[Excursion]]:
+def _excursions(readings: DataFrame, options: JobOptions) -> tuple[list[TimeInRange], list[Excursion]]:
     if all(limit.averaging != "reading" for limit in options.limits.limits):
         return [], []
-    compared = excursions.compare(found, options.limits).cache()
+    compared = excursions.compare(readings, options.limits).cache()
     ranges = [
         TimeInRange(*row) for row in excursions.time_in_range(compared).select(*TimeInRange.__struct_fields__).collect()
     ]
@@ -310,22 +310,22 @@ def _episodes(runs: DataFrame) -> list[Episode]:
     return [Episode(limit, station, delay.from_us(us), *rest) for limit, station, us, *rest in map(tuple, rows)]
 
 
-def _days(found: DataFrame, options: JobOptions) -> dict[str, list[Day]]:
-    daily = series.daily(found, options.interval_s, options.columns.timezone).groupBy("quantity", "day")
+def _days(readings: DataFrame, options: JobOptions) -> dict[str, list[Day]]:
+    daily = series.daily(readings, options.interval_s, options.columns.timezone).groupBy("quantity", "day")
     means = daily.agg(F.avg("mean"), F.min("mean"), F.max("mean"))
     return _grouped((row[0], Day(*row[1:])) for row in means.orderBy("quantity", "day").collect())
 
 
-def _hours(found: DataFrame) -> dict[str, dict[tuple[int, int], float]]:
-    frame = found.groupBy("quantity", F.weekday("local"), F.hour("local")).agg(F.avg("value"))
+def _hours(readings: DataFrame) -> dict[str, dict[tuple[int, int], float]]:
+    frame = readings.groupBy("quantity", F.weekday("local"), F.hour("local")).agg(F.avg("value"))
     hours: dict[str, dict[tuple[int, int], float]] = {}
     for quantity, weekday, hour, mean in map(tuple, frame.collect()):
         hours.setdefault(quantity, {})[weekday, hour] = mean
     return hours
 
 
-def _highest(found: DataFrame, options: JobOptions) -> dict[str, list[High]]:
-    best = topk.highest(found, options.k)
+def _highest(readings: DataFrame, options: JobOptions) -> dict[str, list[High]]:
+    best = topk.highest(readings, options.k)
     local = F.date_format(F.from_utc_timestamp("time", options.columns.timezone), _ISO)
     rows = best.select("quantity", "rank", "value", F.coalesce("station", F.lit("")), local).orderBy("quantity", "rank")
     return _grouped(

@@ -86,6 +86,7 @@ def sums(log: DataFrame) -> DataFrame:
 
     The kinds are minute, spread (named by the match count), subscription, client, each attribute type, and total. A
     total's value is in `matches`; the totals first_us and last_us are a minimum and a maximum instead of sums.
+    For example, ("spread", "3", 10, 30) means that 10 publications had 3 matches each. `n` is a row's match count.
     """
     micros = F.unix_micros("time_accepted")
     row = log.select("*", F.size("subscriptions").cast("long").alias("n"), micros.alias("us"))
@@ -102,7 +103,7 @@ def sums(log: DataFrame) -> DataFrame:
         F.count("n").alias("all"),
         F.count_if(F.col("n") > 0).alias("matched"),
         F.coalesce(F.sum(F.size("clients")), F.lit(0)).cast("long").alias("notifications"),
-        F.coalesce(F.sum(_bytes()), F.lit(0)).cast("long").alias("bytes"),
+        F.coalesce(F.sum(_estimated_bytes()), F.lit(0)).cast("long").alias("bytes"),
         F.min("us").alias("first_us"),
         F.max("us").alias("last_us"),
     )
@@ -202,9 +203,9 @@ def summary(counted: list[tuple[str, str, int, int]], options: JobOptions) -> Su
     total = {name: matches for kind, name, _, matches in counted if kind == "total"}
     if not total.get("all"):
         return None
-    seen = sum(kind == "subscription" for kind, *_ in counted)
+    subscriptions_seen = sum(kind == "subscription" for kind, *_ in counted)
     spread = sorted((int(name), publications) for kind, name, publications, _ in counted if kind == "spread")
-    everything = total["matched"] < total["all"]
+    has_unmatched = total["matched"] < total["all"]
     published = max(options.publications or 0, total["all"])
     unmatched = published - total["all"]
     if unmatched:
@@ -218,22 +219,22 @@ def summary(counted: list[tuple[str, str, int, int]], options: JobOptions) -> Su
         since=datetime.fromtimestamp(total["first_us"] / 1e6, UTC),
         until=datetime.fromtimestamp(total["last_us"] / 1e6, UTC),
         seconds=seconds,
-        log_holds="all" if everything else "matched",
+        log_holds="all" if has_unmatched else "matched",
         publications=published,
         publications_per_second=published / max(seconds, 1.0),
         publications_per_second_peak=scale * peak,
         matched_share=total["matched"] / published,
         matches_per_publication=Spread(
             mean=matches / published,
-            p50=_at(spread, 0.5),
-            p95=_at(spread, 0.95),
+            p50=_quantile(spread, 0.5),
+            p95=_quantile(spread, 0.95),
             max=max(count for count, _ in spread),
         ),
         notifications_per_publication=total["notifications"] / published,
         bytes_per_publication=total["bytes"] / total["all"],
-        subscriptions_seen=seen,
+        subscriptions_seen=subscriptions_seen,
         subscriptions_open=opened,
-        share_never_matched=None if not opened else max(0.0, 1 - seen / opened),
+        share_never_matched=None if not opened else max(0.0, 1 - subscriptions_seen / opened),
         clients_seen=sum(kind == "client" for kind, *_ in counted),
     )
 
@@ -242,14 +243,14 @@ def batch(log: DataFrame, options: JobOptions) -> list[FinishedTable]:
     """Return the job's tables. The caller then writes the summary with `write_summary`."""
     log = log.select(*COLUMNS).persist(StorageLevel.DISK_ONLY)
     counted = sums(log).cache()
-    published = max(_published(counted), options.publications or 0)
+    published = max(_count_publications(counted), options.publications or 0)
     return [
         FinishedTable(SUBSCRIPTIONS, subscriptions(counted, published)),
         FinishedTable(CLIENTS, clients(counted, published)),
         FinishedTable(ATTRIBUTES, attributes(counted)),
         FinishedTable(OVERLAP, overlap(log, counted, options.pairs_of)),
         FinishedTable(RANGES, ranges(log)),
-        FinishedTable(SUMS, counted.select(F.lit(-1).cast("long").alias("batch"), *SUM_COLUMNS)),
+        FinishedTable(SUMS, counted.select(F.lit(-1).cast("long").alias("batch"), *SUM_COLUMNS)),  # no micro-batch
     ]
 
 
@@ -262,7 +263,7 @@ def follow(log: DataFrame, options: JobOptions) -> list[Stream]:
         replace_file(folder / SUMS.name / PART, folded)
         whole = add_up(folded)
         counted = rows.sparkSession.createDataFrame(whole)
-        published = max(_published(counted), options.publications or 0)
+        published = max(_count_publications(counted), options.publications or 0)
         for table, frame in (
             (SUBSCRIPTIONS, subscriptions(counted, published)),
             (CLIENTS, clients(counted, published)),
@@ -315,7 +316,7 @@ def write_summary(folder: Path, options: JobOptions) -> Summary | None:
     return found
 
 
-def _published(counted: DataFrame) -> int:
+def _count_publications(counted: DataFrame) -> int:
     found = counted.where((F.col("kind") == "total") & (F.col("name") == "all")).select("matches").first()
     return 0 if found is None else int(found[0])
 
@@ -324,7 +325,7 @@ def _named(kind: str, names: Column) -> Column:
     return F.transform(names, lambda name: F.struct(F.lit(kind).alias("kind"), name.alias("name")))
 
 
-def _bytes() -> Column:
+def _estimated_bytes() -> Column:
     """Estimate a publication's size in MessagePack: 9 bytes per number, and 1 byte of overhead per string."""
     names: list[Column] = [
         F.aggregate(F.map_keys(each), F.lit(0), lambda total, name: total + F.octet_length(name) + 1) for each in MAPS
@@ -334,7 +335,7 @@ def _bytes() -> Column:
     return reduce(lambda left, right: left + right, [*names, texts, plain])
 
 
-def _at(spread: list[tuple[int, int]], share: float) -> int:
+def _quantile(spread: list[tuple[int, int]], share: float) -> int:
     """Return a quantile of the matches per publication, from sorted (matches, publications) pairs."""
     remaining = share * sum(publications for _, publications in spread)
     for count, publications in spread:

@@ -40,10 +40,7 @@ class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
     margin_s: Positive = 10.0
     """How many seconds before and after a cluster resize the `delay` job uses as a latency baseline."""
     operations: tuple[tuple[str, tuple[int, ...]], ...] | None = None
-    """The cluster's scaling operations, as listed by `kittiwake transitions --json`.
-
-    Each is a name and the numbers (epochs) of its cluster views.
-    """
+    """The name and the epochs of each scaling operation, as listed by `kittiwake transitions --json`."""
     delta: bool = False
     """Whether `store` writes a Delta Lake table instead of plain Parquet."""
     noun: tuple[str, str] = ("station", "stations")

@@ -93,11 +93,11 @@ def own_time(columns: ReadingColumns) -> Column:
     return F.coalesce(usual, F.timestamp_micros(F.when(is_valid, micros)))
 
 
-def usual_time(count: Column, written: Column) -> Column:
+def usual_time(unix: Column, time_text: Column) -> Column:
     """Return `own_time` for Unix seconds or milliseconds and for RFC 3339, several times faster, and else null."""
-    scale = F.when(count.between(COUNTER_MAX, 4e9), 1e6).when(count.between(1e11, 4e12), 1e3)  # doubles stay exact
-    parsed = F.when(written.rlike(_RFC_3339), F.try_to_timestamp(written))
-    return F.coalesce(F.timestamp_micros(F.floor(count * scale + 0.5)), parsed)
+    scale = F.when(unix.between(COUNTER_MAX, 4e9), 1e6).when(unix.between(1e11, 4e12), 1e3)  # doubles stay exact
+    parsed = F.when(time_text.rlike(_RFC_3339), F.try_to_timestamp(time_text))
+    return F.coalesce(F.timestamp_micros(F.floor(unix * scale + 0.5)), parsed)
 
 
 def _micros(value: Column) -> Column:
@@ -191,12 +191,12 @@ def followed(log: DataFrame, columns: ReadingColumns) -> DataFrame:
 def quantities(columns: ReadingColumns, maps: Sequence[str] = ("numbers", "integers")) -> Column:
     """Return the names of a publication's readings: the one that it names, or else its attributes in these maps."""
     named = F.col("strings")[columns.quantity]
-    found = F.array_except(F.concat(*map(F.map_keys, maps)), F.array(*map(F.lit, columns.not_measured)))
-    return F.when(_has(named), F.array(named)).otherwise(found)
+    measured = F.array_except(F.concat(*map(F.map_keys, maps)), F.array(*map(F.lit, columns.not_measured)))
+    return F.when(_has(named), F.array(named)).otherwise(measured)
 
 
 def _readings(log: DataFrame, columns: ReadingColumns, time: Column, more: dict[str, Column]) -> DataFrame:
-    whole = log.where(~is_result()).select(
+    publications = log.where(~is_result()).select(
         "slot",
         "offset",
         text(columns.station).alias("station"),
@@ -207,11 +207,11 @@ def _readings(log: DataFrame, columns: ReadingColumns, time: Column, more: dict[
         *("numbers", "integers"),
         quantities(columns).alias("names"),
     )
-    within = moment(F.col("time"), columns)
-    flat = whole.select(
+    window_time = moment(F.col("time"), columns)
+    flat = publications.select(
         "*",
-        within.alias("moment"),
-        F.from_utc_timestamp(within, columns.timezone).alias("local"),
+        window_time.alias("moment"),
+        F.from_utc_timestamp(window_time, columns.timezone).alias("local"),
         F.explode("names").alias("quantity"),
     )
     measured = flat.withColumn("value", number(F.col("quantity"))).where(F.col("value").isNotNull())

@@ -26,6 +26,7 @@ from cluster.spark.jobs.tables import FinishedTable, Stream, Table
 
 COLUMNS = (*READING_COLUMNS, "flags")
 HOUR_S = 3_600
+_MEASURES = ("mean", "max", "p95", "readings")
 HOURS = Table("series_hours", ("station", "quantity", "start"), month_of="start")
 DAYS = Table("series_days", ("station", "quantity", "day"), month_of="day")
 VALUES = Table("series_values", ("attribute",))
@@ -35,7 +36,7 @@ def hourly(found: DataFrame, interval_s: float) -> DataFrame:
     """Return station, quantity, start (UTC), mean, max, p95, readings, coverage of each hour with a reading."""
     hours = found.groupBy("station", "quantity", F.window("moment", "1 hour").alias("hour")).agg(*_aggregates())
     return hours.select(
-        "station", "quantity", F.col("hour.start").alias("start"), *_measures(), _coverage(F.lit(HOUR_S), interval_s)
+        "station", "quantity", F.col("hour.start").alias("start"), *_MEASURES, _coverage(F.lit(HOUR_S), interval_s)
     )
 
 
@@ -44,7 +45,7 @@ def daily(found: DataFrame, interval_s: float, timezone: str = "UTC") -> DataFra
     days = found.groupBy("station", "quantity", F.window("local", "1 day").alias("span")).agg(*_aggregates())
     day = F.to_date(F.col("span.start")).alias("day")
     length_s = F.lit(HOUR_S) * hours_of(F.to_date(F.col("span.start")), timezone)
-    return days.select("station", "quantity", day, *_measures(), _coverage(length_s, interval_s))
+    return days.select("station", "quantity", day, *_MEASURES, _coverage(length_s, interval_s))
 
 
 def values(log: DataFrame, columns: ReadingColumns) -> DataFrame:
@@ -93,10 +94,6 @@ def _aggregates() -> list[Column]:
         F.percentile("value", 0.95).alias("p95"),
         F.count("value").alias("readings"),
     ]
-
-
-def _measures() -> list[Column]:
-    return [F.col(name) for name in ("mean", "max", "p95", "readings")]
 
 
 def _coverage(width_s: Column, interval_s: float) -> Column:

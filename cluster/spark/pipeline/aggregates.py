@@ -24,8 +24,8 @@ from cluster.spark.pipeline.delta import ConflictError, Table
 from cluster.spark.pipeline.draft import Draft
 from cluster.spark.pipeline.periods import BEGIN_US, DAY_US, END_US, HOUR_US, MINUTE_US, Grid, expiry_us, whole_second
 from cluster.spark.pipeline.scanning import PART_WINDOWS, Scanner
-from cluster.spark.pipeline.state import State, noted
-from cluster.spark.pipeline.windows import Windows, aligned, among, merged, union
+from cluster.spark.pipeline.state import State, add_changes
+from cluster.spark.pipeline.windows import Windows, aligned, among, is_format_1, merged, union
 
 MARGINS_US = (MINUTE_US, HOUR_US, 3 * DAY_US)
 """How far to look for the readings around a late one, in successive attempts. The last covers any window."""
@@ -50,8 +50,8 @@ def update(
         target.reset(AGGREGATE, State(generation=secrets.token_hex(8), definition={}))
     draft = Draft(target, expires=settings.aggregates_retention_s is not None)
     stored_definition = _definition(source.state, settings) | target.state.definition
-    grid = Grid(period, stored_definition["timezone"], stored_definition["stamps"], target.state.former)
-    scanner = Scanner(source, settings, grid, draft.series, lambda: report(f"table {target.name}: aggregating"))
+    old_grid = Grid(period, stored_definition["timezone"], stored_definition["stamps"], target.state.former)
+    scanner = Scanner(source, settings, old_grid, draft.series, lambda: report(f"table {target.name}: aggregating"))
     state = _mark_stale(scanner, draft)
     if state.batch > source.state.batch:  # another process is ahead of this one
         return
@@ -59,32 +59,38 @@ def update(
     is_published = settings.publish and target.state.definition.get("source") == source.state.generation
     if AGGREGATE.keys() - target.columns.keys() and not is_published:
         target.add_columns(AGGREGATE, state := replace(state, stale=[(BEGIN_US, END_US)]))
-    scanner.grid = grid = Grid(period, settings.timezone, settings.stamps, state.former)
-    low = expiry_us(settings, settings.aggregates_retention_s, time.time())  # no window before `low` needs work
-    draft.delete(low)
+    scanner.grid = Grid(period, settings.timezone, settings.stamps, state.former)
+    kept_from = expiry_us(settings, settings.aggregates_retention_s, time.time())
+    draft.delete(before_us=kept_from)
     if state.batch < source.state.batch:
-        for new, _ in scanner.scan([low, END_US], after=state.batch):
+        for new, _ in scanner.scan([kept_from, END_US], after=state.batch):
             draft.put(_merge_new_rows(scanner, draft.find(new), new, state.batch))
-    # Recompute the oldest stale ranges first. Whatever exceeds `rows_max` stays stale for the next round.
-    stale = []
+    stale = _recompute_stale(scanner, draft, state, kept_from, rows_max)
+    draft.commit(replace(state, batch=source.state.batch, stale=stale))
+
+
+def _recompute_stale(scanner: Scanner, draft: Draft, state: State, low: int, rows_max: int) -> list[tuple[int, int]]:
+    """Recompute stale windows from the time `low` on, for about `rows_max` rows. Return the ranges that stay stale."""
+    remaining = []
     border = _intact_from(scanner, draft, state)
-    rows_max += scanner.rows_read  # the new rows above do not count towards the limit
-    for first, last in sorted(state.stale):
-        low, high = max(low, grid.floor(first)), grid.ceiling(last + 1)
-        for windows, stored, end in _recomputed(scanner, draft, low, high) if scanner.rows_read < rows_max else ():
+    read_limit = scanner.rows_read + rows_max
+    for first, last in sorted(state.stale):  # the ranges may overlap, so `low` only moves forward
+        low, high = max(low, scanner.grid.floor(first)), scanner.grid.ceiling(last + 1)
+        for windows, stored, end in _recomputed(scanner, draft, low, high) if scanner.rows_read < read_limit else ():
             # Before the border, a recomputed window is used only if nothing is stored for its period, or to fill the
             # columns that format 1 lacks. A stored period may already count the same rows under a former key.
-            same, is_new = aligned(stored, windows), ~np.isin(windows[START], stored[START])
-            is_usable = is_new | (np.isnan(same["first"]) & (same["readings"] == windows["readings"]))
+            is_new_period = ~np.isin(windows[START], stored[START])
+            old = aligned(stored, windows)
+            fills_columns = is_format_1(old) & (old["readings"] == windows["readings"])
             deleted = stored[~among(stored, windows) & (stored[START] >= border)]
-            draft.put(windows[is_usable | (windows[START] >= border)], deleted)
+            draft.put(windows[is_new_period | fills_columns | (windows[START] >= border)], deleted)
             low = end
-            if scanner.rows_read >= rows_max:
+            if scanner.rows_read >= read_limit:
                 break
         if low < high:
-            stale.append((low, high - 1))
+            remaining.append((low, high - 1))
             low = high
-    draft.commit(replace(state, batch=source.state.batch, stale=stale))
+    return remaining
 
 
 def erase(target: Table, key: str) -> int:
@@ -110,7 +116,7 @@ def _definition(source: State, table: TableSettings) -> dict[str, str]:
 
 def _mark_foreign_changes(target: Table) -> State:
     state, ranges = target.state, target.changed_ranges() if target.is_foreign else []
-    return replace(state, stale=state.stale + ranges, changes=noted(state.changes, target.version + 1, ranges))
+    return replace(state, stale=state.stale + ranges, changes=add_changes(state.changes, target.version + 1, ranges))
 
 
 def _mark_stale(scanner: Scanner, draft: Draft) -> State:
@@ -132,13 +138,14 @@ def _mark_stale(scanner: Scanner, draft: Draft) -> State:
         state = replace(state, batch=source.state.batch if batch is None else batch)
     if source.state.expired_us is None:
         state = replace(state, expired_us=None)
-    elif "fallback" not in state.definition and draft.files:
+    elif "fallback" not in state.definition and draft.files:  # only format 1 does not record `fallback`
         # Rows of format 1 were deleted by hand, and only the aggregates show up to when.
         for windows, stored, _ in _recomputed(scanner, draft, BEGIN_US, END_US, state.batch):
             if len(lacking := stored[stored["readings"] > aligned(windows, stored)["readings"]]):
                 state = replace(state, expired_us=int(lacking[START].max()) + MINUTE_US)
     border = _intact_from(scanner, draft, state)
-    former = [one for one in state.former if one[0] <= border]  # windows before the border keep their old grid
+    # Windows before the border cannot be recomputed, so they keep their old grid.
+    former = [(end_us, zone, stamps) for end_us, zone, stamps in state.former if end_us <= border]
     if border > BEGIN_US and (old_grid.timezone, old_grid.stamps) != (settings.timezone, settings.stamps):
         former.append((border, old_grid.timezone, old_grid.stamps))
     state = replace(state, generation=state.generation or secrets.token_hex(8), definition=definition)
@@ -146,10 +153,10 @@ def _mark_stale(scanner: Scanner, draft: Draft) -> State:
 
 
 def _intact_from(scanner: Scanner, draft: Draft, state: State) -> int:
-    """Return the border before which stored windows may have lost rows to the retention."""
+    """Return the border before which stored windows may have lost rows to the retention, or BEGIN_US."""
     expired_us = max(BEGIN_US if one.expired_us is None else one.expired_us for one in (scanner.table.state, state))
     border = scanner.grid.ceiling(whole_second(expired_us))
-    return border if any(one.times_us[0] < border for one in draft.files) else BEGIN_US
+    return border if any(one.first_us < border for one in draft.files) else BEGIN_US
 
 
 def _recomputed(
@@ -158,9 +165,9 @@ def _recomputed(
     """Yield the windows of a range in parts: those that the rows give, the stored ones, and where the part ends."""
     while low < high:
         count, stop = 0, high
-        for file in sorted((one for one in draft.files if one.times_us[0] > low), key=lambda one: one.times_us):
+        for file in sorted((one for one in draft.files if one.first_us > low), key=lambda one: one.times_us):
             if (count := count + file.rows) > PART_WINDOWS:  # the stored windows must fit into memory too
-                stop = min(high, scanner.grid.ceiling(file.times_us[0]))
+                stop = min(high, scanner.grid.ceiling(file.first_us))
                 break
         for windows, end in scanner.scan([low, stop], upto=upto):
             if end > low:
@@ -168,30 +175,31 @@ def _recomputed(
                 low = end
 
 
-def _merge_new_rows(scanner: Scanner, old: Windows, new: Windows, done: int) -> Windows:
-    """Merge the aggregates of the batches after `done` into the stored ones.
+def _merge_new_rows(scanner: Scanner, old: Windows, new: Windows, last_batch: int) -> Windows:
+    """Merge the aggregates of the batches after `last_batch` into the stored ones.
 
     A late reading between two others changes the steps there. The rows around it are aggregated with and without the
     new batches, and the difference corrects `_resets`. Reading the whole window could take a day's rows in each round.
     """
     windows, old = merged(old, new), aligned(old, new)
-    late = np.flatnonzero(np.isnan(windows["_resets"]) & ~np.isnan(windows["first"]))
+    late = np.flatnonzero(np.isnan(windows["_resets"]) & ~is_format_1(windows))  # `merged` could not order them
     for margin_us in MARGINS_US:
         if not len(late):
             break
         stored, added, both = old[late], new[late], windows[late]
-        starts, places = np.unique(added[START], return_inverse=True)
+        # All series of a period share one span of time to read: from `lows` to `highs`, with one element per period.
+        starts, periods = np.unique(added[START], return_inverse=True)
         lows, highs = np.full(len(starts), END_US), np.full(len(starts), BEGIN_US)
-        np.minimum.at(lows, places, np.maximum(added["_first_time"] - margin_us, both["_first_time"]))
-        np.maximum.at(highs, places, np.minimum(added["_last_time"] + margin_us, both["_last_time"]))
+        np.minimum.at(lows, periods, np.maximum(added["_first_time"] - margin_us, both["_first_time"]))
+        np.maximum.at(highs, periods, np.minimum(added["_last_time"] + margin_us, both["_last_time"]))
         spans = np.stack([scanner.grid.moments(lows), scanner.grid.moments(highs) + 1], 1).ravel().tolist()
-        before, after = (
+        without_new, with_new = (
             aligned(union(*(one[among(one, added)] for one, _ in scanner.scan(spans, upto=upto))), added)
-            for upto in (done, np.inf)
+            for upto in (last_batch, np.inf)
         )
-        windows["_resets"][late] = stored["_resets"] - before["_resets"] + after["_resets"]
+        windows["_resets"][late] = stored["_resets"] - without_new["_resets"] + with_new["_resets"]
         # The correction is exact once the scan includes the neighbouring reading, or the window's end, on each side.
-        has_earlier = (after["_first_time"] < added["_first_time"]) | (lows[places] <= both["_first_time"])
-        has_later = (after["_last_time"] > added["_last_time"]) | (highs[places] >= both["_last_time"])
+        has_earlier = (with_new["_first_time"] < added["_first_time"]) | (lows[periods] <= both["_first_time"])
+        has_later = (with_new["_last_time"] > added["_last_time"]) | (highs[periods] >= both["_last_time"])
         late = late[~(has_earlier & has_later)]
     return windows

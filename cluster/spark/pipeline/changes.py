@@ -19,6 +19,7 @@ from cluster.spark.pipeline.periods import BEGIN_US, END_US
 from cluster.spark.pipeline.scanning import ARROW_TYPES, integers
 
 BATCH_ROWS = 8_192
+_ALL_ROWS = -1  # lower than every version
 PUBLISHED = "_published"
 """The folder, beside the tables, that has a `Published` for each table of aggregates."""
 
@@ -48,7 +49,7 @@ class Changes(NamedTuple):
     """Whether these are all rows of the table, so that the consumer must delete any others that it has."""
     lake: Disk  # the folder or bucket with all tables
     paths: list[str]  # the files that may have changed rows
-    after: int  # the rows with a higher `version` have changed; -1 selects all
+    after: int  # the rows with a higher `version` have changed
     replaced_us: tuple[int, int] | None
     """An inclusive range of `start` whose rows are all included, so the consumer must delete its other rows there."""
 
@@ -93,13 +94,12 @@ def read_changes(to: str, name: str, since: Position | None, until: Position | N
 
 def _changes(table: Table, since: Position | None) -> Changes:
     position = Position(table.state.generation, table.version)
-    after = since.version if since is not None and since.generation == position.generation else -1
-    ends = [end for one in table.state.changes if one.batch > after >= 0 for end in (one.first_us, one.last_us)]
+    after = since.version if since is not None and since.generation == position.generation else _ALL_ROWS
+    replaced = [] if after == _ALL_ROWS else [one for one in table.state.changes if one.batch > after]
+    ends = [end for one in replaced for end in (one.first_us, one.last_us)]  # one range will cover them all
     low, high = max(min(ends, default=END_US), BEGIN_US), min(max(ends, default=BEGIN_US), END_US)
     files = [
-        one
-        for one in table.files()
-        if one.serials[1] > after or max(low, one.times_us[0]) <= min(high, one.times_us[1])
+        one for one in table.files() if one.last_serial > after or max(low, one.first_us) <= min(high, one.last_us)
     ]
     paths = [f"{table.name}/{one.path}" for one in sorted(files, key=lambda one: (one.times_us, one.path))]
-    return Changes(position, after < 0, table.lake, paths, after, (low, high) if ends else None)
+    return Changes(position, after == _ALL_ROWS, table.lake, paths, after, (low, high) if ends else None)

@@ -70,23 +70,24 @@ class Layout:
     def __init__(self, columns: Mapping[str, str], sources: Mapping[str, str]) -> None:
         self.columns = dict(columns)
         self.sources = {name: one for name, one in sources.items() if name in columns}
-        self.held: dict[str, dict[str, str]] = {}
+        self.by_attribute: dict[str, dict[str, str]] = {}
         """The columns of each attribute by their type, the oldest first."""
-        self._taken = set(map(_folded, columns))
+        self._folded_names = set(map(_folded, columns))
         for name, kind in attributes_of(columns).items():
             if kind in _SUFFIXES:  # other programs may add columns of any type
-                self.held.setdefault(sources.get(name, name), {})[kind] = name
+                self.by_attribute.setdefault(sources.get(name, name), {})[kind] = name
 
     def add(self, source: str, kind: str, *, is_suffixed: bool = False) -> None:
         """Add a column unless it exists, under the first free name such as `temp`, `temp_number`, `temp_number_2`."""
-        if kind in self.held.setdefault(source, {}):
+        if kind in self.by_attribute.setdefault(source, {}):
             return
         stem = "_".join(filter(None, _ILLEGAL.split(source)))[:NAME_MAX]
         suffixed = f"{stem[: NAME_MAX - 15]}_{'derived' if source.startswith(DERIVED) else _SUFFIXES[kind]}"
-        names = itertools.chain([stem, suffixed][is_suffixed:], (f"{suffixed}_{one}" for one in itertools.count(2)))
-        name = next(one for one in names if one and _folded(one) not in self._taken)
-        self.columns[name], self.held[source][kind] = kind, name
-        self._taken.add(_folded(name))
+        numbered = (f"{suffixed}_{one}" for one in itertools.count(2))
+        names = itertools.chain([suffixed] if is_suffixed else [stem, suffixed], numbered)
+        name = next(one for one in names if one and _folded(one) not in self._folded_names)
+        self.columns[name], self.by_attribute[source][kind] = kind, name
+        self._folded_names.add(_folded(name))
         if name != source:
             self.sources[name] = source
 
@@ -98,7 +99,7 @@ class Layout:
                 continue
             kinds = [kind for one, kind in MAPS.items() if one in shape[name]]
             count = len(layout.columns) - len(FIXED)
-            if name not in layout.held and count < ATTRIBUTES_MAX:
+            if name not in layout.by_attribute and count < ATTRIBUTES_MAX:
                 layout.add(name, kinds[0])
             is_numeric = "double" in kinds or (NUMERALS in shape[name] and name not in FALLBACKS)
             if is_numeric and (count < NUMBERS_MAX or name in FALLBACKS):
@@ -137,7 +138,7 @@ def with_declared(columns: Columns, table: TableSettings) -> Columns:
 
 def clashing(columns: Columns, table: TableSettings, sources: Sources) -> list[str]:
     """Return the `columns` settings whose type differs from the type of the attribute's oldest column."""
-    oldest_types = {name: next(iter(kinds)) for name, kinds in Layout(columns, sources).held.items()}
+    oldest_types = {name: next(iter(kinds)) for name, kinds in Layout(columns, sources).by_attribute.items()}
     return [f"columns.{name}" for name, kind in declared(table).items() if oldest_types.get(name, kind) != kind]
 
 

@@ -126,16 +126,16 @@ class Table:
         if not any(name.endswith(".json") for name in self.lake.names(f"{self.name}/_delta_log")):
             return False
         delta = DeltaTable(uri, version=version, storage_options=options)
-        saved = delta.transaction_version(APPLICATION)
-        if saved is None:
+        state_version = delta.transaction_version(APPLICATION)
+        if state_version is None:
             raise ForeignTableError(f"{uri} is another program's Delta table; move it, or give this table another name")
-        state = self._read_state(saved, copy := delta.transaction_version(COPIES))
+        state = self._read_state(state_version, copy := delta.transaction_version(COPIES))
         if state["format"] > FORMAT:
             raise SparkError(f"{uri}: {newer_format(state['format'], FORMAT)}")
         self._delta, self._unsupported = delta, unwritable_features(delta)
         self._read_schema()
         self._state = upgraded(msgspec.convert(state, State, str_keys=True))
-        self.version, self._own_version, self.has_copy = delta.version(), saved, copy is not None
+        self.version, self._own_version, self.has_copy = delta.version(), state_version, copy is not None
         return True
 
     def is_latest(self) -> bool:
@@ -198,9 +198,9 @@ class Table:
                 continue
             paths = [footer.schema.column(one).path for one in range(footer.num_columns)]
             indexes = map(paths.index, _statistics_columns(paths))
-            ranges, nulls = zip(*(_range_and_nulls(footer, index) for index in indexes), strict=True)
+            (times_us, serials), nulls = zip(*(_range_and_nulls(footer, index) for index in indexes), strict=True)
             inside = path.removeprefix(f"{self.name}/")
-            files.append(DataFile(inside, size, footer.num_rows, now_ms, ranges[0], ranges[1], nulls))
+            files.append(DataFile(inside, size, footer.num_rows, now_ms, times_us, serials, nulls))
         return files
 
     def open(self, file: DataFile) -> pq.ParquetFile:
@@ -230,7 +230,7 @@ class Table:
         if self.exists:
             self.check(deletes=True)
             actions = self._additions(added, changes_data=True)
-            self._commit(state, lambda how: self.delta.create_write_transaction(actions, "overwrite", schema, **how))
+            self._commit(state, lambda args: self.delta.create_write_transaction(actions, "overwrite", schema, **args))
             self._files = None
             self._read_schema()
             return
@@ -245,12 +245,12 @@ class Table:
             remedy = "move them away, give the table another name, or change pipeline.to"
             raise SparkError(f"{uri} has files, such as {min(others)}, but no Delta table; {remedy}")
         kwargs: dict[str, Any] = {"name": self.name, "configuration": _properties(columns), "storage_options": options}
-        self._commit(state, lambda how: create_table_with_add_actions(uri, schema, [], **kwargs, **how))
+        self._commit(state, lambda args: create_table_with_add_actions(uri, schema, [], **kwargs, **args))
 
     def add_columns(self, columns: Columns, state: State | None = None) -> None:
         if new := {name: kind for name, kind in columns.items() if name not in self.columns}:
             fields = self._delta_schema(new).fields
-            self._commit(state or self.state, lambda how: self.delta.alter.add_columns(fields, **how))
+            self._commit(state or self.state, lambda args: self.delta.alter.add_columns(fields, **args))
             self._read_schema()
 
     def configure(self, retention_s: float | None) -> None:
@@ -260,7 +260,7 @@ class Table:
         if retention_s is not None:
             properties |= dict.fromkeys(RETENTIONS, f"interval {retention_s:.0f} seconds")
         if changed := dict(properties.items() - present.items()):
-            self._commit(self.state, lambda how: self.delta.alter.set_table_properties(changed, **how))
+            self._commit(self.state, lambda args: self.delta.alter.set_table_properties(changed, **args))
         elif not self.has_copy:
             self.commit(self.state, [])
 
@@ -274,7 +274,7 @@ class Table:
         actions += [RemoveAction(one.path, changes_data, now_ms, one.size, {}) for one in removed]
         notes = {"isBlindAppend": BATCH in self.columns and not removed}
         self._commit(
-            state, lambda how: delta.create_write_transaction(actions, "append", delta.schema(), **how), **notes
+            state, lambda args: delta.create_write_transaction(actions, "append", delta.schema(), **args), **notes
         )
         if self._files is not None:
             self._files = [*(one for one in self._files if one.path not in gone), *added]
@@ -303,6 +303,7 @@ class Table:
             self.delta.cleanup_metadata()
 
     def _commit(self, state: State, commit: Callable[[dict[str, Any]], None], **notes: object) -> None:
+        """Call `commit` with the deltalake keyword arguments that record the state. `notes` go into `commitInfo`."""
         self.check()
         if self.exists and not self.is_latest():
             raise ConflictError(self.name)
@@ -389,11 +390,11 @@ class Table:
     def _statistics(self, file: DataFile) -> str:
         timed, serial = _statistics_columns(self.columns)
         lows: dict[str, object] = {serial: file.serials[0]}
-        highs: dict[str, object] = {serial: file.serials[1]}
-        if file.times_us[0] >= YEAR_1_S * 10**6:
+        highs: dict[str, object] = {serial: file.last_serial}
+        if file.first_us >= YEAR_1_S * 10**6:
             # Delta Lake's statistics have milliseconds.
-            lows[timed] = f"{np.datetime64(file.times_us[0] // 1000, 'ms')}Z"
-            highs[timed] = f"{np.datetime64(-(-file.times_us[1] // 1000), 'ms')}Z"
+            lows[timed] = f"{np.datetime64(file.first_us // 1000, 'ms')}Z"
+            highs[timed] = f"{np.datetime64(-(-file.last_us // 1000), 'ms')}Z"  # rounded up
         statistics = {"numRecords": file.rows, "minValues": lows, "maxValues": highs}
         return msgspec.json.encode(statistics | {"nullCount": {timed: file.nulls[0], serial: file.nulls[1]}}).decode()
 
@@ -438,7 +439,7 @@ def _list_files(delta: DeltaTable, columns: Columns) -> list[DataFile]:
     return list(map(DataFile, paths, *numbers, times_us, serials))
 
 
-def _range_and_nulls(footer: pq.FileMetaData, place: int) -> tuple[tuple[int, int], int]:
-    groups = [footer.row_group(one).column(place).statistics for one in range(footer.num_row_groups)]
+def _range_and_nulls(footer: pq.FileMetaData, column: int) -> tuple[tuple[int, int], int]:
+    groups = [footer.row_group(one).column(column).statistics for one in range(footer.num_row_groups)]
     ends = [end for one in groups if one.has_min_max for end in (one.min_raw, one.max_raw)] or [0]
     return (min(ends), max(ends)), sum(one.null_count for one in groups)

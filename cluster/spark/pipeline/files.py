@@ -29,6 +29,18 @@ class DataFile(msgspec.Struct, frozen=True):
     nulls: tuple[int, int] = (0, 0)
     """The number of nulls in these two columns of a new file. Only the rows of other programs have any."""
 
+    @property
+    def first_us(self) -> int:
+        return self.times_us[0]
+
+    @property
+    def last_us(self) -> int:
+        return self.times_us[1]
+
+    @property
+    def last_serial(self) -> int:
+        return self.serials[1]
+
 
 def rows_in(files: Sequence[DataFile]) -> int:
     return sum(one.rows for one in files)
@@ -57,11 +69,7 @@ def aggregates_to_merge(files: Sequence[DataFile]) -> list[DataFile]:
     return []
 
 
-def to_correct(files: Sequence[DataFile], starts_us: Sequence[int]) -> list[DataFile]:
+def with_windows(files: Sequence[DataFile], starts_us: Sequence[int]) -> list[DataFile]:
     """Return the files of aggregates that may have one of the windows."""
     starts = sorted(starts_us)
-
-    def is_touched(file: DataFile) -> bool:
-        return bisect_left(starts, file.times_us[0]) < bisect_left(starts, file.times_us[1] + 1)
-
-    return [one for one in files if is_touched(one)]
+    return [one for one in files if bisect_left(starts, one.first_us) < bisect_left(starts, one.last_us + 1)]

@@ -68,7 +68,7 @@ class BatchLoader:
         self._table = table
         self._begin = begin
         self._converters: dict[str, Converter] = {}
-        self._shapes: dict[str, Shape] = {}  # by table: the union of the shapes learnt so far
+        self._learnt_shapes: dict[str, Shape] = {}  # by table: the union of the shapes learnt so far
         self._no_trial_until: dict[str, int] = {}  # by table: the last batch that skips the trial
         self._warn_once = cache(logger.warning)
 
@@ -83,7 +83,8 @@ class BatchLoader:
             # A repeated batch does not grow. It would again end in the newest segments, which compaction deletes first.
             nonlocal rows_max
             batch = next_batch(table.state, view_of(log, table.state), rows_max, time.time())
-            rows_max, is_repeated = batch.rows or rows_max, next(attempts) > 0
+            rows_max = batch.rows or rows_max
+            is_repeated = next(attempts) > 0
             survey = _survey(log, batch, settings) if 0 < batch.rows <= tuning.INTERPRETED_ROWS else None
             if not (count := survey.rows if survey else batch.rows):
                 return batch, batch.state, table.columns, []
@@ -121,21 +122,22 @@ class BatchLoader:
     ) -> tuple[State, Columns, list[DataFile]]:
         """Write at most `count` rows of the log as the batch that follows `state`, and return what to commit."""
         tuning.tune(self._spark, count)
-        number, tasks, rejected = state.batch + 1, count // TASK_ROWS + 1, []
+        number, tasks = state.batch + 1, count // TASK_ROWS + 1
+        rejected = []
         with strictly(self._spark, settings):
             converter = self._converters.get(table.name)
             if converter is None or converter.table != settings:
                 converter = self._converters[table.name] = Converter(self._spark, settings)
-            accepted, failed, others = converter.split(rows, survey)
+            accepted, failed, non_readings = converter.split(rows, survey)
 
             known = converter.layout(columns, state.sources)
             layout, files, rescued = self._write_accepted(storage, table, accepted, known, state, count, survey)
             if failed is not None and rows_in(files) < count:
                 failed = converter.rejected_rows(failed, number).coalesce(tasks)
                 rejected = self._table(table.name + REJECTED_SUFFIX).write(storage, failed)
-            if others is not None and rows_in(files + rejected) < count:
-                state = replace(state, not_readings=state.not_readings + others.coalesce(tasks).count())
-        for name in unfed(settings, layout.held) if files else ():
+            if non_readings is not None and rows_in(files + rejected) < count:
+                state = replace(state, not_readings=state.not_readings + non_readings.coalesce(tasks).count())
+        for name in unfed(settings, layout.by_attribute) if files else ():
             self._warn_once("table %s: derive.%s uses no attribute that a reading has had so far", table.name, name)
         if files or rejected:
             state = replace(with_rescued(state, rescued), batch=number, rows=state.rows + rows_in(files))
@@ -151,14 +153,18 @@ class BatchLoader:
         storage: SparkStorage,
         table: Table,
         rows: DataFrame,
-        known: Layout,
+        old_layout: Layout,
         state: State,
         count: int,
         survey: Survey | None,
     ) -> tuple[Layout, list[DataFile], Counter[str]]:
+        """Write the rows with a guessed layout, and again if rescued values show that the guess or the trial failed.
+
+        Returns the final layout, the files, and the number of rescued values by attribute.
+        """
         converter, number = self._converters[table.name], state.batch + 1
         # An MQTT message's raw content is never rescued, so nothing would show that it is missing from the shape.
-        settings, earlier = converter.table, self._shapes.setdefault(table.name, {CONTENT: {"strings"}})
+        settings, learnt = converter.table, self._learnt_shapes.setdefault(table.name, {CONTENT: {"strings"}})
 
         def write(layout: Layout, shape: Shape, is_trial: bool) -> tuple[list[DataFile], Counter[str]]:
             # Coalescing any earlier would make Spark copy every row's maps.
@@ -172,38 +178,39 @@ class BatchLoader:
             return written, rescued_in(table, written)
 
         def learn(shape: Shape) -> Layout:
-            layout = known.with_found(shape, settings)
-            for name in shape.keys() & {settings.time, *STAMPS, *layout.held}:
-                earlier[name] = shape[name] | earlier.get(name, set())
+            layout = old_layout.with_found(shape, settings)
+            for name in shape.keys() & {settings.time, *STAMPS, *layout.by_attribute}:
+                learnt[name] = shape[name] | learnt.get(name, set())
             return layout
 
         # A survey also covers rows that are then left out, and those must not add columns.
         is_exact = survey is not None and not (CONTENT in survey.shape or settings.expect or state.erased)
         if survey and is_exact:
-            first_layout = learn(survey.shape)
-        elif state.rows and (survey or len(earlier) > 1):  # `earlier` always has CONTENT, so more means a known shape
-            first_layout = known
+            tried = learn(survey.shape)
+        elif state.rows and (survey or len(learnt) > 1):  # `learnt` always has CONTENT, so more means a known shape
+            tried = old_layout
         else:
-            first_layout = learn(shape_of(rows, settings, is_sample=True))
-        shape = survey.shape if survey else dict(sorted(earlier.items()))  # the same query reuses its compiled code
-        assumed = {
+            tried = learn(shape_of(rows, settings, is_sample=True))
+        shape = survey.shape if survey else dict(sorted(learnt.items()))  # the same query reuses its compiled code
+        assumed = {  # without a survey, any text may be numeric
             name: maps | {NUMERALS} if "strings" in maps and not survey else maps for name, maps in shape.items()
         }
         is_trial = self._no_trial_until.get(table.name, 0) < number and len(shape) <= COUNTED_MAX
-        files, rescued = write(first_layout, assumed, is_trial)
+        files, rescued = write(tried, assumed, is_trial)
         if not rescued:
-            return first_layout, files, rescued
+            return tried, files, rescued
         # Listing the attributes takes another Spark job, so skip it if the survey shows that no column would be added.
-        layout, possible = first_layout, {name: shape[name] for name in rescued if name in shape}
+        layout = tried
+        suspects = {name: shape[name] for name in rescued if name in shape}
         if not is_exact and (
-            is_trial or not survey or first_layout.with_found(possible, settings).columns != known.columns
+            is_trial or not survey or tried.with_found(suspects, settings).columns != old_layout.columns
         ):
             layout = learn(shape_of(rows, settings))
-        is_new = layout.held != first_layout.held or (not survey and earlier != shape)
-        if not is_new:
+        has_learnt = layout.by_attribute != tried.by_attribute or (not survey and learnt != shape)
+        if not has_learnt:
             self._no_trial_until[table.name] = number + GENERAL_BATCHES
-        if is_new or is_trial:
-            files, rescued = write(layout, shape if survey else earlier, False)
+        if has_learnt or is_trial:
+            files, rescued = write(layout, shape if survey else learnt, is_trial=False)
         return layout, files, rescued
 
     def _limit_decoded_rows(self, log: Log, batch: Batch) -> None:
@@ -243,9 +250,10 @@ def rescued_in(table: Table, files: list[DataFile]) -> Counter[str]:
     """Count the rescued values by attribute, in the files that may have some. Very long names have no statistics."""
     counts = Counter[str]()
     for opened in map(table.open, files):
-        footer, places = opened.metadata, [at for at, one in enumerate(opened.reader.column_paths) if one[0] == RESCUED]
-        names = (footer.row_group(one).column(at) for one in range(footer.num_row_groups) for at in places[:1])
-        if any(one.statistics is None or one.statistics.null_count != one.num_values for one in names):
+        footer = opened.metadata
+        indexes = [at for at, path in enumerate(opened.reader.column_paths) if path[0] == RESCUED]  # keys, then values
+        key_chunks = (footer.row_group(one).column(at) for one in range(footer.num_row_groups) for at in indexes[:1])
+        if any(one.statistics is None or one.statistics.null_count != one.num_values for one in key_chunks):
             for rows in opened.iter_batches(1024, columns=[RESCUED], use_threads=False):
                 counts.update({one["values"]: one["counts"] for one in rows[RESCUED].keys.value_counts().to_pylist()})
     return counts

@@ -38,20 +38,20 @@ class Grid(NamedTuple):
         return np.asarray(np.maximum(np.clip(times, BEGIN_US, END_US - 1) - is_earlier, BEGIN_US))
 
     def starts(self, moments: Integers) -> Integers:
-        """Return the start of each moment's window. Every border is a multiple of `_step_us`."""
+        """Return the start of each moment's window. Every border between windows is a multiple of `_step_us`."""
         step_us = self._step_us
-        steps, places = np.unique(moments // step_us * step_us, return_inverse=True)
+        steps, step_of_moment = np.unique(moments // step_us * step_us, return_inverse=True)
         starts: list[int] = []
         for before, step in zip([BEGIN_US, *steps.tolist()], steps.tolist(), strict=False):
             is_same_window = step - before == step_us and starts and self._is_inside_window(step)
             starts.append(starts[-1] if is_same_window else self.floor(step))
-        return np.array(starts, np.int64)[places]
+        return np.array(starts, np.int64)[step_of_moment]
 
     def floor(self, moment: int) -> int:
-        return self._border(moment, -self._step_us)
+        return self._walk_to_border(moment, -self._step_us)
 
     def ceiling(self, moment: int) -> int:
-        return self._border(moment + self._step_us - 1, self._step_us)
+        return self._walk_to_border(moment + self._step_us - 1, self._step_us)
 
     @property
     def _length_us(self) -> int:
@@ -61,7 +61,7 @@ class Grid(NamedTuple):
     def _step_us(self) -> int:
         return math.gcd(self._length_us, 15 * MINUTE_US)  # every zone differs from UTC by quarters of an hour
 
-    def _border(self, moment: int, step_us: int) -> int:
+    def _walk_to_border(self, moment: int, step_us: int) -> int:
         # Rounding the local time instead would fail where a change of the clock skips or repeats the border.
         moment = min(max(moment - moment % abs(step_us), BEGIN_US), END_US)
         while self._is_inside_window(moment):
@@ -73,6 +73,7 @@ class Grid(NamedTuple):
         return not is_fixed and self._local_period(moment) == self._local_period(moment - self._step_us)
 
     def _local_period(self, moment: int) -> tuple[int, bool]:
+        """Return the number of the period on the local clock, and whether the clock is repeating it."""
         seconds = min(max(moment, BEGIN_US + DAY_US), END_US - DAY_US) // SECOND_US
         zone = next((zone for end_us, zone, _ in self.former if moment < end_us), self.timezone)
         local = datetime.fromtimestamp(seconds, ZoneInfo(zone))

@@ -20,53 +20,61 @@ from cluster.spark.pipeline.columns import BATCH, DECIMAL, DERIVED, FIXED, IDENT
 from cluster.spark.pipeline.state import State
 from cluster.spark.pipeline.typed import reading_columns
 
-Places = npt.NDArray[np.intp]  # row indices
+Indexes = npt.NDArray[np.intp]  # of rows
 Numbers = npt.NDArray[np.float64]
+Stored = dict[str, list[tuple[Indexes, pa.Array]]]  # by attribute, the rows and values of each column that has it
 
 
-def quantities(rows: pa.Table, state: State, table: TableSettings) -> Iterator[tuple[str, Places, Numbers]]:
+def quantities(rows: pa.Table, state: State, table: TableSettings) -> Iterator[tuple[str, Indexes, Numbers]]:
     """Yield each quantity once, with the indices of the rows that have a reading of it, and their values."""
-    reading, stored = reading_columns(table), _stored(rows, state.sources)
-    # A row may name its quantity, as in {quantity: "no2", no2: 41}. That attribute is then its single measurement.
-    named, is_single = np.full(len(rows), None), np.zeros(len(rows), np.bool_)
-    for places, values in stored.get(reading.quantity, ()):
-        named[places] = values.to_numpy(zero_copy_only=False)
-    for name in stored.keys() & set(named) if reading.quantity in stored else ():
-        for places, values in stored[name]:
-            is_flag = np.asarray(pc.is_in(values.cast(pa.string()), pa.array(["true", "false"])))
-            is_single[places[(named[places] == name) & ~is_flag]] = True
+    reading, stored = reading_columns(table), _values_by_attribute(rows, state.sources)
+    named, is_single = _named_quantities(stored, reading.quantity, len(rows))
     for name in dict.fromkeys(one.removeprefix(DERIVED) for one in stored):
-        parts = [(places, _numbers(one)) for places, one in stored.get(DERIVED + name, ()) if one.type != pa.string()]
-        for places, values in () if name in table.keys or table.columns.get(name) == "string" else stored.get(name, ()):
-            is_reading = np.full(len(places), name not in reading.not_measured)
+        parts = [(indexes, _numbers(one)) for indexes, one in stored.get(DERIVED + name, ()) if one.type != pa.string()]
+        is_label = name in table.keys or table.columns.get(name) == "string"
+        for indexes, values in () if is_label else stored.get(name, ()):
+            is_reading = np.full(len(indexes), name not in reading.not_measured)
             if name in CLOCKS and name not in table.columns and not state.is_released:
-                is_reading &= ~(_has(stored.get("station", []), places) & _has(stored.get("device", []), places))
-            is_reading[is_single[places]] = named[places[is_single[places]]] == name
+                # A row with both `station` and `device` is from a payload preset, which uses this value as its time.
+                is_reading &= ~(_has(stored.get("station", []), indexes) & _has(stored.get("device", []), indexes))
+            is_reading[is_single[indexes]] = named[indexes[is_single[indexes]]] == name  # only its named quantity
             if name in state.corrected and BATCH in rows.column_names:
-                # Skip the raw value in the batches in which a derived column replaces it.
-                batches = np.asarray(rows[BATCH].fill_null(0))[places]
+                # Skip the raw value in the batches in which a derived column replaces it: [start, stop, ...].
+                batches = np.asarray(rows[BATCH].fill_null(0))[indexes]
                 is_reading &= np.searchsorted(state.corrected[name], batches, "right") % 2 == 0
             if is_reading.any() and not (name in FALLBACKS and values.type == pa.string()):
-                parts.append((places, np.where(is_reading, _numbers(values), np.nan)))
+                parts.append((indexes, np.where(is_reading, _numbers(values), np.nan)))
         if parts:
-            places, numbers = (np.concatenate(one) for one in zip(*parts, strict=True))
+            indexes, numbers = (np.concatenate(one) for one in zip(*parts, strict=True))
             finite = np.flatnonzero(np.isfinite(numbers))
-            places, firsts = np.unique(places[finite], return_index=True)  # of a row's values, the first counts
-            if len(places):
-                yield name, places, numbers[finite[firsts]]
+            indexes, firsts = np.unique(indexes[finite], return_index=True)  # of a row's values, the first counts
+            if len(indexes):
+                yield name, indexes, numbers[finite[firsts]]
+
+
+def _named_quantities(stored: Stored, attribute: str, count: int) -> tuple[np.ndarray, np.ndarray]:
+    """Return the quantity that each row names, as {quantity: "no2", no2: 41} does, and whether the row has it."""
+    named, is_single = np.full(count, None), np.zeros(count, np.bool_)
+    for indexes, values in stored.get(attribute, ()):
+        named[indexes] = values.to_numpy(zero_copy_only=False)
+    for name in stored.keys() & set(named) if attribute in stored else ():
+        for indexes, values in stored[name]:
+            is_flag = np.asarray(pc.is_in(values.cast(pa.string()), pa.array(["true", "false"])))
+            is_single[indexes[(named[indexes] == name) & ~is_flag]] = True
+    return named, is_single
 
 
 def is_numeral(texts: pa.Array) -> pa.Array:
     return pc.and_not(*(pc.match_substring_regex(texts, one) for one in (DECIMAL, IDENTIFIER)))
 
 
-def _has(attribute: list[tuple[Places, pa.Array]], places: Places) -> npt.NDArray[np.bool_]:
-    return np.isin(places, np.concatenate([places[:0], *(at for at, _ in attribute)]))
+def _has(attribute: list[tuple[Indexes, pa.Array]], indexes: Indexes) -> npt.NDArray[np.bool_]:
+    return np.isin(indexes, np.concatenate([indexes[:0], *(at for at, _ in attribute)]))
 
 
-def _stored(rows: pa.Table, sources: Sources) -> dict[str, list[tuple[Places, pa.Array]]]:
+def _values_by_attribute(rows: pa.Table, sources: Sources) -> Stored:
     """Return the indices and the values of each attribute: from numeric columns, text columns and then `_rescued`."""
-    stored: dict[str, list[tuple[Places, pa.Array]]] = {}
+    stored: Stored = {}
     for kind in (pa.float64(), pa.int64(), pa.string()):
         for name in (one.name for one in rows.schema if one.type == kind and one.name not in FIXED):
             column = rows[name].combine_chunks()
@@ -76,10 +84,10 @@ def _stored(rows: pa.Table, sources: Sources) -> dict[str, list[tuple[Places, pa
         maps = rows[RESCUED].combine_chunks()
         offsets = np.asarray(maps.offsets)
         names, values = (one[offsets[0] : offsets[-1]] for one in (maps.keys.dictionary_encode(), maps.items))
-        places, codes = np.repeat(np.arange(len(rows)), np.diff(offsets)), np.asarray(names.indices)
+        indexes, codes = np.repeat(np.arange(len(rows)), np.diff(offsets)), np.asarray(names.indices)
         groups = np.split(np.argsort(codes, kind="stable"), np.cumsum(np.bincount(codes)))
         for name, group in zip(names.dictionary.to_pylist(), groups, strict=False):
-            stored.setdefault(name, []).append((places[group], values.take(group).fill_null("")))
+            stored.setdefault(name, []).append((indexes[group], values.take(group).fill_null("")))
     return stored
 
 

@@ -80,37 +80,38 @@ def rebuild(
     _check_rebuildable(table, rejected)
     old, selection, tables = table.state, selection_of(settings), [one for one in (table, rejected) if one.exists]
     log_id, offsets = position(old, view_of(log, old))
-    ends = {slot: min(offsets.get(slot, 0), there.next) for slot, there in log.slots().items()}
+    ends = {slot: min(offsets.get(slot, 0), bounds.next) for slot, bounds in log.slots().items()}
     # If an older copy has replaced the log, any of its rows may be new.
     is_log_older = any(end < offsets.get(slot, 0) for slot, end in ends.items())
-    former_filters = [("false", True)] if is_log_older else old.selections
+    former_filters = [("false", True)] if is_log_older else old.selections  # "false" has selected nothing
     is_reselected = any(one != selection for one in former_filters)  # the filter has changed, so read the log too
-    kept = rebuilt(table.columns, settings, old.sources)
-    state = replace(old, rows=0, rejected=0, rescued=0, rescued_values={}, sources=kept.sources, is_counted=True)
-    columns, files, rejected_files = kept.columns, list[DataFile](), list[DataFile]()
+    layout = rebuilt(table.columns, settings, old.sources)
+    state = replace(old, rows=0, rejected=0, rescued=0, rescued_values={}, sources=layout.sources, is_counted=True)
+    columns, files, rejected_files = layout.columns, list[DataFile](), list[DataFile]()
     paths: list[str] = []  # the new files, which are uncommitted until the end
 
-    def read_log(source: SparkStorage, ranges: list[tuple[int, int, int]]) -> DataFrame:
+    # Each step reads some rows in the log's form, from the tables (`lake`) or the log (`output`), and writes a batch.
+    def read_log(output: SparkStorage, ranges: list[tuple[int, int, int]]) -> DataFrame:
         slots = log.slots()
         available = {at: (max(low, slots[at].first), min(stop, ends[at])) for at, low, stop in ranges if at in ends}
-        return read_ranges(source, log, available)
+        return read_ranges(output, log, available)
 
-    def read_stored(owner: Table, part: list[DataFile], storage: SparkStorage, source: SparkStorage) -> DataFrame:
-        stored = owner.read(storage, part, owner.columns_in(part))
+    def read_stored(owner: Table, part: list[DataFile], lake: SparkStorage, output: SparkStorage) -> DataFrame:
+        stored = owner.read(lake, part, owner.columns_in(part))
         rows = restored(stored, owner.columns, old) if owner is table else restored_rejected(stored, old)
         if not is_reselected:
             return rows
         # A narrower filter removes only rows that the log still has, so that another rebuild can bring them back.
         ranges = stored.groupBy("_slot").agg(F.min("_offset"), F.max("_offset") + 1).dropna().collect()
-        in_log = read_log(source, [(slot, first, stop) for slot, first, stop in ranges])
+        in_log = read_log(output, [(slot, first, stop) for slot, first, stop in ranges])
         return rows.join(in_log.where(~_selects(selection, in_log)), [*_IDENTITY], "anti")
 
-    def read_newly_selected(slot: int, first: int, storage: SparkStorage, source: SparkStorage) -> DataFrame:
-        rows = read_log(source, [(slot, first, first + size)])
+    def read_newly_selected(slot: int, first: int, lake: SparkStorage, output: SparkStorage) -> DataFrame:
+        rows = read_log(output, [(slot, first, first + size)])
         # A row that every former filter selects was loaded. If the table lacks it, a user has deleted it.
         rows = rows.where(_selects(selection, rows) & any_of([~_selects(one, rows) for one in former_filters]))
         for one in () if rows.isEmpty() else tables:
-            stored = one.read(storage, one.files(), {name: FIXED[name] for name in _IDENTITY.values()})
+            stored = one.read(lake, one.files(), {name: FIXED[name] for name in _IDENTITY.values()})
             stored = stored.where(f"_slot = {slot} AND _offset BETWEEN {first} AND {first + size}")
             rows = rows.join(stored.toDF(*_IDENTITY), [*_IDENTITY], "anti")
         return rows
@@ -118,11 +119,11 @@ def rebuild(
     def write(read: Callable[[SparkStorage, SparkStorage], DataFrame], count: int) -> None:
         nonlocal state, columns
         tune(spark, count)
-        with SparkStorage(spark, table.lake) as storage, SparkStorage(spark, log.disk) as source:
-            rows, everything = without_erased(read(storage, source), old), replace(settings, filter="*", messages="all")
+        with SparkStorage(spark, table.lake) as lake, SparkStorage(spark, log.disk) as output:
+            rows, everything = without_erased(read(lake, output), old), replace(settings, filter="*", messages="all")
             with copied(rows):
                 before = replace(state, rejected_files=[])
-                state, columns, written = loader.write(storage, table, everything, rows, columns, before, count)
+                state, columns, written = loader.write(lake, table, everything, rows, columns, before, count)
         paths.extend(f"{table.name}/{one.path}" for one in written)
         paths.extend(f"{rejected.name}/{one.path}" for one in state.rejected_files)
         files.extend(written)

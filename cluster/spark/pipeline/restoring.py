@@ -1,6 +1,9 @@
 """Converts a table's rows and its rejected rows back to rows of the log, for a rebuild.
 
 Derived values are left out. Input columns whose names start with KEPT are passed through.
+
+A SQL map has one type of value, so each attribute first becomes a pair of texts: the log's map and the value. The row
+(temp = 21.5, _rescued = {door: "true"}) gives {temp: ["numbers", "21.5"], door: ["flags", "true"]}.
 """
 
 from __future__ import annotations
@@ -24,14 +27,15 @@ _SPELLINGS = {
     "flags": r"\A(true|false)\z",
 }
 _CASES = " ".join(f"WHEN one RLIKE {literal(pattern)} THEN '{at}'" for at, pattern in _SPELLINGS.items())
-_GUESS = f"CASE {_CASES} ELSE 'strings' END"
+_GUESSED_MAP = f"CASE {_CASES} ELSE 'strings' END"
 """SQL that guesses from which of the log's maps the text `one` came, by how Spark prints numbers and booleans."""
 
 
 def restored(rows: DataFrame, columns: Columns, state: State) -> DataFrame:
     """Restore the rows of a table that has this state. Null attributes were not stored, and stay missing."""
     pairs, present = [], set(rows.columns)
-    for name, held in Layout({one: columns[one] for one in columns if one in present}, state.sources).held.items():
+    layout = Layout({one: columns[one] for one in columns if one in present}, state.sources)
+    for name, held in layout.by_attribute.items():  # `held` has the attribute's column of each type
         tests = [(f"isnotnull({identifier(held[kind])})", kind) for kind in _MAP_OF if kind in held]
         if "double" in held and "string" in held:  # numeric text is in both, unless a user has corrected the number
             is_same = f"try_cast({identifier(held['string'])} AS double) = {identifier(held['double'])}"
@@ -40,7 +44,7 @@ def restored(rows: DataFrame, columns: Columns, state: State) -> DataFrame:
         if not name.startswith(DERIVED):
             pairs.append(f"{literal(name)}, CASE {' '.join(cases)} END")
     is_failure = f"startswith(name, '{FAILED_PREFIX}') AND one = '{FAILED}'"
-    chosen = f"coalesce(own, IF(isnull(one) OR {is_failure}, NULL, array({_GUESS}, one)))"
+    chosen = f"coalesce(own, IF(isnull(one) OR {is_failure}, NULL, array({_GUESSED_MAP}, one)))"
     typed = f"CAST(map({', '.join(pairs)}) AS map<string, array<string>>)"
     return _log_rows(rows, f"map_zip_with({typed}, coalesce({RESCUED}, map()), (name, own, one) -> {chosen})", state)
 
@@ -48,7 +52,7 @@ def restored(rows: DataFrame, columns: Columns, state: State) -> DataFrame:
 def restored_rejected(rows: DataFrame, state: State) -> DataFrame:
     # Parsing the JSON turns every value into text. A value was a string if the JSON has it in quotes.
     is_text = "contains(attributes, regexp_extract(to_json(map(name, one)), '(?s)[{](.*)[}]', 1))"
-    kind = f"CASE WHEN isnull(one) THEN 'nulls' WHEN {is_text} THEN 'strings' ELSE {_GUESS} END"
+    kind = f"CASE WHEN isnull(one) THEN 'nulls' WHEN {is_text} THEN 'strings' ELSE {_GUESSED_MAP} END"
     members = "coalesce(from_json(attributes, 'map<string,string>'), map())"
     return _log_rows(rows, f"transform_values({members}, (name, one) -> array({kind}, one))", state)
 

@@ -54,14 +54,14 @@ class Scanner:
         low, unfinished = spans[0], NONE
         while low < spans[-1]:
             self.report_progress()
-            rows, low = self._slice(np.maximum(spans, low), after, upto)
-            for part, end in self._summaries(rows, low) if rows else [(NONE, low)]:
+            rows, low = self._read_slice(np.maximum(spans, low), after, upto)
+            for part, end in self._aggregate(rows, low) if rows else [(NONE, low)]:
                 windows = merged(unfinished, part)
                 border = end if end == spans[-1] else self.grid.floor(end)
                 unfinished = windows[windows[START] >= border]
                 yield windows[windows[START] < border], border
 
-    def _slice(self, spans: Integers, after: float, upto: float) -> tuple[pa.Table | None, int]:
+    def _read_slice(self, spans: Integers, after: float, upto: float) -> tuple[pa.Table | None, int]:
         """Read the earliest rows in `spans`, up to about SLICE_CELLS values. Return them and their exclusive end."""
         parts, names, cells_max = [], set(), SLICE_CELLS
         for rows in self._read(spans, after, upto):
@@ -85,7 +85,7 @@ class Scanner:
 
         columns = self.table.columns
         for file in sorted(self.table.files(), key=lambda one: one.times_us):
-            if file.serials[1] <= after or not is_wanted(*file.times_us):
+            if file.last_serial <= after or not is_wanted(*file.times_us):
                 continue
             with self.table.open(file) as parquet:
                 file_schema = parquet.schema_arrow
@@ -96,7 +96,8 @@ class Scanner:
                     times = integers(times.cast(ARROW_TYPES["timestamp"], safe=False))
                     if not len(times) or not is_wanted(times.min(), times.max()):
                         continue
-                    for batch in parquet.iter_batches(SLICE_CELLS // 8 // len(names) + 1, [group], names, False):
+                    batch_rows = SLICE_CELLS // 8 // len(names) + 1  # an eighth of a slice, to limit the overshoot
+                    for batch in parquet.iter_batches(batch_rows, [group], names, use_threads=False):
                         rows = pa.table(batch).select(names).cast(schema, safe=False)
                         batches = integers(rows[BATCH]) if BATCH in names else 0
                         # `spans` alternates starts and ends, so an odd insertion point is inside a span.
@@ -104,35 +105,42 @@ class Scanner:
                         inside &= rows[TIME].is_valid().to_numpy() & (after < batches) & (batches <= upto)
                         yield rows if inside.all() else rows.filter(inside)
 
-    def _summaries(self, rows: pa.Table, end: int) -> Iterator[tuple[Windows, int]]:
-        times, (names, keys) = integers(rows[TIME]), self._devices(rows)
+    def _aggregate(self, rows: pa.Table, end: int) -> Iterator[tuple[Windows, int]]:
+        """Yield the windows of a slice in parts, each with its exclusive end.
+
+        The rows are sorted once for all quantities, by window, device and time. A row's *rank* is its position in that
+        order, and ties share the lowest: a device's times 5, 7, 7, 9 have the ranks 0, 1, 1, 3. A reading is then the
+        complex number (rank, value), because NumPy sorts such nearly ordered pairs in linear time.
+        """
+        times = integers(rows[TIME])
+        names, keys = self._devices(rows)
         starts = self.grid.starts(self.grid.moments(times))
         order = np.lexsort((times, keys, starts))
         times, keys, starts = times[order], keys[order], starts[order]
         is_first = run_starts(starts, keys)
         groups = np.cumsum(is_first, dtype=np.int64)  # the rows of one window and device share a number
         ranks = np.maximum.accumulate(np.arange(len(rows)) * (is_first | run_starts(times)))
-        # The rows are sorted once for all quantities. A reading is then the complex number (rank, value), where rows
-        # with the same key and time share a rank, because NumPy sorts such nearly ordered pairs in linear time.
-        readings, positions = {}, np.argsort(order)
-        for quantity, places, values in quantities(rows, self.table.state, self.settings):
-            if 8 * len(places) > len(rows):  # for a rare quantity, sorting costs less than a pass over all rows
+        positions = np.argsort(order)  # where the sort has put each row
+        readings = {}
+        for quantity, row_indexes, values in quantities(rows, self.table.state, self.settings):
+            if 8 * len(row_indexes) > len(rows):  # for a rare quantity, sorting costs less than a pass over all rows
                 ordered = np.full(len(rows), np.nan)
-                ordered[positions[places]] = values
+                ordered[positions[row_indexes]] = values
                 pairs = (ranks + 1j * ordered)[~np.isnan(ordered)]
             else:
-                pairs = ranks[positions[places]] + 1j * values
+                pairs = ranks[positions[row_indexes]] + 1j * values
             readings[quantity] = np.sort(pairs, kind="stable")
         # Yield about PART_WINDOWS windows at a time, and cut only where a period starts.
         borders = np.unique(starts[is_first][:: PART_WINDOWS // (len(readings) + 1) + 1]).tolist()
         for span in pairwise([*borders, end]):
             parts = []
+            rank_bounds = np.searchsorted(starts, span) - 0.5  # between two ranks, so that the values do not matter
             for quantity, pairs in readings.items():
-                if len(chunk := pairs[slice(*np.searchsorted(pairs, np.searchsorted(starts, span) - 0.5))]):
-                    at = chunk.real.astype(np.int64)
-                    firsts = np.flatnonzero(run_starts(groups[at]))
-                    used, places = np.unique(keys[at[firsts]], return_inverse=True)
-                    series = self.series.number((names[one], quantity) for one in used.tolist())[places]
+                if len(chunk := pairs[slice(*np.searchsorted(pairs, rank_bounds))]):
+                    at = chunk.real.astype(np.int64)  # each reading's index in the sorted arrays
+                    firsts = np.flatnonzero(run_starts(groups[at]))  # each window's first reading
+                    devices, device_of_window = np.unique(keys[at[firsts]], return_inverse=True)
+                    series = self.series.number((names[one], quantity) for one in devices.tolist())[device_of_window]
                     parts.append(summarise(blank(series, starts[at[firsts]]), firsts, times[at], chunk.imag))
             yield union(*parts), span[1]
 
@@ -144,24 +152,24 @@ class Scanner:
             if rescued.null_count < len(rows):  # a boolean names no device
                 rows = rows.add_column(0, f"rescued {name}", pc.replace_substring_regex(rescued, "^(true|false)$", ""))
         key_columns = [one for one in rows.column_names if sources.get(one, one) in keys + FALLBACKS]
-        combinations, places = distinct(rows, key_columns)
+        combinations, combination_of_row = distinct(rows, key_columns)
         names: dict[str, int] = {}
-        indexes = []
+        device_indexes = []
         for row in combinations:
             attributes = {sources.get(column, column): value for column, value in row.items() if value is not None}
-            indexes.append(names.setdefault(device_name(attributes, keys, fallback=fallback) or "", len(names)))
-        return list(names), np.array(indexes)[places]
+            device_indexes.append(names.setdefault(device_name(attributes, keys, fallback=fallback) or "", len(names)))
+        return list(names), np.array(device_indexes)[combination_of_row]
 
 
 def distinct(rows: pa.Table, columns: Sequence[str]) -> tuple[list[dict[str, Any]], Integers]:
     """Return the distinct combinations of some columns, and each row's index in that list."""
-    places = np.zeros(len(rows), np.int64)
+    indexes = np.zeros(len(rows), np.int64)
     for name in columns:
         codes = integers(pc.dictionary_encode(rows[name].combine_chunks(), "encode").indices)
-        places = integers(pc.dictionary_encode(pa.array(places * len(rows) + codes)).indices)
-    examples = np.zeros(places.max(initial=-1) + 1, np.int64)
-    examples[places] = np.arange(len(rows))
-    return rows.select(columns).take(examples).to_pylist() if columns else [{}], places
+        indexes = integers(pc.dictionary_encode(pa.array(indexes * len(rows) + codes)).indices)
+    examples = np.zeros(indexes.max(initial=-1) + 1, np.int64)
+    examples[indexes] = np.arange(len(rows))
+    return rows.select(columns).take(examples).to_pylist() if columns else [{}], indexes
 
 
 def integers(column: pa.Array | pa.ChunkedArray) -> Integers:

@@ -92,7 +92,7 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     """The `row_settings` with which a rebuild has been requested, until it is complete."""
     erased: dict[str, Erasure] = {}
     """The erasures that have been applied, by the name of their file."""
-    changes: list[Change] = []  # what aggregates and consumers must read again; see `noted`
+    changes: list[Change] = []  # what aggregates and consumers must read again; see `add_changes`
     expired_us: int | None = None
     """The retention has deleted the rows before this time: a midnight, plus a microsecond with `stamps: end`."""
     rebuilt_batch: int | None = None
@@ -125,7 +125,7 @@ class Batch(NamedTuple):
         return sum(stop - first for first, stop in self.ranges.values())
 
 
-def noted(changes: Sequence[Change], batch: int, ranges: Sequence[tuple[int, int]]) -> list[Change]:
+def add_changes(changes: Sequence[Change], batch: int, ranges: Sequence[tuple[int, int]]) -> list[Change]:
     """Append changes. Beyond CHANGES_MAX, the oldest become one that covers them all."""
     result = [*changes, *(Change(batch, *one) for one in ranges)]
     if old := result[: 1 - CHANGES_MAX]:
@@ -142,7 +142,7 @@ def upgraded(state: State) -> State:
 
 def with_changes(state: State, ranges: Sequence[tuple[int, int]]) -> State:
     """Record that rows in these ranges of time have changed. The last batch's rejected files must be committed."""
-    changes = noted(state.changes, state.batch + 1, ranges)
+    changes = add_changes(state.changes, state.batch + 1, ranges)
     return msgspec.structs.replace(state, batch=state.batch + 1, changes=changes, rejected_files=[], is_counted=False)
 
 

@@ -69,7 +69,7 @@ def _fill(
         derived = tables(aggregate_name(table.name, period))
         if not (derived.refresh() and is_current(table, derived, settings_for(table, settings))):
             aggregated_batch = derived.state.batch if derived.exists else 0
-            ages_s = [now_s - one.written_ms / 1000 for one in table.files() if one.serials[1] > aggregated_batch]
+            ages_s = [now_s - one.written_ms / 1000 for one in table.files() if one.last_serial > aggregated_batch]
             status.aggregates_lag_s = max([status.aggregates_lag_s, *ages_s])
             is_derived = derived.exists and derived.state.definition.get("source") == state.generation
             if not is_derived or derived.state.stale or any(one.batch > aggregated_batch for one in state.changes):

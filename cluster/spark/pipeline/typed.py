@@ -5,7 +5,8 @@ the map `_rescued`. The expressions cannot fail on any value, whether or not Spa
 
 Each operation on a Column takes several calls to the JVM. The expressions that depend only on the settings are
 therefore built once, and those that depend on a batch are SQL text. Planning takes most of a small batch's time, so
-a query omits whatever the batch's shape rules out. `loading.py` defines shape, survey and trial.
+a query omits whatever the batch's *shape* rules out: its attributes, and which of the log's maps (`numbers`,
+`integers`, `flags`, `strings`) each occurs in. The temporary column `own` is the time that the device has sent.
 """
 
 from __future__ import annotations
@@ -93,15 +94,16 @@ class Converter:
         self._tests: tuple[Column, Column | None] | None = None  # (is selected, the first failed expectation)
         self._is_reading = is_reading()
         labels = [name for name, kind in self._declared.items() if kind == "string"]
-        self._labels = {name: f"label{place}" for place, name in enumerate(labels)}  # temporary column names
-        self._texts = {  # the expression for each of those columns
-            at: name_part(name) if name in table.keys else text(F.lit(name)) for name, at in self._labels.items()
+        self._text_aliases = {name: f"label{place}" for place, name in enumerate(labels)}  # temporary column names
+        self._text_values = {  # the expression for each of those columns
+            alias: name_part(name) if name in table.keys else text(F.lit(name))
+            for name, alias in self._text_aliases.items()
         }
         naming = dict.fromkeys((*table.keys, *FALLBACKS))  # the attributes that can name a device
-        self._implied = F.create_map(*(part for name in naming for part in (F.lit(name), name_part(name))))
-        self._own = own_time(reading)  # the timestamp that the device has sent
-        self._usual = cache(lambda count, written: usual_time(F.expr(count), F.expr(written)))
-        self._time = cache(lambda own, has_stamps: event_time(reading, F.expr(own), has_stamps=has_stamps))
+        self._name_parts = F.create_map(*(part for name in naming for part in (F.lit(name), name_part(name))))
+        self._device_time = own_time(reading)
+        self._fast_device_time = cache(lambda number, string: usual_time(F.expr(number), F.expr(string)))
+        self._event_time = cache(lambda own, has_stamps: event_time(reading, F.expr(own), has_stamps=has_stamps))
 
     def layout(self, columns: Columns, sources: Sources) -> Layout:
         """Return a table's layout with the declared and the derived columns."""
@@ -120,12 +122,13 @@ class Converter:
         patterns = {name: _INTEGER if self.table.columns.get(name) == "long" else DECIMAL for name in names}
         numeric = {literal(name): literal(patterns[name]) for name in names if self.table.columns.get(name) != "string"}
         pairs = ", ".join(
-            f"{one}, IF(strings[{one}] RLIKE {at}, double(strings[{one}]), NULL)" for one, at in numeric.items()
+            f"{one}, IF(strings[{one}] RLIKE {regex}, double(strings[{one}]), NULL)" for one, regex in numeric.items()
         )
         parsed = F.expr(f"map_concat(numbers, map_filter(map({pairs}), (name, one) -> isnotnull(one)))")
         tested = {"stored": F.col("numbers"), "numbers": parsed}  # `stored` saves the original, which is restored below
         nodes = (node for one in self.table.filters.values() for node, _ in tree.walk(tree_of_text(one)))
-        if self._tests is None or any(isinstance(one, tree.GeoPredicate) for one in nodes):  # that depends on the rows
+        # The tests are reused for later batches, except with a geo predicate, whose column is built for specific rows.
+        if self._tests is None or any(isinstance(one, tree.GeoPredicate) for one in nodes):
             failures = [F.when(~truth(one, log.withColumns(tested)), F.lit(name)) for name, one in expected.items()]
             self._tests = (
                 filter_column(self.table.selection, log) & ~is_result(),
@@ -133,13 +136,13 @@ class Converter:
             )
         is_selected, failed = self._tests
         rows = log if survey and survey.is_all else log.where(is_selected)
-        others = None
+        non_readings = None
         if self.table.messages != "all" and (not survey or CONTENT in survey.shape):
-            rows, others = rows.where(self._is_reading), rows.where(~self._is_reading)
+            rows, non_readings = rows.where(self._is_reading), rows.where(~self._is_reading)
         if failed is None:
-            return rows, None, others
+            return rows, None, non_readings
         rows = rows.withColumns(tested).withColumns({_EXPECTATION: failed, "numbers": F.col("stored")})
-        return rows.where(f"isnull({_EXPECTATION})"), rows.where(f"isnotnull({_EXPECTATION})"), others
+        return rows.where(f"isnull({_EXPECTATION})"), rows.where(f"isnotnull({_EXPECTATION})"), non_readings
 
     def typed_rows(self, rows: DataFrame, layout: Layout, shape: Shape, batch: int, *, is_trial: bool) -> DataFrame:
         """Return accepted rows with the columns that `shape` needs. A value outside the shape is rescued.
@@ -148,24 +151,24 @@ class Converter:
             is_trial: Only mark `_rescued` in the rows that have a value to rescue or an unusual time. The result must
                 be discarded if there is one. This query is much shorter, so it is planned and run faster.
         """
-        rows, values = self._prepared(rows, shape, is_trial), _origin(batch)
+        rows, values = self._with_time_and_texts(rows, shape, is_trial), _origin(batch)
         # `values` has the SQL of each column. `stored` has, by attribute, SQL tests for whether a column holds it.
         stored = {CONTENT: [f"isnotnull(strings[{literal(CONTENT)}])"], self.table.time: [f"own = {TIME}"]}
         stored = {name: tests for name, tests in stored.items() if name in shape}
         for name in dict.fromkeys((*self.table.keys, *shape)):
-            held, maps = layout.held.get(name, {}), shape.get(name, ())
-            for kind in [self._declared[name]] if name in self._declared else held:
-                values[held[kind]] = value = self._value(name, kind, maps)
-                if name in self._labels:  # a key may also come from a side topic
+            columns, maps = layout.by_attribute.get(name, {}), shape.get(name, ())
+            for kind in [self._declared[name]] if name in self._declared else columns:
+                values[columns[kind]] = value = self._value_sql(name, kind, maps)
+                if name in self._text_aliases:  # a key may also come from a side topic
                     texts = [f"string({one}[{literal(name)}])" for one in MAPS if one in maps and one != "flags"]
                     value = _coalesce(texts)
-                elif kind == "string" and NUMERALS in maps and "double" not in held and name not in FALLBACKS:
+                elif kind == "string" and NUMERALS in maps and "double" not in columns and name not in FALLBACKS:
                     # The first numeric text is rescued, so that it gets a numeric column too.
-                    values[held[kind]] = value = f"IF({_is_numeral(value)}, NULL, {value})"
+                    values[columns[kind]] = value = f"IF({_is_numeral(value)}, NULL, {value})"
                 stored.setdefault(name, []).append(f"isnotnull({value})")
         if is_trial and self.table.time in shape:  # a declared column must not hide a time that was not parsed
             stored[self.table.time] = [" AND ".join(stored[self.table.time])]
-        values[RESCUED] = _rescued({name: " OR ".join(tests) for name, tests in stored.items()}, is_trial)
+        values[RESCUED] = _rescued_sql({name: " OR ".join(tests) for name, tests in stored.items()}, is_trial)
         if self._derived:
             rows, values = self._with_derived(rows, values, layout)
         return rows.selectExpr(*(f"{values[name]} AS {identifier(name)}" for name in layout.columns if name in values))
@@ -179,40 +182,43 @@ class Converter:
         )
         members = ", ".join(f"regexp_extract(to_json({one}), '(?s)[{{](.*)[}}]', 1)" for one in maps)
         attributes = f"'{{' || array_join(array_remove(array({members}), ''), ',') || '}}' AS attributes"
-        timed = rows.withColumns({"own": self._own, "implied": self._implied}).withColumn(TIME, self._time("own", True))
+        rows = rows.withColumns({"own": self._device_time, "implied": self._name_parts})
+        timed = rows.withColumn(TIME, self._event_time("own", True))
         return timed.selectExpr(*(f"{one} AS {name}" for name, one in _origin(batch).items()), _EXPECTATION, attributes)
 
-    def _prepared(self, rows: DataFrame, shape: Shape, is_trial: bool) -> DataFrame:
+    def _with_time_and_texts(self, rows: DataFrame, shape: Shape, is_trial: bool) -> DataFrame:
         """Add the row's time, the device's `own` time if the shape has one, and the declared text columns."""
-        own, name, texts = "timestamp(NULL)", literal(self.table.time), self._texts
+        own, name, texts = "timestamp(NULL)", literal(self.table.time), self._text_values
         if maps := shape.get(self.table.time):
-            count = _coalesce([f"double({one}[{name}])" for one in ("numbers", "integers") if one in maps], "double")
-            written = _coalesce([f"strings[{name}]"] * ("strings" in maps))
-            rows, own = rows.withColumn("own", self._usual(count, written) if is_trial else self._own), "own"
-        if CONTENT not in shape and not any(shape.get(one, set()) & {"numbers", "integers"} for one in self._labels):
-            texts = {at: F.expr(f"strings[{literal(one)}]") for one, at in self._labels.items()}
-        return rows.withColumns({TIME: self._time(own, not shape.keys().isdisjoint(STAMPS)), **texts})
+            number = _coalesce([f"double({one}[{name}])" for one in ("numbers", "integers") if one in maps], "double")
+            string = _coalesce([f"strings[{name}]"] if "strings" in maps else [])
+            rows = rows.withColumn("own", self._fast_device_time(number, string) if is_trial else self._device_time)
+            own = "own"
+        needs_conversion = any(shape.get(one, set()) & {"numbers", "integers"} for one in self._text_aliases)
+        if CONTENT not in shape and not needs_conversion:
+            texts = {alias: F.expr(f"strings[{literal(one)}]") for one, alias in self._text_aliases.items()}
+        return rows.withColumns({TIME: self._event_time(own, not shape.keys().isdisjoint(STAMPS)), **texts})
 
-    def _value(self, name: str, kind: str, maps: Collection[str]) -> str:
+    def _value_sql(self, name: str, kind: str, maps: Collection[str]) -> str:
         """Return SQL for an attribute as type `kind`: null if `maps` lack it or the conversion would lose data."""
-        real, integer, flag, written = (f"{one}[{literal(name)}]" for one in MAPS)
+        real, integer, flag, string = (f"{one}[{literal(name)}]" for one in MAPS)
         if kind == "timestamp":
             return TIME
         if kind == "double":
-            by_map = {"numbers": _below(real), "integers": _below(f"double({integer})", 2**53)}
+            by_map = {"numbers": _if_below(real), "integers": _if_below(f"double({integer})", 2**53)}
             if name in self._declared:
-                by_map["strings"] = f"IF({written} RLIKE {literal(DECIMAL)}, {_below(f'double({written})')}, NULL)"
+                by_map["strings"] = f"IF({string} RLIKE {literal(DECIMAL)}, {_if_below(f'double({string})')}, NULL)"
             elif name not in FALLBACKS:  # a device's name keeps its spelling
-                by_map[NUMERALS] = f"IF({_is_numeral(written)}, {_below(f'double({written})')}, NULL)"
+                by_map[NUMERALS] = f"IF({_is_numeral(string)}, {_if_below(f'double({string})')}, NULL)"
         elif kind == "long":
             by_map = {
-                "numbers": f"IF({real} = rint({real}), bigint({_below(real, 2**63)}), NULL)",
+                "numbers": f"IF({real} = rint({real}), bigint({_if_below(real, 2**63)}), NULL)",
                 "integers": f"try_cast({integer} AS long)",
-                "strings": f"IF({written} RLIKE {literal(_INTEGER)}, try_cast({written} AS long), NULL)",
+                "strings": f"IF({string} RLIKE {literal(_INTEGER)}, try_cast({string} AS long), NULL)",
             }
         else:
-            by_map = {"flags": flag} if kind == "boolean" else {"strings": written}
-        return self._labels.get(name) or _coalesce([one for at, one in by_map.items() if at in maps], kind)
+            by_map = {"flags": flag} if kind == "boolean" else {"strings": string}
+        return self._text_aliases.get(name) or _coalesce([sql for one, sql in by_map.items() if one in maps], kind)
 
     def _with_derived(
         self, rows: DataFrame, values: dict[str, str], layout: Layout
@@ -220,14 +226,15 @@ class Converter:
         """Add a step in which attributes have their own names, and return the columns' values in terms of that step."""
         kinds = {name: kind for one in self.table.derive.values() for name, kind in inputs_of(one, self.table).items()}
         inputs = [
-            f"{self._value(name, kind, (*MAPS, NUMERALS))} AS {identifier(name)}"
+            f"{self._value_sql(name, kind, (*MAPS, NUMERALS))} AS {identifier(name)}"
             for name, kind in kinds.items()
             if name != TIME
         ]
+        # The table's columns pass through that step as `(0)`, `(1)` and so on, which leaves their names to the inputs.
         passed, failures = {name: f"`({place})`" for place, name in enumerate(values)}, []
         rows = rows.selectExpr(TIME, *inputs, *(f"{one} AS {passed[name]}" for name, one in values.items()))
         for name, kind in self._derived.items():
-            passed[layout.held[DERIVED + name][kind]], has_failed = guarded(self.table.derive[name], kind)
+            passed[layout.by_attribute[DERIVED + name][kind]], has_failed = guarded(self.table.derive[name], kind)
             entry = literal(FAILED_PREFIX + name)
             failures.append(f"IF({has_failed} AND isnull({passed[RESCUED]}[{entry}]), map({entry}, '{FAILED}'), map())")
         rescued = f"map_concat(coalesce({passed[RESCUED]}, map()), {', '.join(failures)})"
@@ -247,8 +254,8 @@ def shape_of(rows: DataFrame, table: TableSettings, *, is_sample: bool = False) 
         rows = rows.groupBy("name", "pos").agg(first).orderBy(~needed)
     rows = rows.limit(SAMPLE_VALUES if is_sample else SHAPE_MAX)
     shape: Shape = {}
-    for name, place, _ in sorted(rows.collect(), key=lambda one: (one[2] or 0, one[0])):
-        shape.setdefault(name, set()).update({[*MAPS][place]} if place < len(MAPS) else {"strings", NUMERALS})
+    for name, index, _ in sorted(rows.collect(), key=lambda one: (one["at"] or 0, one["name"])):
+        shape.setdefault(name, set()).update({[*MAPS][index]} if index < len(MAPS) else {"strings", NUMERALS})
     return shape
 
 
@@ -260,7 +267,7 @@ def _coalesce(values: Sequence[str], kind: str = "string") -> str:
     return f"coalesce({', '.join(values)})" if values else f"CAST(NULL AS {kind})"
 
 
-def _below(value: str, limit: float = float("inf")) -> str:
+def _if_below(value: str, limit: float = float("inf")) -> str:
     return f"IF(abs({value}) < double('{limit}'), {value}, NULL)"  # in Spark, NaN is greater than infinity
 
 
@@ -269,7 +276,7 @@ def _is_numeral(value: str) -> str:
     return f"{value} < ':' AND {value} RLIKE {literal(DECIMAL)} AND {value} NOT RLIKE {literal(IDENTIFIER)}"
 
 
-def _rescued(is_stored: dict[str, str], is_trial: bool) -> str:
+def _rescued_sql(is_stored: dict[str, str], is_trial: bool) -> str:
     """Return the values that no column has stored, as text by name, or null if there are none."""
     # Counting is much cheaper than building the map.
     has_more = f"{_sum([f'IF({one}, 1, 0)' for one in is_stored.values()])} < {_sum([f'size({one})' for one in MAPS])}"

@@ -35,15 +35,16 @@ def adopt(log: Log, table: Table, rejected: Table, settings: TableSettings) -> N
     if not table.refresh():
         table.reset(with_declared(FIXED, settings), first_state(settings, view_of(log)))
     table.check()
-    state = table.state if table.state.generation else _recovered(log, table, rejected, settings)
-    if not table.has_copy and (rows_in(table.files()) < state.rows or not table.state.generation):
+    is_state_lost, is_format_1 = not table.state.generation, not table.has_copy
+    state = _recovered(log, table, rejected, settings) if is_state_lost else table.state
+    if is_format_1 and (rows_in(table.files()) < state.rows or is_state_lost):
         # Format 1 had no retention, so users deleted old rows themselves, and kept their aggregates.
         state = replace(state, expired_us=BEGIN_US)  # the aggregates find out how far that went
     commit_rejected(table, state, rejected, settings)
     if ranges := table.changed_ranges():
         # Rows that were copied from another table must not pass for a later batch.
         state = with_changes(replace(state, batch=max(state.batch, _last_batch(table))), ranges)
-    if table.is_foreign or not table.has_copy:
+    if table.is_foreign or is_format_1:
         table.commit(state, [])
 
 
@@ -51,13 +52,13 @@ def commit_rejected(table: Table, state: State, rejected: Table, settings: Table
     """Commit the files of rejected rows that the table's last batch or rebuild has recorded."""
     if not (rejected.refresh() or settings.expect or state.rejected_files):
         return
-    first = State(generation=secrets.token_hex(8), definition={"source": state.generation})
+    initial = State(generation=secrets.token_hex(8), definition={"source": state.generation})
     if rejected.exists and not (rejected.state.generation and table.state.generation):  # a state was lost
-        rejected.commit(replace(first, batch=_last_batch(rejected)), [])
-    if not rejected.exists or rejected.state.definition != first.definition:
+        rejected.commit(replace(initial, batch=_last_batch(rejected)), [])
+    if not rejected.exists or rejected.state.definition != initial.definition:
         if not table.is_latest():  # a process that has not seen a rebuild must not undo the work of one that has
             raise ConflictError(table.name)
-        rejected.reset(REJECTED, first, state.rejected_files)
+        rejected.reset(REJECTED, initial, state.rejected_files)
     if state.rejected_files and rejected.state.batch < state.batch:
         # The files are gone if the user has deleted the folder to clear it.
         kept = [one for one in state.rejected_files if table.lake.size(f"{rejected.name}/{one.path}") > 0]
@@ -92,11 +93,11 @@ def merge(storage: SparkStorage, table: Table, settings: TableSettings, report: 
 def expire(storage: SparkStorage, table: Table, settings: TableSettings, report: Report) -> None:
     """Delete the rows of the days whose retention has ended. The aggregates must include them already."""
     first_us = expiry_us(settings, settings.rows_retention_s, time.time()) + (settings.stamps == "end")
-    for file in (one for one in table.files() if one.times_us[0] < first_us):
+    for file in (one for one in table.files() if one.first_us < first_us):
         table.check(deletes=True)
         report(f"table {table.name}: deleting expired rows")
         kept = []
-        if file.times_us[1] >= first_us:
+        if file.last_us >= first_us:
             tune(storage.spark, file.rows)
             rows = table.read(storage, [file], table.columns_in([file])).where(F.unix_micros(TIME) >= first_us)
             kept = table.write(storage, rows.coalesce(1))
@@ -108,7 +109,7 @@ def expire(storage: SparkStorage, table: Table, settings: TableSettings, report:
 
 
 def _last_batch(table: Table) -> int:
-    return max((one.serials[1] for one in table.files()), default=0)
+    return max((one.last_serial for one in table.files()), default=0)
 
 
 def _recovered(log: Log, table: Table, rejected: Table, settings: TableSettings) -> State:

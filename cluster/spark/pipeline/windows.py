@@ -4,7 +4,13 @@ A *series* is a key (a device) and a quantity. Its readings are ordered by time 
 arrival does not matter. The arrays are sorted by `id`, which packs the series' number above the window's start minute.
 
 A counter, such as an energy meter, may restart from zero. `_resets` is the amount that such restarts hide, so the
-counter's increase within a window is `last - first + _resets`.
+counter's increase within a window is `last - first + _resets`. The readings 70, 100, 5, 20 have `_resets` 100,
+and an increase of 50. Besides `id`, `series` and `_resets`, an element has these fields:
+
+    start, readings                        the window's start in Unix microseconds, and its number of readings
+    min, max, sum, mean, increase          `set_mean_and_increase` derives the last two
+    first, last, _first_time, _last_time   the values and times of its first and last reading
+    version                                the version of the table in which it last changed
 """
 
 from __future__ import annotations
@@ -40,8 +46,8 @@ class Series:
 
     def names(self, windows: Windows) -> tuple[list[tuple[str, str]], Integers]:
         """Return the distinct series of some windows, and each window's index in that list."""
-        names, (numbers, places) = list(self.numbers), np.unique(windows["series"], return_inverse=True)
-        return [names[one] for one in numbers.tolist()], places
+        names, (numbers, indexes) = list(self.numbers), np.unique(windows["series"], return_inverse=True)
+        return [names[one] for one in numbers.tolist()], indexes
 
 
 def blank(series: Integers, starts: Integers) -> Windows:
@@ -55,6 +61,11 @@ def union(*parts: Windows) -> Windows:
     """Return each window once, from the first part that has it."""
     windows = np.concatenate([one.view(np.int64) for one in (NONE, *parts)]).view(_LAYOUT)  # not field by field
     return windows.take(np.unique(windows["id"], return_index=True)[1])
+
+
+def is_format_1(windows: Windows) -> NDArray[np.bool_]:
+    """Mark the windows that were stored in the older format, which has no first or last reading and no increase."""
+    return np.asarray(np.isnan(windows["first"]))
 
 
 def among(windows: Windows, others: Windows) -> NDArray[np.bool_]:
@@ -84,35 +95,35 @@ def resets(before: Values, after: Values) -> Values:
 
 def summarise(windows: Windows, firsts: Integers, times: Integers, values: Values) -> Windows:
     """Fill blank windows from ordered readings. `firsts` has the index of each window's first reading."""
-    lasts, lost = np.append(firsts[1:], len(values)) - 1, resets(np.roll(values, 1), values)
-    lost[firsts] = 0
-    windows["readings"], windows["_resets"] = lasts + 1 - firsts, np.add.reduceat(lost, firsts)
+    lasts, hidden = np.append(firsts[1:], len(values)) - 1, resets(np.roll(values, 1), values)
+    hidden[firsts] = 0  # the preceding reading belongs to another window
+    windows["readings"], windows["_resets"] = lasts + 1 - firsts, np.add.reduceat(hidden, firsts)
     for name, reduction in _REDUCTIONS.items():
         windows[name] = reduction.reduceat(values, firsts)
-    for end, places in (("first", firsts), ("last", lasts)):
-        windows[end], windows[f"_{end}_time"] = values[places], times[places]
+    for end, indexes in (("first", firsts), ("last", lasts)):
+        windows[end], windows[f"_{end}_time"] = values[indexes], times[indexes]
     return windows
 
 
 def merged(old: Windows, new: Windows) -> Windows:
     """Return the aggregates of the readings of both. `_resets` is NaN where they interleave and their order matters."""
-    one, other = old[among(old, new)], new[among(new, old)]
-    both = one.copy()
+    stored, added = old[among(old, new)], new[among(new, old)]
+    both = stored.copy()
     for name, reduction in (_REDUCTIONS | {"readings": np.add, "_resets": np.add}).items():
-        both[name] = reduction(one[name], other[name])
-    is_known = ~np.isnan(one["first"])  # windows stored in format 1 lack `first` and `last`
-    for end, earlier, later in (("first", other, one), ("last", one, other)):
+        both[name] = reduction(stored[name], added[name])
+    starts_earlier, ends_later = _precedes(added, "first", stored, "first"), _precedes(stored, "last", added, "last")
+    for end, is_extended in (("first", starts_earlier), ("last", ends_later)):
         for name in (end, f"_{end}_time"):
-            both[name] = np.where(is_known & _precedes(earlier, end, later, end), other[name], one[name])
+            both[name] = np.where(is_extended & ~is_format_1(stored), added[name], stored[name])
     # If even the drop from the maximum to the minimum is no restart, the order of the readings does not matter.
     between = np.where(resets(both["max"], both["min"]) == 0, 0.0, np.nan)
-    for earlier, later in ((one, other), (other, one)):
+    for earlier, later in ((stored, added), (added, stored)):
         between = np.where(_precedes(earlier, "last", later, "first"), resets(earlier["last"], later["first"]), between)
     both["_resets"] += between
     return union(both, old, new)
 
 
-def complete(windows: Windows) -> None:
+def set_mean_and_increase(windows: Windows) -> None:
     """Set `mean` and `increase`, which includes the step from the preceding element of the same series."""
     before = np.roll(windows["last"], 1)
     before = np.where(run_starts(windows["series"]) | np.isnan(before), windows["first"], before)

@@ -88,14 +88,14 @@ def test_a_lock_that_cannot_be_had_at_all_is_an_error_and_leaves_no_file_open(
     with monkeypatch.context() as patched:
         patched.setattr(fcntl, "flock", refuse)
         with pytest.raises(OSError, match="No locks available"):
-            disk.owned("owner")
+            disk.try_lock("owner")
         with pytest.raises(OSError, match="Bad file descriptor"):
             os.fstat(asked[0])
         config = Config(data_directory=str(tmp_path), output=OutputSettings(path="output"))
         with pytest.raises(OutputError, match="No locks available: the data directory must be on a file system that"):
             join_output(config)
-    with disk.owned("owner") or pytest.fail("nobody has it"):
-        assert disk.owned("owner") is None
+    with disk.try_lock("owner") or pytest.fail("nobody has it"):
+        assert disk.try_lock("owner") is None
 
 
 def test_what_is_added_to_a_file_that_is_not_there_begins_it(tmp_path: Path) -> None:

@@ -226,7 +226,7 @@ def test_ls_tail_verify_and_compact(tmp_path: Path) -> None:
 def test_a_slot_that_is_written_is_left_alone(tmp_path: Path) -> None:
     disk = LocalDisk(tmp_path)
     write_rows(disk, 2, [row(0)])
-    with disk.owned("_kittiwake/slot-00002/owner") or pytest.fail("nobody has it"):
+    with disk.try_lock("_kittiwake/slot-00002/owner") or pytest.fail("nobody has it"):
         assert "written by a running exit point" in kittiwake("compact", tmp_path).output
 
 

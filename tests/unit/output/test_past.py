@@ -110,7 +110,7 @@ def test_compaction_during_a_scan_changes_nothing(tmp_path):
         found += rows
         for log in output.logs if number == 1 else ():
             tidying = Tidying(log, TidySettings(grace_s=0))
-            while tidying.step(1.0, everything=True) or tidying.going:
+            while tidying.step(1.0, everything=True) or tidying.pending_deletions:
                 pass
     assert by_publisher(found) == by_publisher(output.written)
 
@@ -122,7 +122,7 @@ def test_retention_that_overtakes_a_scan_is_reported(tmp_path):
     assert not next(scan)[0].gone_us
     for log in output.logs:
         tidying = Tidying(log, TidySettings(bytes=1, grace_s=0))
-        while tidying.step(1.0) or tidying.going:
+        while tidying.step(1.0) or tidying.pending_deletions:
             pass
     latest_us = max(row[2] for row in output.written)
     assert max(read.gone_us for read, _ in scan) == latest_us

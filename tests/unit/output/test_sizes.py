@@ -300,8 +300,8 @@ def test_what_pyarrow_cannot_put_together_is_left_alone(tmp_path: Path, monkeypa
         with monkeypatch.context() as patched:
             patched.setattr("cluster.output.segments.encode_segment", fail)
             tidying = tidied(disk)
-        assert len(tidying.left) == 4
-        assert all(str(error) in reason for reason in tidying.left.values())
+        assert len(tidying.skipped) == 4
+        assert all(str(error) in reason for reason in tidying.skipped.values())
     assert sorted(path.name for path in tmp_path.glob("date=*/*")) == files
     tidied(disk)
     assert len(log_on(disk).segments()) == 1, "who takes over tries again"

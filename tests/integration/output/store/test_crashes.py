@@ -234,7 +234,7 @@ def test_segments_that_could_not_be_fetched_are_merged_later(machine, bucket):
         writer.tidying.step(START_US / 1e6, everything=True)
     bucket.is_down = False
     assert writer.tidying.step(START_US / 1e6, everything=True)
-    assert (writer.tidying.merged, writer.tidying.left) == (2, {})
+    assert (writer.tidying.merged, writer.tidying.skipped) == (2, {})
 
 
 def test_no_commit_locks_out_appends(machine, monkeypatch):
@@ -289,7 +289,7 @@ def test_replaced_segments_are_deleted_after_a_stop_without_object_storage(machi
         append(log.writer, story, 1)
         seal(log.writer)
     log.writer.tidying.step(START_US / 1e6, everything=True)
-    assert log.writer.tidying.going
+    assert log.writer.tidying.pending_deletions
     bucket.is_down = True
     with pytest.raises(ObjectStorageError):
         log.writer.tidying.finish()

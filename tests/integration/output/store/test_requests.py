@@ -96,9 +96,9 @@ def test_old_days_are_swept_once_a_day(bucket, requests):
         bucket.upload(f"date=2017-06-{day}/00000-0000000000000000-1.1.parquet", b"")
     requests.clear()
     tidying.step(SWEEP_S)
-    assert (requests, tidying.going) == ({"LIST": 3}, 2)
+    assert (requests, tidying.pending_deletions) == ({"LIST": 3}, 2)
     tidying.step(FULL_SWEEP_S)
-    assert tidying.going == 18
+    assert tidying.pending_deletions == 18
 
 
 @pytest.mark.full
