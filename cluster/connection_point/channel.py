@@ -53,7 +53,7 @@ class _Stream:
     """The number of the first segment in `in_flight`."""
     retransmit_ms: int = 0
     """When to retransmit the last segment."""
-    repaired: int = 0
+    resent_below: int = 0
     """Reported gaps below this segment number have already been retransmitted. A timeout resets it to 0."""
     received: int = 0
     """The number of the next segment to deliver."""
@@ -61,8 +61,7 @@ class _Stream:
     """Segments that arrived out of order or during a recovery, by number."""
     partial: list[bytes] = field(default_factory=list)
     """The segments of the message that is being reassembled."""
-    owed_bytes: int = 0
-    """Bytes received since the last acknowledgement was sent."""
+    bytes_to_acknowledge: int = 0
 
 
 class PeerChannel:
@@ -88,32 +87,33 @@ class PeerChannel:
 
     def receive(self, relay: Relay) -> Iterator[tuple[int, Relayed]]:
         """Process a segment, and yield each completed message with its sender's slot."""
-        self._learn(relay.sender, relay.sender_incarnation)
+        self._note_incarnation(relay.sender, relay.sender_incarnation)
         pair = relay.sender_incarnation, relay.receiver_incarnation
         if pair != (self._incarnations[relay.sender], self._incarnation):
             return  # from or to a process that has died
         stream = self._stream(relay.sender, relay.is_bulk)
         while stream.acknowledged < relay.acknowledged:
             stream.acknowledged += 1
-            stream.in_flight_bytes -= len(stream.in_flight.popleft()[0])
+            data, _ = stream.in_flight.popleft()
+            stream.in_flight_bytes -= len(data)
             stream.retransmit_ms = self._clock.now_ms + RETRANSMIT_MS
         # The peer lacks `missing` segments from `acknowledged` on. Send each once, however often it is reported.
-        self._retransmit(stream, max(stream.acknowledged, stream.repaired), relay.acknowledged + relay.missing)
-        stream.repaired = max(stream.repaired, relay.acknowledged + relay.missing)
+        self._retransmit(stream, max(stream.acknowledged, stream.resent_below), relay.acknowledged + relay.missing)
+        stream.resent_below = max(stream.resent_below, relay.acknowledged + relay.missing)
         if relay.data and relay.number >= stream.received:
             stream.early[relay.number] = relay.data, relay.is_last
-        stream.owed_bytes += len(relay.data)  # also for a duplicate, whose acknowledgement may have been lost
+        stream.bytes_to_acknowledge += len(relay.data)  # also for a duplicate, whose acknowledgement may have been lost
         yield from self._deliver(stream)
         self._fill_window(stream)
-        if stream.owed_bytes >= WINDOW_BYTES // 4 and self._is_open(stream):
-            self._transmit(stream)
+        if stream.bytes_to_acknowledge >= WINDOW_BYTES // 4 and self._is_open(stream):
+            self._transmit(stream)  # acknowledge before the next tick, so that the peer's window stays open
 
     def view_changed(self) -> None:
         """Check the current and the next cluster view for connection points that have been restarted."""
         for view in filter(None, (self._membership.view, self._membership.next)):
             for member in view.members:
                 if member.layer == CONNECTION_POINT:
-                    self._learn(member.slot, member.incarnation)
+                    self._note_incarnation(member.slot, member.incarnation)
 
     def resume(self) -> Iterator[tuple[int, Relayed]]:
         """Retransmit after a recovery, and yield the messages that arrived during it."""
@@ -128,7 +128,7 @@ class PeerChannel:
             if self._clock.now_ms >= stream.retransmit_ms:
                 self._probe(stream)
             self._fill_window(stream)
-            if stream.owed_bytes and self._is_open(stream):
+            if stream.bytes_to_acknowledge and self._is_open(stream):
                 self._transmit(stream)
 
     def _stream(self, slot: int, is_bulk: bool) -> _Stream:
@@ -137,7 +137,7 @@ class PeerChannel:
             stream = self._streams[slot, is_bulk] = _Stream(slot, is_bulk)
         return stream
 
-    def _learn(self, slot: int, incarnation: int) -> None:
+    def _note_incarnation(self, slot: int, incarnation: int) -> None:
         known = self._incarnations.setdefault(slot, incarnation)
         if incarnation > known:
             self._incarnations[slot] = incarnation
@@ -171,7 +171,7 @@ class PeerChannel:
         """Retransmit only the last segment, so that the receiver's acknowledgement reveals any gap."""
         views = filter(None, (self._membership.view, self._membership.next))
         if stream.in_flight and any(stream.slot in view.connection_points for view in views):
-            stream.retransmit_ms, stream.repaired = self._clock.now_ms + RETRANSMIT_MS, 0
+            stream.retransmit_ms, stream.resent_below = self._clock.now_ms + RETRANSMIT_MS, 0
             end = stream.acknowledged + len(stream.in_flight)
             self._retransmit(stream, end - 1, end)
 
@@ -183,7 +183,7 @@ class PeerChannel:
         """Send a segment, or by default just an acknowledgement."""
         own, view = self._membership.slot, self._membership.view
         assert view is not None, "a segment before the first view"
-        stream.owed_bytes = 0
+        stream.bytes_to_acknowledge = 0
         ends = own, self._incarnation, stream.slot, self._incarnations[stream.slot]
         missing = min(stream.early) - stream.received if stream.early else 0
         relay = Relay(*ends, stream.is_bulk, stream.received, number, *segment, missing)

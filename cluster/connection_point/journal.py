@@ -293,21 +293,21 @@ class Journal:
         self.gate_batch = 0
         """The batch until which the output gate is closed, or 0 if it is open."""
         self.gated: dict[int, int] = {}
-        """The same for each session that has closed the gate, by the session's number."""
+        """By session number: the batch until which the frames for that session's client wait."""
         self._writes: list[Write] = []
         self._changed: dict[Journalled, None] = {}  # an ordered set
-        self._changed_quietly: dict[Journalled, None] = {}  # the changes that can wait
+        self._deferred: dict[Journalled, None] = {}  # the changes that can wait
         self._actions: list[Callable[[], None]] = []
         self._batches: deque[tuple[int, _Batch]] = deque()  # those being written, with their numbers
-        self._last = 0  # the number of the last batch passed to the shell
-        self._last_at_tick = 0  # `_last` at the previous tick
-        self._upto = 0  # the number of the last batch on disk
-        self._due: deque[Callable[[], None]] = deque()  # its callbacks that have not finished
+        self._issued = 0  # the number of the last batch passed to the shell
+        self._issued_at_tick = 0  # `_issued` at the previous tick
+        self._on_disk = 0  # the number of the last batch on disk
+        self._running_callbacks: deque[Callable[[], None]] = deque()  # the unfinished ones of batch `_on_disk`
 
     @property
     def present(self) -> int:
         """The number of the current batch, which is still collecting writes."""
-        return self._last + 1
+        return self._issued + 1
 
     @property
     def pending(self) -> int:
@@ -324,7 +324,6 @@ class Journal:
         return bool(self.waits_for) and len(self._writes) + len(self._actions) + held >= BACKLOG
 
     def write(self, write: Write) -> None:
-        """Add a write to the current batch."""
         self._writes.append(write)
         self.is_due = True
         if type(write) not in UNGATED:
@@ -345,17 +344,17 @@ class Journal:
         Args:
             can_wait: Keep the batch open until another change needs the disk, or until the next tick.
         """
-        (self._changed_quietly if can_wait else self._changed)[one] = None
+        (self._deferred if can_wait else self._changed)[one] = None
         self.is_due |= not can_wait
 
     def has_deferred(self, one: Journalled) -> bool:
-        return one in self._changed_quietly
+        return one in self._deferred
 
     def tick(self) -> None:
         """Include the deferred, non-urgent changes in the next batch of disk writes."""
-        if self._changed_quietly and self._last - self._last_at_tick < FREQUENT:
-            self._changed |= self._changed_quietly
-        self._last_at_tick = self._last
+        if self._deferred and self._issued - self._issued_at_tick < FREQUENT:
+            self._changed |= self._deferred
+        self._issued_at_tick = self._issued
         self.is_due = bool(self._writes or self._changed or self._actions)
 
     def postpone(self) -> None:
@@ -368,11 +367,11 @@ class Journal:
     def gone(self, one: Journalled) -> None:
         """Stop collecting the pending writes of an object that was deleted."""
         self._changed.pop(one, None)
-        self._changed_quietly.pop(one, None)
+        self._deferred.pop(one, None)
 
     def has(self, number: int) -> bool:
         """Return whether the batch with this number is on disk."""
-        return number <= self._upto
+        return number <= self._on_disk
 
     def then(self, action: Callable[[], None]) -> None:
         """Call `action` once the current batch is on disk."""
@@ -381,9 +380,9 @@ class Journal:
 
     def when(self, number: int, action: Callable[[], None]) -> None:
         """Call `action` once the batch with this number is on disk, or immediately if it already is."""
-        if number == self._upto and self._due:
-            self._due.append(action)  # it must not overtake the batch's earlier callbacks
-        elif number <= self._upto:
+        if number == self._on_disk and self._running_callbacks:
+            self._running_callbacks.append(action)  # it must not overtake the batch's earlier callbacks
+        elif number <= self._on_disk:
             action()
         elif number == self.present:
             self.then(action)
@@ -404,29 +403,29 @@ class Journal:
             return None
         batch = _Batch(actions=self._actions)
         writes, self._writes, self._actions = self._writes, [], []
-        changed, self._changed, self._changed_quietly = self._changed | self._changed_quietly, {}, {}
+        changed, self._changed, self._deferred = self._changed | self._deferred, {}, {}
         for one in changed:
             more, receipt = one.gather()
             writes += more
             batch.receipts.append((one, receipt))
-        self._last += 1
-        self._batches.append((self._last, batch))
-        return Store(self._last, tuple(writes))
+        self._issued += 1
+        self._batches.append((self._issued, batch))
+        return Store(self._issued, tuple(writes))
 
     def stored(self, upto: int) -> list[Journalled]:
         """Run the callbacks of the batches up to `upto`, in order, and return the objects whose writes are durable."""
-        assert self._upto <= upto <= self._last, f"stored up to {upto}, asked for up to {self._last}"
+        assert self._on_disk <= upto <= self._issued, f"stored up to {upto}, asked for up to {self._issued}"
         touched: dict[Journalled, None] = {}
         while self._batches and self._batches[0][0] <= upto:
             number, batch = self._batches.popleft()
-            self._upto = number
+            self._on_disk = number
             for one, receipt in batch.receipts:
                 one.on_disk(receipt)
                 touched[one] = None
-            self._due.extend(batch.actions)
-            while self._due:
-                self._due[0]()  # it stays in `_due` while it runs, which `when` relies on
-                self._due.popleft()
+            self._running_callbacks.extend(batch.actions)
+            while self._running_callbacks:
+                self._running_callbacks[0]()  # it stays in `_running_callbacks` while it runs, which `when` relies on
+                self._running_callbacks.popleft()
         if self.gate_batch:
             self.gated = {session: number for session, number in self.gated.items() if number > upto}
             self.gate_batch = self.gate_batch if self.gate_batch > upto else 0

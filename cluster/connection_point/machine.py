@@ -271,7 +271,7 @@ class ConnectionPoint:
         # Queued work: continue subscription changes, takeovers, conditions and the clients' requests.
         if parts.changes.replay is not None:
             parts.changes.send_again()
-        parts.changes.remove_left()
+        parts.changes.send_removals()
         parts.receive_permissions.step()
         # A takeover waits for the older connection's will, which stops being pending here.
         if parts.detached_publishers.in_flight:
@@ -326,7 +326,7 @@ class ConnectionPoint:
     def _may_end_alarms(self) -> bool:
         """Return whether alarms may be ended now. After a start, durable subscriptions must be registered first."""
         parts = self.parts
-        is_registering = parts.publication_intake.credit.is_held and bool(parts.changes.in_flight)
+        is_registering = parts.publication_intake.credit.is_cluster_starting and bool(parts.changes.in_flight)
         return self._may_publish_events() and parts.availability.may_serve and not is_registering
 
     def _retire(self, epoch: int) -> None:
@@ -372,7 +372,7 @@ class ConnectionPoint:
 
         # Durable sessions and their migration.
         parts.durable_sessions.tick()
-        if is_housekeeping_due or parts.client_departure.moving is not None:
+        if is_housekeeping_due or parts.client_departure.is_closed:
             parts.client_departure.tick()
             parts.client_moves.tick()
         if parts.shedding.request is not None:
@@ -418,7 +418,7 @@ class ConnectionPoint:
         parts.client_moves.follow_sockets(one.connection for one in self._forwarded.endpoints.values())
         parts.client_departure.schedule_check()  # a restarted coordinator has lost the requests for a barrier
         parts.publication_intake.credit.drop_idle_budgets()
-        parts.filter_work.tidy()
+        parts.filter_work.drop_idle_buckets()
         parts.finished_publishers.announce(parts.detached_publishers.instances)
         # A migration needs the state until its end, to find the notifications that both sides have queued.
         if not self._membership.recovering and not parts.session_sender.pending:

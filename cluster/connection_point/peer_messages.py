@@ -256,10 +256,10 @@ class PeerMessages:
                 self._forwarded.leave(addresses)
                 parts.client_moves.tick()
             case AdmitPublishers():
-                parts.publication_intake.credit.is_held = False
+                parts.publication_intake.credit.is_cluster_starting = False
                 parts.mqtt_sessions.serve()
             case Serve():
-                parts.publication_intake.credit.is_held = message.holds_publishers
+                parts.publication_intake.credit.is_cluster_starting = message.holds_publishers
                 self._membership.cluster, parts.replays.stored = message.cluster, message.stored
                 self._membership.lineage = message.lineage
                 parts.client_departure.stay()
@@ -356,7 +356,7 @@ class PeerMessages:
             case PrepareMove() | TransferSession() | CancelMove():
                 parts.session_receiver.received(sender, content)
             case _:
-                parts.retained.received(sender, content, leaving=parts.client_departure.moving is not None)
+                parts.retained.received(sender, content, leaving=parts.client_departure.is_closed)
         parts.client_departure.schedule_check()
 
     def _explained(self, request: Explain) -> Explained:

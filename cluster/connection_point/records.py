@@ -81,7 +81,7 @@ class Connection:
     permission: Permission = EVERYTHING_ALLOWED
     guest: GuestLogin | None = None
     """The rights granted by a token or by the directory service."""
-    counted: str = ""
+    counted_user: str = ""
     """The user whose connection limit this connection counts against; "" for none."""
     is_renamed: bool = False
     """Whether the effective client id differs from the one that the client sent in its Hello frame."""
@@ -93,7 +93,7 @@ class Connection:
     """The journal batch that must be on disk before the next Publish is handled."""
     home: int | None = None
     """The slot of the remote connection point that stores the client's durable session, if any."""
-    asked: frames.Hello | None = None
+    pending_hello: frames.Hello | None = None
     """The client's login frame, while the coordinator is being asked where its durable session is stored."""
     had_session_here: bool = False
     """Whether that session was still here, on its way out, when the coordinator was asked."""
@@ -109,9 +109,8 @@ class Connection:
     is_translated: bool = False
     """The client has an MQTT socket here. MQTT has its own keep-alive, so the client is not pinged."""
     checked_ms: int = 0  # when `Connections.check` last visited it
-    pongs: int = 0
-    """The number of unanswered Pings."""
-    pinged: int | None = None
+    unanswered_pings: int = 0
+    reported_before_ping: int | None = None
     """The last sequence acknowledged before the pending Ping. The Pong proves that the client has read that far."""
     reports_progress: bool = False  # whether the client answers AskProgress frames
     owes_progress: bool = False
@@ -124,9 +123,8 @@ class Connection:
     """The maximum size of the client's frames, from its login on."""
     decompressor: Decompressor | None = None
     """The state of the client's compressed frames, from the first one on."""
-    is_pinned: bool = False
-    is_passable: bool = False
-    """See `ClientConnected.is_pinned` and `ClientPassable`."""
+    is_pinned: bool = False  # the client would reconnect to this same connection point
+    is_passable: bool = False  # the socket can be passed to another process on this machine
     forwarded_by: int | None = None
     """The slot of the other connection point that has the client's socket."""
     suspended_ms: int | None = None
@@ -144,7 +142,7 @@ class Connection:
     @property
     def awaits_login(self) -> bool:
         """Whether the client's Hello is waiting for authentication or for the lookup of its durable session."""
-        return self.is_authenticating or self.asked is not None
+        return self.is_authenticating or self.pending_hello is not None
 
     def ends_in_ms(self, now_ms: int) -> int | None:
         """Return the time until the login expires, or None if it never does."""
@@ -162,11 +160,11 @@ class PendingChange:
     size: int
     """The change's size for flow control: the bytes of the new encoded filter plus those of the old one, if any."""
     message: SubscriptionChange
-    connection: int | None = None
+    connection: int | None = None  # for a durable session, the only connection that may get the reply
     journal_batch: int = 0
     """The journal batch for which the change waits at the output gate, or 0."""
-    asked_us: int = 0
-    warning: str = ""
+    asked_us: int = 0  # when the request arrived
+    warning: str = ""  # sent with Done
     refusal: frames.Refused | None = None
     """The reply to send instead of Done, if the change closes a subscription that could not be served."""
 
@@ -189,7 +187,7 @@ class ClientPublications:
     """The last sequence whose acknowledgement must be reported without delay."""
     is_mqtt: bool = False
     home: int | None = None
-    """See `Run.home`."""
+    """The slot that selects an MQTT publisher's exit point (`Run.home`). It is unrelated to `Connection.home`."""
     unreported_bytes: int = 0
     """Payload bytes that are acknowledged but not yet reported to the client."""
     granted_window: int = 0
@@ -213,9 +211,9 @@ class ClientPublications:
     recent_values: RecentValues | None = None
     not_kept: list[tuple[int, str]] = field(default_factory=list)
     """(sequence, reason) of publications that could not be retained, until their acknowledgement is sent."""
-    settled_in: int = 0
+    awaited_batch: int = 0
     """The journal batch that must be on disk before further acknowledgements."""
-    claimed_in: int = 0
+    awaited_claim: int = 0
     """The id of the client's latest request to replace a retained message, for which its acknowledgements wait."""
 
 
@@ -339,8 +337,8 @@ class Session:
     arrived: bool = False
     """Whether the last in-flight notification for a migrated client has been queued here."""
     overlap: Overlap | None = None
-    """The deduplication of a clean MQTT session that is moving, or that `has_arrived` lately."""
-    has_arrived: bool = False  # a clean MQTT session has moved to here; `arrived` is about a client that has moved away
+    """The deduplication of a clean MQTT session that is moving, or that `has_moved_here` lately."""
+    has_moved_here: bool = False  # true for as long as a clean MQTT session needs its `overlap` after a move
     given: list[SharedMatch] | None = None
     """What its shared subscriptions have received since the session began to move away; None unless it does."""
     awaits_socket: bool = False
@@ -376,10 +374,7 @@ class Session:
 
     @property
     def rules_permission(self) -> str | None:
-        """The user's receive permission at the time when the session's rules built their state.
-
-        None if the session never had a rule.
-        """
+        """The receive permission under which the session's rules built their state; None if it never had a rule."""
         return self.rules.receives if self.durable is None else self.durable.receives
 
     @property

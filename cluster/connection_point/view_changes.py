@@ -52,7 +52,7 @@ class ViewChanges:
         self._membership.next = view
         self._parts.channel.view_changed()
         self._view_changed()
-        self._parts.client_departure.view_change()
+        self._parts.client_departure.begin_barrier()
 
     def commit(self, epoch: int) -> None:
         """Switch to the prepared cluster view, and reroute client traffic if its routes differ."""
@@ -100,7 +100,7 @@ class ViewChanges:
         parts.forwarder.discard()
         parts.changes.abandon_replay()
         parts.barrier.former = None
-        parts.client_departure.void()
+        parts.client_departure.cancel_barrier()
         parts.connection_sender.cancel()
         parts.publication_intake.start_recovery()
         parts.run_tokens.reset()

@@ -64,7 +64,7 @@ BOUNDED = {
     "Busiest._counts",
     "Busiest._uncounted",
     "ConnectionPoint.answered",
-    "ContextFilters._had",
+    "ContextFilters._delivered",
     "RuleSubscription.taken",
     "RuleRunner._due",
     "RuleRunner._taken",

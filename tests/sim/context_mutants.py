@@ -45,7 +45,7 @@ def context_switched_unconfirmed(replace: Replace) -> None:
 
 @mutant("hits under the old values are taken for all hits under the new ones", seeds=40, scenario="context")
 def late_hits_trusted(replace: Replace) -> None:
-    replace(ContextFilters, "distrust", lambda *_: None)
+    replace(ContextFilters, "match_locally", lambda *_: None)
 
 
 @mutant("the old filters go while other access points' publications are underway", seeds=0, scenario="context")

@@ -52,7 +52,7 @@ def check_present(world: World) -> None:
                     )
         publishing = [session.publications.key for session in sessions if session.durable is not None]
         connected = sum(session.connection is not None for session in sessions if session.durable is not None)
-        kept = len(machine.parts.publication_intake._durable)
+        kept = len(machine.parts.publication_intake._registered)
         require(kept == connected, f"{peer} knows {kept} publishers with durable sessions: {publishing}")
 
 
@@ -61,13 +61,13 @@ def check_gone(world: World) -> None:
     for peer, machine in _machines(world):
         for name, kept in {
             "names": machine.parts.client_names._names,
-            "publishers with durable sessions": machine.parts.publication_intake._durable,
+            "publishers with durable sessions": machine.parts.publication_intake._registered,
             "publishers to be told of acknowledgements": machine.parts.publication_intake._deferred,
             "durable sessions": machine.parts.resident_sessions._sessions,
             "sessions that are to come": machine.parts.session_receiver._arrivals,
-            "sessions that have come": machine.parts.session_receiver._taken,
-            "sessions that are to go": machine.parts.session_sender._hands,
-            "questions about homes": machine.parts.login._asking,
+            "sessions that have come": machine.parts.session_receiver._owed_replies,
+            "sessions that are to go": machine.parts.session_sender._batch,
+            "questions about homes": machine.parts.login._lookups,
         }.items():
             require(not kept, f"{len(kept)} {name} are left at {peer}: {list(kept)[:3]}")
         gauges = machine.gauges()

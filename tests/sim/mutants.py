@@ -273,7 +273,7 @@ def done_at_once(replace: Replace) -> None:
 
     def send_change(self: SubscriptionIntake, session: Any, request: int, number: int, normal_form: Any) -> None:
         original(self, session, request, number, normal_form)
-        self._changes.in_flight[self._changes._next].request = None
+        self._changes.in_flight[self._changes._last_number].request = None
         self._out.write(session, frames.Done(request))
 
     replace(SubscriptionIntake, "_send_change", send_change)
@@ -391,7 +391,7 @@ def confirmed_when_routed(replace: Replace) -> None:
             return
         original(self, peer, message)
         if isinstance(message, ChangeSubscriptions):
-            self._out.append(Send(peer, Changed([change.change for change in message.changes], self._since)))
+            self._out.append(Send(peer, Changed([change.change for change in message.changes], self._recovery_epoch)))
 
     replace(AccessPoint, "_received", received)
 

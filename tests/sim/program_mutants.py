@@ -71,7 +71,7 @@ def numbers_of_the_last_connection(replace: Replace) -> None:
 
 @mutant("what a closed subscription had underway comes again", seeds=0, scenario="moves")
 def closed_comes_again(replace: Replace) -> None:
-    replace(Settlement, "only", lambda *_: None)
+    replace(Settlement, "narrow_all", lambda *_: None)
 
 
 @mutant("after a crash nobody knows how far a session was sent", seeds=0, scenario="moves_crash")
@@ -114,7 +114,7 @@ def owed_stays_behind(replace: Replace) -> None:
 
 @mutant("a session that can go nowhere else is refused by one that is to leave", seeds=0, scenario="moves")
 def refused_by_the_last(replace: Replace) -> None:
-    original = SessionReceiver._bring
+    original = SessionReceiver._prepare
 
     def bring(self: SessionReceiver, sender: int, message: PrepareMove) -> None:
         known = self._arrivals.get(message.client_id)
@@ -123,7 +123,7 @@ def refused_by_the_last(replace: Replace) -> None:
         if arrival is not None and known is None:
             arrival.frozen = False
 
-    replace(SessionReceiver, "_bring", bring)
+    replace(SessionReceiver, "_prepare", bring)
 
 
 @mutant("a new coordinator is not asked again where sessions live", seeds=0, scenario="moves_crash")
@@ -131,13 +131,13 @@ def homes_asked_for_once(replace: Replace) -> None:
     original = Login.report
 
     def report(self: Login) -> None:
-        asked = [one for one in self._table.connections.values() if one.asked is not None]
-        hellos = [one.asked for one in asked]
+        asked = [one for one in self._table.connections.values() if one.pending_hello is not None]
+        hellos = [one.pending_hello for one in asked]
         for one in asked:
-            one.asked = None
+            one.pending_hello = None
         original(self)
         for one, hello in zip(asked, hellos, strict=True):
-            one.asked = hello
+            one.pending_hello = hello
 
     replace(Login, "report", report)
 
@@ -193,7 +193,7 @@ def given_is_kept(replace: Replace) -> None:
 
 @mutant("what was given as valid is delivered when its publisher sends it again", seeds=0, scenario="valid_crash")
 def given_comes_again(replace: Replace) -> None:
-    replace(InitialDelivery, "_note_settled", lambda *_: {})
+    replace(InitialDelivery, "_raise_watermarks", lambda *_: {})
 
 
 @mutant("a durable session that has ended stays in its file", seeds=5, scenario="moves")

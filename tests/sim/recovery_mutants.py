@@ -38,7 +38,7 @@ def acknowledged_too_early(replace: Replace) -> None:
     original = ExitPoint._settle
 
     def settle(self: ExitPoint, key: Any, publisher: Any) -> None:
-        while self._since > 1 and publisher.pending:
+        while self._oldest_epoch > 1 and publisher.pending:
             done = publisher.pending.pop(0)
             self._settlement._acknowledge(
                 key, publisher, done, 1, done.rejected, done.outcome, self._handover, self._out
@@ -118,7 +118,7 @@ def leaver_not_removed(replace: Replace) -> None:
     original = ViewChanges.resume
 
     def go_on(self: ViewChanges, epoch: int) -> None:
-        self._parts.changes._left.clear()
+        self._parts.changes._ended_sessions.clear()
         original(self, epoch)
 
     replace(ViewChanges, "resume", go_on)
@@ -212,9 +212,9 @@ def zombie_at_the_exit_point(replace: Replace) -> None:
     original = ExitPoint._join
 
     def join(self: ExitPoint, matcher: Peer, result: Result) -> None:
-        since, self._since = self._since, min(self._since, result.epoch)
+        since, self._oldest_epoch = self._oldest_epoch, min(self._oldest_epoch, result.epoch)
         original(self, matcher, result)
-        self._since = since
+        self._oldest_epoch = since
 
     replace(ExitPoint, "_join", join)
 
@@ -251,7 +251,7 @@ def change_numbers_again(replace: Replace) -> None:
 
     def init(self: ConnectionPoint, *arguments: Any) -> None:
         original(self, *arguments)
-        self.parts.changes._next = 0
+        self.parts.changes._last_number = 0
 
     replace(ConnectionPoint, "__init__", init)
 

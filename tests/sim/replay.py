@@ -68,7 +68,7 @@ def step_of(replay):
         return "backlog" if replay.is_behind else "live"
     if replay.cursor.is_caught_up:
         return "fallen back"
-    return "reading" if replay.end is not None else "cutting" if replay.is_cutting else "opening"
+    return "reading" if replay.target is not None else "cutting" if replay.is_cutting else "opening"
 
 
 @dataclass(eq=False)
@@ -425,7 +425,7 @@ class World:
             and all(not one.protocol.requests.restoring for one in self.late)
             and all(replay.failure is not None or not replay.is_behind for _, _, replay in self.replays())
             and not any(session.queue.unsettled for one in points for session in one.parts.table.sessions.values())
-            and not any(one.parts.client_departure.moving or one.parts.membership.recovering for one in points)
+            and not any(one.parts.client_departure.addresses or one.parts.membership.recovering for one in points)
         )
 
     def check(self):

@@ -71,7 +71,7 @@ class Attempt:
     began_ms: int
     """When the login request arrived, on the connection point's own clock."""
     time_ms: int  # the same moment in Unix time
-    check: Check | None = None  # the slow check, if the login needs one
+    check: Check | None = None  # the slow check, if any: a password hash, or a request to the user directory
     bye: Bye | None = None
     """The refusal to send; None while the credentials are still being checked."""
     followers: list[int] = field(default_factory=list)
@@ -99,7 +99,7 @@ class Authentication:
         self._gate = gate
         self._connections = connections
         self._attempts: dict[int, Attempt] = {}
-        """Login attempts by connection number, in the order in which they arrived."""
+        """All attempts by connection number, oldest first. An undecided one is also in one of the next three."""
         self._checking: dict[int, Attempt] = {}
         """Login attempts whose credential check is pending, including those whose client has disconnected."""
         self._following: dict[int, Attempt] = {}
@@ -125,18 +125,18 @@ class Authentication:
         outcome = self._gate.login(request, time_ms)
         attempt = Attempt(hello, self._clock.now_ms, time_ms)
         if isinstance(outcome, LoggedIn):
-            return self._entered(connection, attempt, outcome)
+            return self._accept(connection, attempt, outcome)
         connection.is_authenticating = True
         self._attempts[connection.number] = attempt
-        if self._is_full(outcome):
+        if self._hits_directory_limit(outcome):
             outcome = TOO_MANY
         if isinstance(outcome, LoginRefused):
-            self._refuse(connection, attempt, outcome)
+            self._schedule_refusal(connection, attempt, outcome)
             return None
         attempt.check = outcome
         if isinstance(outcome, DirectoryCheck):
             self._start(connection.number, outcome)
-        elif (first := self._same_check(outcome)) is not None:
+        elif (first := self._attempt_with_same_check(outcome)) is not None:
             self._follow(connection.number, first)
         else:
             self._queued[connection.number] = outcome
@@ -153,7 +153,7 @@ class Authentication:
 
     def _start_queued(self) -> None:
         connection_points_here = 1 + sum(map(self._membership.is_beside, self._membership.others))
-        while self._queued and self._running(PasswordCheck) * connection_points_here < self.hashing_threads:
+        while self._queued and self._count_running(PasswordCheck) * connection_points_here < self.hashing_threads:
             check = self._queued.pop(number := next(iter(self._queued)))
             known = self._gate.cached_result(check)  # another connection point may have verified it meanwhile
             self._start(number, check if known is None else KnownResult(known))
@@ -161,11 +161,10 @@ class Authentication:
                 del self._queued[later]
                 self._follow(later, self._attempts[number])
 
-    def _same_check(self, check: PasswordCheck) -> Attempt | None:
-        """Return a login attempt that is already running an identical password check, or None."""
+    def _attempt_with_same_check(self, check: PasswordCheck) -> Attempt | None:
         return next((one for one in self._checking.values() if check.repeats(one.check)), None)
 
-    def _is_full(self, outcome: LoginRefused | Check) -> bool:
+    def _hits_directory_limit(self, outcome: LoginRefused | Check) -> bool:
         """Return whether the client must retry later because too many requests to the directory are pending.
 
         This also applies to logins refused without a check. Otherwise the response would reveal which users are listed.
@@ -173,9 +172,9 @@ class Authentication:
         is_affected = (
             outcome.code == "login" if isinstance(outcome, LoginRefused) else isinstance(outcome, DirectoryCheck)
         )
-        return is_affected and self._running(DirectoryCheck) >= DIRECTORY_CHECKS_MAX
+        return is_affected and self._count_running(DirectoryCheck) >= DIRECTORY_CHECKS_MAX
 
-    def _running(self, kind: type[Check]) -> int:
+    def _count_running(self, kind: type[Check]) -> int:
         return sum(isinstance(attempt.check, kind) for attempt in self._checking.values())
 
     def authenticated(self, event: Authenticated) -> tuple[Connection, frames.Hello] | None:
@@ -183,7 +182,7 @@ class Authentication:
         attempt = self._checking.pop(event.connection, None) or self._following.pop(event.connection)
         # The followers get the result as separate events, so that many logins do not stall the connected clients.
         self._out.extend(Authenticate(number, KnownResult(event.result)) for number in attempt.followers)
-        outcome = self._checked(attempt, event.result)
+        outcome = self._outcome_of(attempt, event.result)
         if isinstance(attempt.check, PasswordCheck) and (known := self._gate.cached_result(attempt.check)):
             fingerprint = self._gate.fingerprint(attempt.check.request, known.digest)
             self._out.append(Send(COORDINATOR_PEER, PasswordsVerified([fingerprint])))
@@ -192,20 +191,20 @@ class Authentication:
         if connection is None or attempt.bye is not None:
             return None  # the gate has cached the result for the client's next attempt
         if isinstance(outcome, LoginRefused):
-            self._refuse(connection, attempt, outcome)
+            self._schedule_refusal(connection, attempt, outcome)
             return None
         del self._attempts[connection.number]
         connection.is_authenticating = False
-        return connection, self._entered(connection, attempt, outcome)
+        return connection, self._accept(connection, attempt, outcome)
 
-    def _checked(self, attempt: Attempt, result: object) -> LoggedIn | LoginRefused:
+    def _outcome_of(self, attempt: Attempt, result: object) -> LoggedIn | LoginRefused:
         assert attempt.check is not None, "an attempt without a check"
         time_ms = attempt.time_ms + self._clock.now_ms - attempt.began_ms
         return self._gate.checked(attempt.check, result, time_ms)
 
-    def _entered(self, connection: Connection, attempt: Attempt, login: LoggedIn) -> frames.Hello:
+    def _accept(self, connection: Connection, attempt: Attempt, login: LoggedIn) -> frames.Hello:
         """Record the client's identity on the connection, and return its Hello without the password."""
-        connection.log_in(login, attempt.began_ms - attempt.time_ms)
+        connection.log_in(login, clock_offset_ms=attempt.began_ms - attempt.time_ms)
         connection.is_renamed = login.client_id != attempt.hello.client_id
         return msgspec.structs.replace(attempt.hello, client_id=login.client_id, password="")
 
@@ -228,7 +227,7 @@ class Authentication:
         connection.ends_ms = now_ms + outcome.ends_ms - time_ms
         return frames.TokenRenewed(connection.ends_in_ms(now_ms))
 
-    def _refuse(self, connection: Connection, attempt: Attempt, refused: LoginRefused) -> None:
+    def _schedule_refusal(self, connection: Connection, attempt: Attempt, refused: LoginRefused) -> None:
         attempt.bye = Bye(refused.code, refused.reason)
         self._counters[LOGINS_FOR["wrong" if refused.code == "login" else refused.code]] += 1
         user = f"user {attempt.hello.user[:64]!r}" if attempt.hello.user else "a client"
@@ -242,9 +241,9 @@ class Authentication:
         for number, attempt in list(self._attempts.items()):
             late = self._clock.now_ms - attempt.began_ms >= DIRECTORY_MS
             if late and attempt.bye is None and isinstance(attempt.check, DirectoryCheck):
-                outcome = self._checked(attempt, DirectoryAnswer(failure=f"nothing came within {DIRECTORY_MS} ms"))
+                outcome = self._outcome_of(attempt, DirectoryAnswer(failure=f"nothing came within {DIRECTORY_MS} ms"))
                 if isinstance(outcome, LoginRefused):
-                    self._refuse(self._table.connections[number], attempt, outcome)
+                    self._schedule_refusal(self._table.connections[number], attempt, outcome)
         for number, attempt in list(self._attempts.items()):
             if attempt.bye is None or self._clock.now_ms - attempt.began_ms < REFUSED_MS:  # keep the Hellos' order
                 return
@@ -260,10 +259,10 @@ class Authentication:
         gate = self._gate
         changed = gate.install(users)
         logins: list[Connection | Session] = [*self._table.connections.values(), *self._table.sessions.values()]
-        for login in logins:
-            held = login.permission
-            if login.guest is not None and gate.permission(held.user, login.guest, held.client) != held:
-                changed.add(held.user)
+        for login in logins:  # the list does not name guests, whose role comes from a token or the like
+            former = login.permission
+            if login.guest is not None and gate.permission(former.user, login.guest, former.client) != former:
+                changed.add(former.user)
         self._review(changed | gate.edited)
         return changed
 
@@ -283,7 +282,7 @@ class Authentication:
             current = self.current(connection)
             if isinstance(current, LoginRefused):
                 # Only a connection that has passed authentication has a login to end.
-                if session is not None or connection.asked is not None or connection.login is not None:
+                if session is not None or connection.pending_hello is not None or connection.login is not None:
                     self._connections.refuse(connection, Bye(current.code, current.reason))
             elif current.receives != connection.permission.receives and holds_backlog(connection.client_id):
                 self._connections.refuse(connection, Bye("permission", "what this user may receive has changed"))

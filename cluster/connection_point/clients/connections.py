@@ -34,8 +34,8 @@ from cluster.wire.frames import Bye
 
 TOKEN_FRAME_BYTES = 8192
 """When token logins are enabled, the size limit for the login frame (Hello) is at least this many bytes."""
-RESERVE_MAX = 128
-"""The most connections beyond the limit, for users who hold few. They use the spare file descriptors."""
+RESERVE_DIVISOR, RESERVE_MAX = 16, 128
+"""The *reserve* allows 1/16 more connections than the limit, up to 128, so that one user cannot lock out the others."""
 ROUTINE = frozenset({"redirect", "moved", "shutdown"})
 """The codes of Bye frames that are not logged, because they are part of normal operation."""
 LOST = "lost", "the connection has ended without a goodbye"
@@ -124,7 +124,7 @@ class Connections:
         is_full = max(len(self._table.connections) + 1, len(self.sockets)) > self._limits.connections + reserve
         if is_full and (self._gate.is_open or not self._waiting):
             self._admission.fail(self._clock.now_ms, self._out)
-            bye = self._too_many()
+            bye = self._count_limit_refusal()
             self._log(connection, bye)
             self._removed.append(connection)
             connection.endpoint.send(bye)
@@ -132,7 +132,7 @@ class Connections:
             return
         if is_full or len(self._waiting) >= self._limits.waiting_clients:
             bye = Bye("too_many", f"{self._limits.waiting_clients} connections wait for their Hello")
-            self.refuse(next(iter(self._waiting.values())), self._too_many() if is_full else bye)
+            self.refuse(next(iter(self._waiting.values())), self._count_limit_refusal() if is_full else bye)
         self._waiting[connection.number] = connection
         self.add(connection)
 
@@ -142,18 +142,17 @@ class Connections:
         waiting = len(self._waiting) + (connection.number not in self._waiting)
         used, limit = max(len(self._table.connections), len(self.sockets)) - waiting, self._limits.connections
         if not may_take(connection.permission.user, limit=limit, used=used, held=held, reserve=self._reserve):
-            raise Refusal("too_many", self._too_many().reason)
+            raise Refusal("too_many", self._count_limit_refusal().reason)
 
     @property
     def _reserve(self) -> int:
-        return min(self._limits.connections // 16 + 1, RESERVE_MAX)
+        return min(self._limits.connections // RESERVE_DIVISOR + 1, RESERVE_MAX)
 
     @property
     def _limited_by(self) -> str:
         return OPEN_FILES if self._limits.connections == self.possible else "client_limits.connections"
 
-    def _too_many(self) -> Bye:
-        """Count a refusal at the limit on connections, and return its Bye."""
+    def _count_limit_refusal(self) -> Bye:
         self.refused_at_limit += 1
         return Bye("too_many", f"{self._limits.connections} connections are open ({self._limited_by})")
 
@@ -221,7 +220,8 @@ class Connections:
             self._report_deferred(connection.session)
         if bye.code in (FAILED if connection.session is None else BROKEN):
             self._admission.fail(self._clock.now_ms, self._out)
-        self._counters["refused"] += bye.code != "redirect" or bool(bye.address)  # otherwise the client is forwarded
+        is_forwarded = bye.code == "redirect" and not bye.address
+        self._counters["refused"] += not is_forwarded
         self._counters["slow_disconnected"] += bye.code == "slow"
         self.remove(connection, bye.code, bye.reason)
         connection.endpoint.send(bye)
@@ -296,23 +296,22 @@ class Connections:
         if connection.is_translated:
             session.publications.settled = session.publications.acknowledged  # an MQTT connection never resends a frame
             return
-        if not connection.pongs and session.publications.next_sequence is not None:
-            connection.pinged = session.publications.reported  # the Pong will prove that the client has read up to here
-        connection.pongs += 1
+        if not connection.unanswered_pings and session.publications.next_sequence is not None:
+            connection.reported_before_ping = session.publications.reported
+        connection.unanswered_pings += 1
         self._out.write(session, frames.Ping())
 
     def pong(self, connection: Connection, session: Session) -> None:
         """Handle a Pong, which proves that the client has read everything sent before the Ping."""
-        if connection.pongs:
-            connection.pongs -= 1
-            if connection.pinged is not None:
-                session.publications.settled = max(session.publications.settled, connection.pinged)
-                connection.pinged = None
+        if connection.unanswered_pings:
+            connection.unanswered_pings -= 1
+            if connection.reported_before_ping is not None:
+                session.publications.settled = max(session.publications.settled, connection.reported_before_ping)
+                connection.reported_before_ping = None
 
     def check(self, former_ms: int) -> None:
         """Close the connections that have timed out, and ping the others. `former_ms` is the previous Tick's time."""
         now_ms, heartbeat_ms = self._clock.now_ms, self._timing.client_heartbeat_ms
-        limits = self._limits
         self.refusal_log.tick()
         self.traces.tick()
         while self._removed:
@@ -327,37 +326,39 @@ class Connections:
             is_ping_due = now_ms // ping_ms != connection.checked_ms // ping_ms
             connection.checked_ms = now_ms
             session = connection.session
-            login_ms = self._mqtt_login_ms if connection.is_mqtt else limits.login_ms
-            bye = None
-            if connection.ends_ms is not None and now_ms >= connection.ends_ms:
-                bye = Bye("expired", "the login has ended, as its token said")
-            # A client with a full write buffer is not read, so it is timed by how long the buffer stays full.
-            elif connection.full_ms is not None:
-                if now_ms - connection.full_ms > self.silence_ms:
-                    bye = Bye("slow", f"nothing of what was written was read for {now_ms - connection.full_ms} ms")
-            elif connection.paused or connection.ended:
-                pass  # the socket is not being read, so silence means nothing
-            elif session is None and not connection.is_authenticating and now_ms - connection.since_ms > login_ms:
-                bye = Bye("timeout", f"no {'CONNECT' if connection.is_mqtt else 'Hello'} within {login_ms} ms")
-            elif connection.partial_ms is not None and now_ms - connection.partial_ms > limits.partial_frame_ms:
-                bye = Bye("timeout", f"a frame was not complete within {limits.partial_frame_ms} ms")
-            elif (
-                session is not None and not connection.is_translated and now_ms - connection.heard_ms > self.silence_ms
-            ):
-                bye = Bye("timeout", f"silent for {now_ms - connection.heard_ms} ms")
-            # The timer starts at the first check that finds publishers blocked. It is reset when the client consumes
-            # something.
-            elif session is not None and session.holds:
-                if session.stalled_ms is None:
-                    session.stalled_ms = now_ms
-                    self._table.stalled[session.key & SESSION_MASK] = session
-                elif now_ms - session.stalled_ms > self._stall_ms(session):
-                    bye = Bye("slow", f"nothing consumed for {now_ms - session.stalled_ms} ms while publishers wait")
-            if bye is not None:
+            if (bye := self._check_deadlines(connection, now_ms)) is not None:
                 self.refuse(connection, bye)
             elif session is not None:
                 if is_ping_due:
                     self._ping(connection, session)
                 # Check idle MQTT connections rarely, because they have their own keep-alive.
-                if connection.is_translated and connection.ends_ms is connection.full_ms is None and not session.holds:
+                has_deadline = connection.ends_ms is not None or connection.full_ms is not None or session.holds
+                if connection.is_translated and not has_deadline:
                     self._sweep.rest(connection.number)
+
+    def _check_deadlines(self, connection: Connection, now_ms: int) -> Bye | None:
+        """Return the Bye for a missed deadline, if any. Also start the timer of a client that blocks publishers."""
+        session, limits = connection.session, self._limits
+        login_ms = self._mqtt_login_ms if connection.is_mqtt else limits.login_ms
+        bye = None
+        if connection.ends_ms is not None and now_ms >= connection.ends_ms:
+            bye = Bye("expired", "the login has ended, as its token said")
+        # A client with a full write buffer is not read, so it is timed by how long the buffer stays full.
+        elif connection.full_ms is not None:
+            if now_ms - connection.full_ms > self.silence_ms:
+                bye = Bye("slow", f"nothing of what was written was read for {now_ms - connection.full_ms} ms")
+        elif connection.paused or connection.ended:
+            pass  # the socket is not being read, so silence means nothing
+        elif session is None and not connection.is_authenticating and now_ms - connection.since_ms > login_ms:
+            bye = Bye("timeout", f"no {'CONNECT' if connection.is_mqtt else 'Hello'} within {login_ms} ms")
+        elif connection.partial_ms is not None and now_ms - connection.partial_ms > limits.partial_frame_ms:
+            bye = Bye("timeout", f"a frame was not complete within {limits.partial_frame_ms} ms")
+        elif session is not None and not connection.is_translated and now_ms - connection.heard_ms > self.silence_ms:
+            bye = Bye("timeout", f"silent for {now_ms - connection.heard_ms} ms")
+        elif session is not None and session.holds:
+            if session.stalled_ms is None:
+                session.stalled_ms = now_ms  # reset when the client consumes something
+                self._table.stalled[session.key & SESSION_MASK] = session
+            elif now_ms - session.stalled_ms > self._stall_ms(session):
+                bye = Bye("slow", f"nothing consumed for {now_ms - session.stalled_ms} ms while publishers wait")
+        return bye

@@ -66,8 +66,9 @@ class ForwardedClients:
         self._turns = turns
         self._last_number = -1  # never used, because HomeFound confirms a move with this number
         self._checked: View | None = None  # the view that `_check_view` has last handled
-        self._early: list[tuple[int, FromClient]] | None = []
-        """Messages that arrived before this connection point knew the users; None once it serves clients."""
+        self._is_serving = False
+        self._early: list[tuple[int, FromClient]] = []
+        """Messages that arrived before this connection point was serving, each with its sender's slot."""
         self.endpoints: dict[tuple[int, int], ForwardedEndpoint] = {}
         """Clients forwarded to this connection point, by the sender's slot and its connection number."""
         self.homes: dict[int, HomeChannel] = {}
@@ -84,7 +85,8 @@ class ForwardedClients:
 
     def serve(self) -> None:
         """Start accepting forwarded clients. Until the users are known, a login would be granted every permission."""
-        early, self._early = self._early or [], None
+        self._is_serving = True
+        early, self._early = self._early, []
         for sender, message in early:
             self._from_client(sender, message)
 
@@ -112,9 +114,8 @@ class ForwardedClients:
             self._disconnect_all(slot)
 
     def _disconnect_all(self, slot: int) -> None:
-        if self._early:
-            self._early = [one for one in self._early if one[0] != slot]
-        for key in [key for key in self.endpoints if key[0] == slot]:
+        self._early = [(sender, message) for sender, message in self._early if sender != slot]
+        for key in [(sender, number) for sender, number in self.endpoints if sender == slot]:
             self._turns.disconnected(self.endpoints.pop(key).connection)
 
     def incarnation(self, slot: int) -> int:
@@ -130,7 +131,7 @@ class ForwardedClients:
                 self.channel.send(sender, FromClient(message.client, b"", is_barrier=True))
             elif home is not None and home.slot == sender:
                 home.client.received_from_home(message)
-        elif self._early is None:
+        elif self._is_serving:
             self._from_client(sender, message)
         else:
             self._early.append((sender, message))
@@ -146,7 +147,7 @@ class ForwardedClients:
             return  # the connection has already ended here
         if message.is_barrier:
             endpoint.barriers -= 1
-        elif message.is_full is None:
+        elif message.is_full is None:  # it has frames, and is no report on the write buffer
             endpoint.submit(message, self._turns)
         else:
             self._connections.full(endpoint.connection.number, message.is_full)
@@ -169,9 +170,10 @@ class ForwardedEndpoint(ClientEndpoint):
         identity: tuple[str, str, str],  # (address, certificate name, listener)
     ) -> None:
         self._owner = owner
-        self._key = key  # (the forwarder's slot, the connection's number there)
+        self._key = key
+        self._forwarder, self._remote_number = key  # the forwarder's slot, and the connection's number there
         self.connection = connections.new(number, self, *identity)
-        self.connection.is_mqtt, self.connection.forwarded_by = self.IS_MQTT, key[0]
+        self.connection.is_mqtt, self.connection.forwarded_by = self.IS_MQTT, self._forwarder
         # A barrier is a message that the forwarder echoes. The echo proves that all earlier frames have arrived.
         self.barriers = 0  # those not yet echoed
         self._barrier_ms = -1  # the `time_ms` of the latest barrier; -1 before the first
@@ -185,7 +187,7 @@ class ForwardedEndpoint(ClientEndpoint):
     def catch_up(self, time_ms: int) -> None:
         if time_ms > self._barrier_ms:
             self.barriers, self._barrier_ms = self.barriers + 1, time_ms
-            self._owner.channel.send(self._key[0], ToClient(self._key[1], b"", is_barrier=True))
+            self._owner.channel.send(self._forwarder, ToClient(self._remote_number, b"", is_barrier=True))
 
     def submit(self, message: FromClient, turns: Turns) -> None:
         self._is_starting = message.identity is not None
@@ -202,8 +204,7 @@ class ForwardedEndpoint(ClientEndpoint):
 
     def _relay(self, data: bytes, *, ended: bool = False, taken: int = 0) -> None:
         if self._owner.endpoints.get(self._key) is self:
-            slot, number = self._key
-            self._owner.channel.send(slot, ToClient(number, data, ended, taken))
+            self._owner.channel.send(self._forwarder, ToClient(self._remote_number, data, ended, taken))
 
 
 class ForwardedSdkEndpoint(ForwardedEndpoint):

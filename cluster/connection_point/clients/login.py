@@ -45,12 +45,13 @@ from cluster.wire import frames
 from cluster.wire.frames import Bye
 from cluster.wire.results import ACKNOWLEDGER, PUBLISHER_PREFIX
 
-HOLD_MS, ASK_AGAIN_MS = 4000, 200
+HOME_WAIT_MS, ASK_AGAIN_MS = 4000, 200
 """With shared ports: how long a login waits for its durable session's connection point, and how often it asks.
 
-A refused client would back off for up to seconds, and so return long after its session. HOLD_MS is shorter than the
+A refused client would back off for up to seconds, and so return long after its session. The wait is shorter than the
 SDK's login timeout.
 """
+UNKNOWN_HOME = -1  # as in `HomeFound.home`
 OVERTAKEN_MS = 2000
 """The time after a client connects in which a forwarded login with its client id is refused as `unavailable`.
 
@@ -84,7 +85,7 @@ class Login:
         self._flow = config.flow
         self.is_shared = config.client_port.is_shared
         """Whether ports are shared. The shell sets this if it shares them by default, which not every system can."""
-        self._hold_ms = min(HOLD_MS, config.client_limits.login_ms * 4 // 5)
+        self._home_wait_ms = min(HOME_WAIT_MS, config.client_limits.login_ms * 4 // 5)  # ends before the timeout
         self._membership = membership
         self._table = table
         self._out = out
@@ -100,12 +101,11 @@ class Login:
         self.referrals = Referrals(clock, membership)
         self.stops = False
         """The cluster is shutting down, so logins are refused."""
-        self._asking: Counter[str] = Counter()
+        self._lookups: Counter[str] = Counter()
         """The number of unanswered requests to the coordinator for a durable session's location, by client id."""
-        self._held: dict[int, int] = {}
+        self._retry_ms: dict[int, int] = {}
         """When to ask again for each login that waits for its session's connection point, by connection number."""
-        self._users: Counter[str] = Counter()
-        """The number of connections, by user."""
+        self._user_connections: Counter[str] = Counter()
 
     def hello(self, connection: Connection, hello: frames.Hello) -> None:
         """Validate a client's first frame, then authenticate the client and log it in. Raises Refusal."""
@@ -147,24 +147,25 @@ class Login:
     @property
     def is_closed(self) -> bool:
         """Whether all logins are refused, because this connection point is leaving or the cluster is stopping."""
-        return self.stops or self._client_departure.moving is not None
+        return self.stops or self._client_departure.is_closed
 
     @property
     def takes_durable(self) -> bool:
         """Whether logins with a durable session are currently accepted."""
-        return self._membership.view is not None and not self.stops and not self._client_departure.takes_none
+        return self._membership.view is not None and not self.is_closed
 
     def enter(self, connection: Connection, hello: frames.Hello) -> None:
         """Log in an authenticated client, first locating its durable session if needed. Raises Refusal."""
         connection.client_id = hello.client_id
-        if self._client_departure.moving is not None:
+        if self._client_departure.is_closed:
             raise Refusal("shutdown", "this connection point is about to leave")
         if self.stops:
             raise Refusal("shutdown", "the cluster stops")
         is_new = hello.client_id not in self._table.by_client_id
+        # `Connections.accept` lets such clients exceed the connection limit until their user is known.
         may_be_in_reserve = bool(connection.permission.user) or connection.is_mqtt
         if is_new and may_be_in_reserve and not hello.client_id.startswith(PUBLISHER_PREFIX):
-            self._connections.check_share(connection, self._users[connection.permission.user])
+            self._connections.check_share(connection, self._user_connections[connection.permission.user])
         self.referrals.check(connection, hello)
         if hello.durable:
             if not 0 <= hello.expires_s <= self._durable.expires_s_max:
@@ -178,9 +179,9 @@ class Login:
                 self._durable_sessions.end_orphans([resident])
             if self._resident_sessions.find(hello.client_id) is None or self._is_frozen(hello.client_id):
                 # Another connection point may store the session.
-                connection.asked = hello
+                connection.pending_hello = hello
                 self._connections.logged_in(connection)  # so that the sockets of a reconnect storm do not evict it
-                self._ask(connection.number, hello)
+                self._look_up_home(connection.number, hello)
                 return
         self.open(connection, hello)
 
@@ -217,12 +218,12 @@ class Login:
         # Only a plain SDK session is welcomed at once. A durable one waits for the disk, and an MQTT client for the
         # will of its older connection.
         if session.durable is None and not connection.is_mqtt:
-            self._sessions.welcome(session, False, [])
+            self._sessions.welcome(session, resumed=False, listed=[])
         if connection.endpoint.discards_durable_session:  # after SessionOpened, which closes that session's connection
             self._out.append(Send(COORDINATOR_PEER, ClientBegan(hello.client_id)))
         session.awaits_takeover = connection.is_mqtt
         if connection.is_mqtt:
-            session.greeting = session.greeting or (False, [])
+            session.greeting = session.greeting or (False, [])  # marks Welcome as pending: not resumed, nothing listed
             self._takeovers.after_wills(connection.number, hello.client_id, partial(self._welcome, connection))
 
     def attach(self, connection: Connection, hello: frames.Hello) -> Session:
@@ -242,12 +243,12 @@ class Login:
         connection.reports_progress = hello.reports_progress
         forwards = hello.forwards and connection.permission.carries
         connection.frame_bytes = self._connections.forwarded_frame_bytes if forwards else self._connections.frame_bytes
-        self._receive_permissions.hold(session, connection.permission)
+        self._receive_permissions.apply(session, connection.permission)
         self._connections.session_opened(connection)
         self._counters["logins_accepted"] += not connection.is_relocating
         if connection.permission.user:
-            connection.counted = connection.permission.user
-            self._users[connection.counted] += 1
+            connection.counted_user = connection.permission.user
+            self._user_connections[connection.counted_user] += 1
         self._table.by_client_id[hello.client_id] = session
         self._sessions.count()
         mqtt = connection.endpoint.mqtt
@@ -277,7 +278,7 @@ class Login:
             except Refusal as refusal:
                 self._connections.refuse(connection, refusal.bye)
         if hello.durable:
-            self._not_begun(hello.client_id)
+            self._release_unused_home(hello.client_id)
 
     def _welcome(self, connection: Connection) -> None:
         """Complete an MQTT login that waited for the client's older connection, unless the new one has closed too."""
@@ -287,7 +288,7 @@ class Login:
         session.awaits_takeover = False
         if session.durable is None:
             session.greeting = None
-            self._sessions.welcome(session, False, [])
+            self._sessions.welcome(session, resumed=False, listed=[])
         else:
             self._durable_sessions.greet(session)
 
@@ -296,7 +297,7 @@ class Login:
         answer = self._authentication.renew(connection, token)
         session.guest = connection.guest
         if connection.permission != session.permission:
-            self._receive_permissions.hold(session, connection.permission)
+            self._receive_permissions.apply(session, connection.permission)
         self._out.write(session, answer)
 
     def began_elsewhere(self, client_id: str) -> None:
@@ -325,12 +326,12 @@ class Login:
             self._durable_sessions.end(self._table.sessions[durable.number])
 
     def connections_of(self, user: str) -> int:
-        return self._users[user]
+        return self._user_connections[user]
 
     def _check_limits(self, permission: Permission, hello: frames.Hello, *, is_new: bool) -> None:
         """Enforce the role's limits on connections and durable sessions. `is_new` is false for a takeover."""
         limits, user = permission.limits, permission.user
-        if is_new and limits.connections is not None and self._users[user] >= limits.connections:
+        if is_new and limits.connections is not None and self._user_connections[user] >= limits.connections:
             reason = f"user {user!r} has {limits.connections} connections, as many as its role allows"
             raise Refusal("too_many", f"{reason} (limits.connections)")
         if limits.durable_sessions is None or not hello.durable or self._resident_sessions.find(hello.client_id):
@@ -342,10 +343,10 @@ class Login:
     def left(self, connection: Connection) -> None:
         """Cancel a closed connection's login attempt, and stop counting it towards its user's connection limit."""
         self._authentication.cancel(connection.number)
-        self._held.pop(connection.number, None)
+        self._retry_ms.pop(connection.number, None)
         self.referrals.left(connection)
-        if connection.counted:
-            decrement(self._users, connection.counted)
+        if connection.counted_user:
+            decrement(self._user_connections, connection.counted_user)
 
     def take_over(self, older: Session, *, same_instance: bool) -> None:
         """Close a client's older connection because the client has logged in again."""
@@ -356,28 +357,29 @@ class Login:
 
     def report(self) -> None:
         """Send all logins and durable sessions to the coordinator, which may have restarted."""
-        asked = [(one.number, one.asked) for one in self._table.connections.values() if one.asked is not None]
+        connections = self._table.connections.values()
+        asked = [(one.number, one.pending_hello) for one in connections if one.pending_hello is not None]
         waiting = list(dict.fromkeys(hello.client_id for _, hello in asked))
         self._out.append(Send(COORDINATOR_PEER, DurableHomes(self._resident_sessions.client_ids, waiting)))
-        self._asking.clear()  # the previous coordinator may never have replied
-        self._held.clear()
+        self._lookups.clear()  # the previous coordinator may never have replied
+        self._retry_ms.clear()
         for number, hello in asked:
-            self._ask(number, hello)
+            self._look_up_home(number, hello)
         for session in self._table.by_client_id.values():
             opened = SessionOpened(session.client_id, session.key, session.instance)
             self._out.append(Send(COORDINATOR_PEER, opened))
 
-    def _ask(self, connection: int, hello: frames.Hello) -> None:
-        self._asking[hello.client_id] += 1
+    def _look_up_home(self, connection: int, hello: frames.Hello) -> None:
+        self._lookups[hello.client_id] += 1
         self._table.connections[connection].had_session_here = self._resident_sessions.find(hello.client_id) is not None
         self._out.append(Send(COORDINATOR_PEER, FindHome(hello.client_id, connection)))
 
     def tick(self) -> None:
         """Ask again where the durable sessions of the waiting logins are stored."""
-        while self._held and self._held[number := next(iter(self._held))] <= self._clock.now_ms:
-            del self._held[number]
-            if (hello := self._table.connections[number].asked) is not None:
-                self._ask(number, hello)
+        while self._retry_ms and self._retry_ms[number := next(iter(self._retry_ms))] <= self._clock.now_ms:
+            del self._retry_ms[number]
+            if (hello := self._table.connections[number].pending_hello) is not None:
+                self._look_up_home(number, hello)
 
     def home_found(self, message: HomeFound) -> Connection | None:
         """Handle the location of a durable session: log the client in here, or redirect or forward the client.
@@ -386,55 +388,59 @@ class Login:
         """
         client_id, home, address = message.client_id, message.home, message.address
         connection = self._table.connections.get(message.connection)
-        hello = None if connection is None else connection.asked
-        decrement(self._asking, client_id)
+        hello = None if connection is None else connection.pending_hello
+        decrement(self._lookups, client_id)
         own_slot = self._membership.slot
         if connection is None or hello is None or hello.client_id != client_id:  # the client has left meanwhile
             if home == own_slot:
-                self._not_begun(client_id)
+                self._release_unused_home(client_id)
             return None
         if home == own_slot and connection.had_session_here and self._resident_sessions.find(client_id) is None:
-            self._ask(connection.number, hello)  # the answer is older than the move, and would create a second session
+            self._look_up_home(connection.number, hello)  # this outdated answer would create a second session
             return None
         if home == own_slot and self._is_frozen(client_id):
-            home, address = -1, ""  # a negative home is unknown, and a home without an address is unreachable
+            home, address = UNKNOWN_HOME, ""  # the session is moving away
         if self.is_shared and not self._membership.has_slot(home):
-            address = ""
+            address = ""  # a home without an address is unreachable
         is_away = self.is_shared and home != own_slot and not address
-        if is_away and self._clock.now_ms - connection.since_ms <= self._hold_ms and not self.is_closed:
-            self._held[connection.number] = self._clock.now_ms + ASK_AGAIN_MS
+        if is_away and self._clock.now_ms - connection.since_ms <= self._home_wait_ms and not self.is_closed:
+            self._retry_ms[connection.number] = self._clock.now_ms + ASK_AGAIN_MS
             return None
-        connection.asked = None
+        connection.pending_hello = None
         if home != own_slot:
-            if address:
-                # With shared ports the frame has no address: the endpoint forwards the client, or the client retries.
-                connection.home = None if self.is_closed else home
-                reason = f"the durable session lives at {Peer(CONNECTION_POINT, home)}"
-                bye = Bye("redirect", reason, "" if self.is_shared else address)
-            elif home < 0:
-                bye = Bye("unavailable", "where the durable session lives is not known yet")
-            else:
-                bye = Bye("unavailable", f"the durable session lives at {Peer(CONNECTION_POINT, home)}, which is away")
-            self._connections.refuse(connection, bye)
+            self._send_to_home(connection, home, address)
             return None
         try:
-            if self._client_departure.moving is not None:
+            if self._client_departure.is_closed:
                 raise Refusal("shutdown", "this connection point is about to leave")
             self.open(connection, hello)
         except Refusal as refusal:
-            self._not_begun(client_id)
+            self._release_unused_home(client_id)
             self._connections.refuse(connection, refusal.bye)
             return None
         return connection
+
+    def _send_to_home(self, connection: Connection, home: int, address: str) -> None:
+        """End the login here. The client goes to its session's home, or must retry if that has no address."""
+        if address:
+            # With shared ports the frame has no address: the endpoint forwards the client, or the client retries.
+            connection.home = None if self.is_closed else home
+            reason = f"the durable session lives at {Peer(CONNECTION_POINT, home)}"
+            bye = Bye("redirect", reason, "" if self.is_shared else address)
+        elif home == UNKNOWN_HOME:
+            bye = Bye("unavailable", "where the durable session lives is not known yet")
+        else:
+            bye = Bye("unavailable", f"the durable session lives at {Peer(CONNECTION_POINT, home)}, which is away")
+        self._connections.refuse(connection, bye)
 
     def _is_frozen(self, client_id: str) -> bool:
         durable = self._resident_sessions.find(client_id)
         return durable is not None and durable.frozen_to is not None
 
-    def _not_begun(self, client_id: str) -> None:
+    def _release_unused_home(self, client_id: str) -> None:
         """Notify the coordinator that a durable session assigned to this connection point was never created.
 
         Do nothing if another connection with the same client id is still waiting for the session's location.
         """
-        if self._resident_sessions.find(client_id) is None and client_id not in self._asking:
+        if self._resident_sessions.find(client_id) is None and client_id not in self._lookups:
             self._out.append(Send(COORDINATOR_PEER, DurableEnded(client_id)))

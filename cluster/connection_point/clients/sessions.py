@@ -62,7 +62,7 @@ class SessionFactory:
         while True:
             number = self._next_number
             self._next_number = self._next_number + 1 & SESSION_MASK
-            if number not in self._table.sessions and not self._publication_intake.knows(number):
+            if number not in self._table.sessions and not self._publication_intake.is_registered(number):
                 return number
 
     def new(self, hello: frames.Hello, window: int) -> Session:

@@ -40,6 +40,11 @@ class _Waiting(NamedTuple):
     since_ms: int
 
 
+class _Barrier(NamedTuple):
+    complete_login: Action
+    since_ms: int
+
+
 class Takeovers:
     """Delays logins and takeovers until the client's older connection is finished."""
 
@@ -60,8 +65,7 @@ class Takeovers:
         self._orphaned = orphaned
         """The ids of the clients whose closed connection has unacknowledged publications."""
         self._waiting: list[_Waiting] = []
-        self._barriers: dict[int, tuple[Action, int]] = {}
-        """For each connection whose barrier is in flight, oldest first: what completes its login, and since when."""
+        self._barriers: dict[int, _Barrier] = {}  # those in flight, by connection number, oldest first
         self._closing: set[str] = set()
         """The ids of clients that have logged in elsewhere, and whose connection here is about to be closed."""
 
@@ -74,7 +78,7 @@ class Takeovers:
 
     def after_wait(self, older: Session, action: Action) -> None:
         """Call `action` once the reason for `must_wait` is over."""
-        self._when(partial(self._delays_login, older), action)
+        self._run_when_unblocked(partial(self._delays_login, older), action)
 
     def hold_barriers(self, departing: Session) -> None:
         """Hold the barriers of a client until its session has moved, so that they find its older connection."""
@@ -83,7 +87,7 @@ class Takeovers:
 
     def after_packets(self, older: Session, action: Action) -> None:
         """Call `action` once the session's connection has handled the packets that it has received."""
-        self._when(partial(self._is_busy, older), action)
+        self._run_when_unblocked(partial(self._has_unhandled_packets, older), action)
 
     def close_after_packets(self, older: Session, close: Action) -> None:
         """Call `close` like `after_packets`, and hold the barriers of the client's new connection until then."""
@@ -91,7 +95,7 @@ class Takeovers:
 
         def finish() -> None:
             self._closing.discard(older.client_id)
-            is_same = older.connection == number or older.has_arrived  # a socket has replaced its stand-in
+            is_same = older.connection == number or older.has_moved_here  # a move changes the connection number
             if is_same and older.connection in self._table.connections:
                 close()
 
@@ -105,17 +109,17 @@ class Takeovers:
             if self._table.by_client_id.get(session.client_id) is not session:  # else a durable session was resumed
                 self._out.append(Send(COORDINATOR_PEER, SessionClosed(session.client_id, session.key)))
 
-        is_pending = self._is_in_flight if session.publications.is_mqtt else self._publishers.has_pending
-        self._when(partial(is_pending, session.client_id), report)
+        is_pending = self._could_overtake if session.publications.is_mqtt else self._publishers.has_pending
+        self._run_when_unblocked(partial(is_pending, session.client_id), report)
 
     def after_wills(self, connection: int, client_id: str, action: Action) -> None:
         """Call `action` once the client's older connections are closed and their wills are acknowledged."""
         view, slot = self._membership.view, self._membership.slot
-        finish = partial(self._when, partial(self._is_in_flight, client_id), action)
+        finish = partial(self._run_when_unblocked, partial(self._could_overtake, client_id), action)
         if view is None or all(one == slot for one in view.connection_points):
             finish()
         else:
-            self._barriers[connection] = finish, self._clock.now_ms
+            self._barriers[connection] = _Barrier(finish, self._clock.now_ms)
             self._out.append(Send(COORDINATOR_PEER, TakeoverBarrier(client_id, connection, [slot])))
 
     def received(self, barrier: TakeoverBarrier) -> None:
@@ -123,20 +127,20 @@ class Takeovers:
         client_id, slot = barrier.client_id, self._membership.slot
         if barrier.visited[0] != slot:  # the first slot is the barrier's sender
             passed = Send(COORDINATOR_PEER, TakeoverBarrier(client_id, barrier.connection, [*barrier.visited, slot]))
-            self._when(
-                lambda: client_id in self._closing or self._is_in_flight(client_id),
+            self._run_when_unblocked(
+                lambda: client_id in self._closing or self._could_overtake(client_id),
                 partial(self._out.append, passed),
             )
         elif barrier.connection in self._barriers:
-            self._barriers.pop(barrier.connection)[0]()
+            self._barriers.pop(barrier.connection).complete_login()
 
     def step(self) -> None:
         """Run the actions that no longer have to wait."""
         if not self._barriers and not self._waiting:
             return
         oldest_ms = self._clock.now_ms - WAIT_MS
-        while self._barriers and self._barriers[first := next(iter(self._barriers))][1] <= oldest_ms:
-            self._barriers.pop(first)[0]()
+        while self._barriers and self._barriers[first := next(iter(self._barriers))].since_ms <= oldest_ms:
+            self._barriers.pop(first).complete_login()
         waiting, self._waiting = self._waiting, []
         for one in waiting:
             if one.since_ms > oldest_ms and one.is_blocked():
@@ -145,13 +149,13 @@ class Takeovers:
                 one.action()
                 self._out.append(Again())  # a client that got CONNACK may now submit its waiting packets
 
-    def _when(self, is_blocked: Callable[[], bool], action: Action) -> None:
+    def _run_when_unblocked(self, is_blocked: Callable[[], bool], action: Action) -> None:
         if is_blocked():
             self._waiting.append(_Waiting(is_blocked, action, self._clock.now_ms))
         else:
             action()
 
-    def _is_in_flight(self, client_id: str) -> bool:
+    def _could_overtake(self, client_id: str) -> bool:
         """Return whether a new connection of the client could overtake a will or publication of an older one."""
         view = self._membership.view
         has_several_routes = view is not None and len(view.connection_points) * len(view.access_points) > 1
@@ -160,10 +164,10 @@ class Takeovers:
     def _delays_login(self, session: Session) -> bool:
         durable = session.durable
         if durable is not None and (durable.frozen_to is not None or durable.arriving is not None):
-            return self._table.sessions.get(durable.number) is session
-        return self._is_busy(session)
+            return self._table.sessions.get(durable.number) is session  # it is moving, and has not left yet
+        return self._has_unhandled_packets(session)
 
-    def _is_busy(self, session: Session) -> bool:
+    def _has_unhandled_packets(self, session: Session) -> bool:
         if session.awaits_socket:
             return True
         connection = None if session.connection is None else self._table.connections.get(session.connection)

@@ -163,7 +163,7 @@ class DurableSessions:
                 listed = [(number, held.filter, held.policy) for number, held in sorted(durable.subscriptions.items())]
         number = self._sessions.number()
         session.publications.key = client_key(self._membership.slot, number)
-        self._publication_intake.begin(number, session)
+        self._publication_intake.register(number, session)
         durable.attach(
             window,
             hello.instance,
@@ -300,7 +300,7 @@ class DurableSessions:
         """Publish the MQTT will messages that are due. During a recovery they stay on disk."""
         if not self._membership.recovering:
             for durable in self.deadlines:
-                if not (durable.will_hold_s and self._client_departure.takes_none):  # its client cannot log in here
+                if not (durable.will_hold_s and self._client_departure.is_closed):  # its client cannot log in here
                     self._mqtt_sessions.publish_will_if_due(durable)
 
     @property

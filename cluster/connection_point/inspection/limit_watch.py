@@ -45,7 +45,7 @@ class LimitWatch:
         """Each count of refusals at the last check."""
         self._refused_ms: dict[tuple[str, str], int] = {}
         """When each limit last refused something, by setting and subject, if that was within RECENT_S."""
-        self._users: list[str] = []
+        self._unchecked_users: list[str] = []
         """The users whose quotas the current pass has yet to check, last first."""
         self._reported_users: list[str] = []  # the users in the last report, who are checked every time
         self.memory_fill: Callable[[], float] = lambda: 0.0
@@ -57,13 +57,17 @@ class LimitWatch:
         now_ms = self._parts.clock.now_ms
         self._refused_ms = {key: at_ms for key, at_ms in self._refused_ms.items() if now_ms - at_ms < 1000 * RECENT_S}
         has_dropped = self._has_risen("dropped", self._parts.counters["dropped_quota"])
-        uses = [*self._pools(has_dropped), *self._queues(has_dropped), *self._rules()]
+        uses = [*self._shared_limits(has_dropped), *self._queues(has_dropped), *self._rules()]
         self.gauges = {
             "limit_used_percent": max([use.percent for use in uses if use.setting != MEMORY]),
             "memory_used_percent": int(100 * self._memory),
         } | self._quota_gauges()
         if self._parts.connections.possible:
             self.gauges["connections_possible"] = self._parts.connections.possible
+        self._warn(uses, now_ms)
+
+    def _warn(self, uses: list[LimitUse], now_ms: int) -> None:
+        """Report the worst use of each kind of limit that is nearly reached, in the gauges and in the log."""
         fullest: dict[tuple[str, bool], LimitUse] = {}
         for use in [one for one in uses if one.percent >= NEAR_PERCENT]:
             other = fullest.get(use.kind, use)
@@ -79,7 +83,7 @@ class LimitWatch:
     def _quota_gauges(self) -> dict[str, int]:
         """Return the fullest quotas, from 1 % on. Each device may be a user, so the unreported users take turns."""
         parts, accounts = self._parts, self._parts.receive_permissions.filter_quotas.accounts
-        waiting = self._users = self._users or list(accounts)
+        waiting = self._unchecked_users = self._unchecked_users or list(accounts)
         quotas = [(*one, "") for one in parts.retained.store.result_quotas()]  # (name, used, limit, user)
         for user in dict.fromkeys(self._reported_users + waiting[-USERS_PER_CHECK:]):
             if (account := accounts.get(user)) is not None:
@@ -105,35 +109,36 @@ class LimitWatch:
         return gauges
 
     def _has_risen(self, name: str, count: int) -> bool:
+        """Record a counter's value, and return whether it has risen since the last check."""
         former, self._counts[name] = self._counts.get(name, 0), count
         return count > former
 
-    def _use(self, setting: str, fill: float, subject: str = "", *, has_refused: bool) -> LimitUse:
-        """Return the use of a limit, given whether it has refused something since the last check."""
+    def _note(self, setting: str, fill: float, subject: str = "", *, has_refused: bool) -> LimitUse:
+        """Remember a refusal for RECENT_S, unless it concerns only one client. Return the use of the limit."""
         if has_refused and not subject.startswith(OF_CLIENT):
             self._refused_ms[setting, subject] = self._parts.clock.now_ms
         return LimitUse(setting, subject, int(100 * fill), (setting, subject) in self._refused_ms)
 
-    def _pools(self, has_dropped: bool) -> Iterator[LimitUse]:
+    def _shared_limits(self, has_dropped: bool) -> Iterator[LimitUse]:
         """Yield the use of each limit that all sessions share. A *fill* is the used fraction of a limit."""
         parts, durable = self._parts, self._config.durable
         connections, sessions, budgets = parts.connections, parts.resident_sessions, parts.rule_runner.budgets
-        yield self._use(*connections.fill(), has_refused=self._has_risen("connections", connections.refused_at_limit))
+        yield self._note(*connections.fill(), has_refused=self._has_risen("connections", connections.refused_at_limit))
         if parts.clock.now_ms >= self._memory_due_ms:
             self._memory, self._memory_due_ms = self.memory_fill(), parts.clock.now_ms + MEMORY_EVERY_MS
-        yield self._use(MEMORY, self._memory, has_refused=False)
+        yield self._note(MEMORY, self._memory, has_refused=False)
         limit, setting = durable.session_limit
         if limit:  # 0 turns durable sessions off
-            yield self._use(setting, len(sessions) / limit, has_refused=self._has_risen("sessions", sessions.refused))
+            yield self._note(setting, len(sessions) / limit, has_refused=self._has_risen("sessions", sessions.refused))
         # Queues that may not drop exceed their limit instead, and hold back the publishers.
         fill = max(sessions.usage.counted(durable.total_bytes), sessions.usage.carried) / durable.total_bytes
-        yield self._use("durable.total_bytes", fill, has_refused=has_dropped or fill > 1)
+        yield self._note("durable.total_bytes", fill, has_refused=has_dropped or fill > 1)
         budgets.adjust()
-        yield self._use("folding.bytes", budgets.fill, has_refused=budgets.rows.has_refused)
+        yield self._note("folding.bytes", budgets.fill, has_refused=budgets.rows.has_refused)
         budgets.rows.has_refused = False
         has_refused = self._has_risen("valid", parts.retained.store.refused)
         for setting, fill, subject in parts.retained.store.fills():
-            yield self._use(setting, fill, subject, has_refused=has_refused)
+            yield self._note(setting, fill, subject, has_refused=has_refused)
 
     def _queues(self, has_dropped: bool) -> Iterator[LimitUse]:
         limits, sessions, self.queues = self._config.durable, self.queues, {}
@@ -144,7 +149,7 @@ class LimitWatch:
             )
             if 100 * fill >= NEAR_PERCENT:  # an ended session is empty
                 self.queues[session] = None
-                yield self._use(setting, fill, _subject(session.client_id), has_refused=has_dropped or fill > 1)
+                yield self._note(setting, fill, _subject(session.client_id), has_refused=has_dropped or fill > 1)
 
     def _rules(self) -> Iterator[LimitUse]:
         rule_runner = self._parts.rule_runner
@@ -160,7 +165,7 @@ class LimitWatch:
                 has_refused, table.has_refused = table.has_refused, False
                 if 100 * fill >= NEAR_PERCENT:
                     rule_runner.active[subscription] = None
-                    yield self._use(setting, fill, _subject(subscription.session.client_id), has_refused=has_refused)
+                    yield self._note(setting, fill, _subject(subscription.session.client_id), has_refused=has_refused)
 
 
 def _subject(client_id: str) -> str:

@@ -1,4 +1,8 @@
-"""Sums over all sessions, for the gauges that a connection point reports several times a second."""
+"""Sums over all sessions, for the gauges that a connection point reports several times a second.
+
+With many sessions, a *pass* sums a batch of them in each tick. A session with an empty queue *rests*: the next passes
+skip it, unless it gets notifications. The subscription total needs no pass, because it is adjusted for each change.
+"""
 
 from __future__ import annotations
 
@@ -20,53 +24,52 @@ class SessionTotals:
 
     def __init__(self, table: ClientTable) -> None:
         self._sessions = table.sessions
-        self._recounted = table.recounted  # the numbers of the sessions that have changed since the last tick
+        self._changed = table.recounted  # the numbers of the sessions that have changed since the last tick
         self._sweep = Sweep(table.sessions)
-        self._counted: dict[str, int] | None = None
+        self._last_totals: dict[str, int] | None = None
         """The queue totals of the last complete pass over the sessions; None if there was none."""
-        self._counting: Counter[str] = Counter()
-        """The partial totals of the current pass over the sessions."""
+        self._partial_totals: Counter[str] = Counter()  # of the current pass
         self._pass_age_ms = PASS_MS
         """The time since the last pass began. The next pass does not begin before PASS_MS."""
         self._subscriptions: dict[int, int] = {}
         """The number of subscriptions that each session has contributed to their total, by session number."""
         self._subscription_total = 0
         self._now_ms = 0
-        self._behind_ms: dict[int, int] = {}
+        self._behind_since_ms: dict[int, int] = {}
         """Since when each connected session has had unsent notifications."""
 
     def tick(self, elapsed_ms: int) -> None:
         """Add the next batch of sessions to the totals, if there are too many to count on demand."""
         self._now_ms += elapsed_ms
-        while self._recounted:
-            self._count_subscriptions(number := self._recounted.pop())
-            if number in self._behind_ms or ((session := self._sessions.get(number)) and session.queue.queued):
+        while self._changed:
+            self._count_subscriptions(number := self._changed.pop())
+            if number in self._behind_since_ms or ((session := self._sessions.get(number)) and session.queue.queued):
                 self._sweep.wake(number)
                 self._track_queue(number)
         if len(self._sessions) <= EXACT_SESSIONS and self._sweep.is_complete:
-            self._counted = None
+            self._last_totals = None
             return
         self._pass_age_ms += elapsed_ms
         if self._sweep.is_complete:
             if self._pass_age_ms < PASS_MS:
                 return
             self._pass_age_ms = 0
-        self._counting.update(_queued(self._next_queues(elapsed_ms)))
+        self._partial_totals.update(_sum_queues(self._next_queues(elapsed_ms)))
         if self._sweep.is_complete:
-            self._counted, self._counting = dict(self._counting), Counter()
+            self._last_totals, self._partial_totals = dict(self._partial_totals), Counter()
 
     def _track_queue(self, number: int) -> Session | None:
         """Record whether a session is connected and has unsent notifications, and return the session if so."""
         session = self._sessions.get(number)
         if session is None or session.connection is None or not session.queue.queued:
-            self._behind_ms.pop(number, None)
+            self._behind_since_ms.pop(number, None)
             return None
-        self._behind_ms.setdefault(number, self._now_ms)
+        self._behind_since_ms.setdefault(number, self._now_ms)
         return session
 
     def queue_ages(self, now_us: int) -> Iterator[tuple[int, int]]:
         """Yield the age in microseconds and the length of each connected subscriber's queue that is not empty."""
-        for number, since_ms in list(self._behind_ms.items()):
+        for number, since_ms in list(self._behind_since_ms.items()):
             if (session := self._track_queue(number)) and (accepted_us := session.queue.next_accepted_us()) is not None:
                 # Retained and replayed publications, and those queued while the client was offline, are old already.
                 yield max(min(now_us - accepted_us, 1000 * (self._now_ms - since_ms)), 0), session.queue.queued
@@ -92,13 +95,13 @@ class SessionTotals:
             self._subscriptions.pop(number, None)
 
     def gauges(self) -> dict[str, int]:
-        if self._counted is not None:
-            return self._counted | {"subscriptions": self._subscription_total}
+        if self._last_totals is not None:
+            return self._last_totals | {"subscriptions": self._subscription_total}
         sessions = self._sessions.values()
-        return _queued(sessions) | {"subscriptions": sum([len(session.subscriptions.held) for session in sessions])}
+        return _sum_queues(sessions) | {"subscriptions": sum([len(session.subscriptions.held) for session in sessions])}
 
 
-def _queued(sessions: Iterable[Session]) -> dict[str, int]:
+def _sum_queues(sessions: Iterable[Session]) -> dict[str, int]:
     queued = durable_queued = 0
     for session in sessions:
         if session.durable is None:

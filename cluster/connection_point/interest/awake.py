@@ -4,7 +4,8 @@ The subscriber's connection point asks all connection points. Each of them first
 sources include the subscription. It then waits for each source that fits to confirm its interest, or for its lease to
 end. Last, it waits for the leases of the *lost* sources that fit: those whose connection or connection point has gone
 while they slept, and which may not have noticed. A lost source that announces itself again is no longer waited for.
-A source *fits* if the subscription could match a reading that the source has announced.
+A source *fits* if the subscription could match a reading that the source has announced. Its *lease* is how long it may
+sleep without hearing from the broker. A *sync* is a round trip to all connection points (`peers.py`).
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ WAITS_MAX = 1000
 WAITS_PER_CLIENT = 100
 LOST_MAX = 50_000
 """Beyond this many lost sources, every request waits for the leases of the further ones, whether they fit or not."""
+WAIT = 0  # yielded instead of a cost, to pause until the next tick
 CHECKS_PER_TICK = 400
 """How many conjunctions are compared with sources per tick, which takes about 5 ms."""
 
@@ -58,8 +60,8 @@ class Awake:
         self._clock = clock
         self._out = out
         self._peers = peers
-        self._own = own
-        self._known = known
+        self._own = own  # the sources that are connected here
+        self._known = known  # the sources of the whole cluster
         self._last_token = 0
         # this connection point's own requests, by the token that replies repeat
         self._requests: dict[int, _Request] = {}
@@ -69,7 +71,7 @@ class Awake:
         """The lost sources by client id."""
         self._newly_lost: list[_Lost] = []
         self._lost_count = 0  # the sources in `_lost`
-        self._all_lost_until_ms = 0  # when the last lease of the sources beyond LOST_MAX ends
+        self._overflow_until_ms = 0  # when the last lease of the sources beyond LOST_MAX ends
 
     @property
     def is_idle(self) -> bool:
@@ -96,7 +98,7 @@ class Awake:
             # A shared rule's filter is elsewhere, so its subscriber waits for all sources.
             form = WANTS_ALL if shared_name(held.normal_form) else held.normal_form
             timeout_ms = min(frame.timeout_ms, 2 * LEASE_MS_MAX)
-            message = AskAwake(0, form, session.client_id, timeout_ms)
+            message = AskAwake(0, form, session.client_id, timeout_ms)  # `_ask` fills in the token
             self._ask(_Request(session, frame.request, message, self._clock.now_ms + timeout_ms, set()))
 
     def _ask(self, request: _Request) -> None:
@@ -120,7 +122,7 @@ class Awake:
 
     def left(self, slot: int) -> None:
         """Ask again for the requests that a connection point did not answer, since its sources are now lost."""
-        self._waits = {key: wait for key, wait in self._waits.items() if key[0] != slot}
+        self._waits = {(asker, token): wait for (asker, token), wait in self._waits.items() if asker != slot}
         for token in [token for token, one in self._requests.items() if slot in one.missing]:
             self._ask(self._drop(token))
 
@@ -148,11 +150,12 @@ class Awake:
                     self._lost_count += 1
                     self._lost.setdefault(client_id, []).append(lost)
 
-    def found(self, announced: AnnouncedSource) -> None:
+    def end_superseded_leases(self, announced: AnnouncedSource) -> None:
         """End the leases of a client's lost sources, because the client has announced one on a later connection."""
         for lost in self._lost.pop(announced.client_id, ()):
             if _supersedes(announced, lost.source.announced):
-                self._lost_count, lost.end_ms = self._lost_count - 1, 0
+                self._lost_count -= 1
+                lost.end_ms = 0  # a time in the past, which releases the waits for this source
             else:
                 self._lost.setdefault(announced.client_id, []).append(lost)
 
@@ -162,7 +165,7 @@ class Awake:
             if lost.end_ms is None:
                 lost.end_ms = now_ms + lost.source.announced.lease_ms
             if self._lost_count >= LOST_MAX:
-                self._all_lost_until_ms = max(self._all_lost_until_ms, lost.end_ms)
+                self._overflow_until_ms = max(self._overflow_until_ms, lost.end_ms)
         self._newly_lost.clear()
         if is_new_second:
             left = {key: [one for one in group if not self._is_past(one.end_ms)] for key, group in self._lost.items()}
@@ -182,7 +185,7 @@ class Awake:
             steps, end_ms = self._waits.pop(key)
             for cost in steps:
                 checks -= cost
-                if not cost or checks <= 0:  # it must wait, or this tick's checks are used up
+                if cost == WAIT or checks <= 0:
                     if end_ms > self._clock.now_ms:
                         self._waits[key] = steps, end_ms
                     break
@@ -191,10 +194,10 @@ class Awake:
                 self._peers.send(slot, SourcesAwake(token))
 
     def _wait(self, message: AskAwake) -> Iterator[int]:
-        """Yield 0 while waiting, and the number of checks after other steps. End once no source that fits is asleep."""
+        """Yield WAIT, or the number of checks that a step has made. End once no source that fits is asleep."""
         sync = self._peers.sync()
         while self._peers.synced < sync or self._own.changed:
-            yield 0
+            yield WAIT
         wish, form = Wish(message.form, Counter([message.client_id])), decoded(message.form)
 
         def fits(source: OwnSource | KnownSource) -> bool:
@@ -209,17 +212,18 @@ class Awake:
                 is_awaited = fits(source)
                 yield len(form)
                 while is_awaited and not self._is_up_to_date(source, needed):
-                    yield 0
-        yield 0  # a source that was lost meanwhile is recorded by the next tick
+                    yield WAIT
+        yield WAIT  # a source that was lost meanwhile is recorded by the next tick
         for lost in [one for sources in self._lost.values() for one in sources]:
             is_awaited = not self._is_past(lost.end_ms) and fits(lost.source)
             yield len(form)
             while is_awaited and not self._is_past(lost.end_ms):
-                yield 0
-        while not self._is_past(self._all_lost_until_ms):
-            yield 0
+                yield WAIT
+        while not self._is_past(self._overflow_until_ms):
+            yield WAIT
 
     def _is_up_to_date(self, source: OwnSource, round: int) -> bool:
+        """Return whether a source needs no more waiting: it has confirmed, was withdrawn, or its lease has ended."""
         if source.heard >= round or source.announced.id not in self._own.by_id:
             return True
         return not source.is_delayed and (source.heard == source.round or self._is_past(source.lease_end_ms))

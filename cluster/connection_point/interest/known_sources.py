@@ -82,12 +82,11 @@ class KnownSources:
         self._new_wishes: OrderedDict[Wish, None] = OrderedDict()  # filters not yet compared with the sources
         self._urgent: OrderedDict[Key, None] = OrderedDict()
         """The sources whose answer is missing or may be too narrow."""
-        self._stale: OrderedDict[Key, None] = OrderedDict()
-        """The sources whose answer may be too wide."""
+        self._maybe_too_wide: OrderedDict[Key, None] = OrderedDict()
         self._task: Task | None = None
         self._is_task_urgent = False
         self._are_merged_stale = False  # a filter has lost subscribers, so merged answers may be too wide
-        self._wants_all = False  # after an overload, until the changed subscriptions are indexed
+        self._is_overloaded = False  # all sources count as wanted until the changed subscriptions are indexed
         self._unsent: dict[int, dict[int, bytes]] = {}  # the changed answers, by slot and source id
         self._behind_ms = 0  # for how long urgent work has been pending
         self._used_ms = 0  # when there last was a source
@@ -97,7 +96,7 @@ class KnownSources:
     @property
     def is_settled(self) -> bool:
         """Whether every answer includes all that the subscriptions want."""
-        return self._wants_all or not self.has_urgent_work
+        return self._is_overloaded or not self.has_urgent_work
 
     @property
     def has_urgent_work(self) -> bool:
@@ -107,7 +106,7 @@ class KnownSources:
     @property
     def has_backlog(self) -> bool:
         """Whether work remains that only ticks advance, such as narrowing answers."""
-        return self._task is not None or bool(self._stale)
+        return self._task is not None or bool(self._maybe_too_wide)
 
     def received(self, slot: int, message: SourcesChanged) -> list[KnownSource]:
         """Apply the changes of a connection point's sources. Return the removed ones that may still be silent."""
@@ -133,8 +132,8 @@ class KnownSources:
         self.counts[slot] += 1
         self.user_counts[slot, owner_of(announced.client_id)] += 1
         self.by_client.setdefault(announced.client_id, {})[key] = source
-        if self._wants_all:
-            self._want_for_now(source)
+        if self._is_overloaded:
+            self._want_all_until_examined(source)
         else:
             self._urgent[key] = None
 
@@ -147,7 +146,7 @@ class KnownSources:
             self._boxes.remove(source.row)
             self._set_witness(source, None)
             self._urgent.pop(key, None)
-            self._stale.pop(key, None)
+            self._maybe_too_wide.pop(key, None)
             del self.by_client[source.announced.client_id][key]
             if not self.by_client[source.announced.client_id]:
                 del self.by_client[source.announced.client_id]
@@ -166,14 +165,15 @@ class KnownSources:
         self._behind_ms += 0 if self.is_settled or self.wishes is None else min(elapsed_ms, BEHIND_MS // 4 + 1)
         if self._behind_ms > BEHIND_MS:
             self.overloads += 1
-            self._wants_all, self._task = True, None
+            self._is_overloaded, self._task = True, None
             self._new_wishes.clear()
             self._urgent.clear()
             for source in self.sources.values():
-                self._want_for_now(source)
+                self._want_all_until_examined(source)
         if self._are_merged_stale and is_new_second:
             self._are_merged_stale = False
-            self._stale |= {key: None for key, one in self.sources.items() if one.announced.basis and one.answer}
+            merged = [key for key, source in self.sources.items() if source.announced.basis and source.answer]
+            self._maybe_too_wide |= dict.fromkeys(merged)
 
     def work(self, budget_us: int, *, only_urgent: bool) -> None:
         """Run tasks for about this long, and send the answers that have changed."""
@@ -201,25 +201,26 @@ class KnownSources:
             self._new_wishes.clear()
             self._urgent |= {key: None for key, source in self.sources.items() if source.answer != WANTS_ALL}
         if self._new_wishes:
-            return self._wake(self._new_wishes.popitem(last=False)[0])
-        self._is_task_urgent, self._wants_all = bool(self._urgent), False
-        queue = self._urgent or self._stale
+            return self._widen_answers(self._new_wishes.popitem(last=False)[0])
+        self._is_overloaded = False  # the index is up to date again
+        self._is_task_urgent = bool(self._urgent)
+        queue = self._urgent or self._maybe_too_wide
         return self._examine(wishes, self.sources[queue.popitem(last=False)[0]]) if queue else None
 
     # Tasks --------------------------------------------------------------------------------------------------------
 
     def _index(self, wishes: Wishes) -> Task:
         wider, narrower = wishes.update_one()
-        if wider is not None and not self._wants_all:
+        if wider is not None and not self._is_overloaded:
             self._new_wishes[wider] = None
         if narrower is not None:
-            self._stale |= narrower.sources
+            self._maybe_too_wide |= narrower.sources
             self._are_merged_stale = True
             if not narrower.clients:
                 self._new_wishes.pop(narrower, None)
         yield INDEX_US * (1 + sum(len(wish.rows) for wish in (wider, narrower) if wish))
 
-    def _wake(self, wish: Wish) -> Task:
+    def _widen_answers(self, wish: Wish) -> Task:
         """Widen the answers for the sources that a new filter wants."""
         wanted: dict[KnownSource, list[Conjunction]] = {}
         for conjunction in decoded(wish.form):
@@ -233,10 +234,10 @@ class KnownSources:
                     if source.announced.basis:
                         wanted.setdefault(source, []).append(conjunction)
                     else:
-                        self._answer(source, WANTS_ALL, wish)
+                        self._set_answer(source, WANTS_ALL, wish)
                 yield CHECK_US
         for source, conjunctions in wanted.items():
-            self._answer(source, with_filter(source.announced.basis, source.answer or b"", tuple(conjunctions)))
+            self._set_answer(source, with_filter(source.announced.basis, source.answer or b"", tuple(conjunctions)))
             yield MERGE_US * len(conjunctions)
 
     def _examine(self, wishes: Wishes, source: KnownSource) -> Task:
@@ -247,7 +248,7 @@ class KnownSources:
         for wish, index in filter(None, map(wishes.boxes.get, rows)):
             if wish.counts_for(announced) and source.announcement.overlaps(conjunction := decoded(wish.form)[index]):
                 if not announced.basis or len(wanted) >= MERGED_MAX:
-                    self._answer(source, WANTS_ALL, wish)
+                    self._set_answer(source, WANTS_ALL, wish)
                     return
                 wanted.append(conjunction)
             yield CHECK_US
@@ -255,13 +256,13 @@ class KnownSources:
         for start in range(0, len(wanted), MERGED_AT_ONCE):
             answer = with_filter(announced.basis, answer, chunk := tuple(wanted[start : start + MERGED_AT_ONCE]))
             yield MERGE_US * len(chunk)
-        self._answer(source, answer)
+        self._set_answer(source, answer)
 
-    def _want_for_now(self, source: KnownSource) -> None:
-        self._answer(source, WANTS_ALL)
-        self._stale[source.key] = None
+    def _want_all_until_examined(self, source: KnownSource) -> None:
+        self._set_answer(source, WANTS_ALL)
+        self._maybe_too_wide[source.key] = None
 
-    def _answer(self, source: KnownSource, answer: bytes, witness: Wish | None = None) -> None:
+    def _set_answer(self, source: KnownSource, answer: bytes, witness: Wish | None = None) -> None:
         if self.sources.get(source.key) is source:  # else it was withdrawn during the task
             self._set_witness(source, witness)
             if answer != source.answer:

@@ -4,6 +4,7 @@ A source's *interest* is the union of all connection points' answers on which of
 is sent as soon as allowed, under a new *round* number that the source confirms. Narrower interest is sent only after
 NARROW_MS and a *sync* with all connection points (`peers.py`). Only a source with an `AnnouncedSource.basis` is sent
 filters; any other is wanted entirely or not at all. A *card* describes a source (`cluster/interest/cards.py`).
+A gateway is also sent its *placed reports*: the conditions for which it sends aggregates instead of readings.
 """
 
 from __future__ import annotations
@@ -87,6 +88,11 @@ class OwnSource:
     """For a gateway: the placed reports that its readings can match, by name."""
     owes_reports: bool = True  # whether the next reply must list `reports`
 
+    @property
+    def is_rate_limited(self) -> bool:
+        """Whether `not_before_ms` applies: to every filter (FILTER_GAP_MS), and to a first answer (PROBE_GAP_MS)."""
+        return bool(self.announced.basis) or not self.is_known
+
 
 class OwnSources:
     def __init__(self, config: Config, clock: Clock, out: Output, peers: Peers) -> None:
@@ -99,12 +105,11 @@ class OwnSources:
         self.by_id: dict[int, OwnSource] = {}
         self._by_session: dict[int, dict[int, OwnSource]] = {}
         self._user_counts: Counter[str] = Counter()
-        self._announced: dict[int, AnnouncedSource] = {}  # the unsent announcements, by id
-        self._withdrawn: dict[int, bool] = {}  # the unsent withdrawals: whether each source may still be asleep
+        self._unsent_announcements: dict[int, AnnouncedSource] = {}  # by id
+        self._unsent_withdrawals: dict[int, bool] = {}  # by id: whether the source may still be asleep
         self.changed: dict[int, None] = {}
         """The ids of the sources whose interest must be computed again."""
-        self._timers: list[tuple[int, int]] = []
-        """A heap of (time, id)."""
+        self._timers: list[tuple[int, int]] = []  # a heap of (time, id)
         self._syncing: deque[tuple[int, int]] = deque()
         """(sync, id) of the sources that wait for a sync."""
         self._widened: list[OwnSource] = []  # the sources whose `lease_end_ms` the next tick sets
@@ -122,7 +127,8 @@ class OwnSources:
             check_sizes(frame)
             if former is not None and former.frame.version == frame.version:  # only the card can have changed
                 former.frame = replace(former.frame, card=frame.card)
-                former.announced = self._announced[former.announced.id] = replace(former.announced, card=frame.card)
+                former.announced = replace(former.announced, card=frame.card)
+                self._unsent_announcements[former.announced.id] = former.announced
                 return
             self.withdraw(session, frame.number)
             warning = self._exceeded_limit(session, remote_sources, remote_of_user)
@@ -153,7 +159,7 @@ class OwnSources:
         permission, now_ms = session.permission, self._clock.now_ms
         announcement, basis = permitted(frame, permission)
         self._last_id += 1
-        announced = self._announced[self._last_id] = AnnouncedSource(
+        announced = self._unsent_announcements[self._last_id] = AnnouncedSource(
             id=self._last_id,
             client_id=session.client_id,
             instance=session.instance,
@@ -190,8 +196,9 @@ class OwnSources:
             del self.by_id[source.announced.id]
             self._set_reports(source, {})
             decrement(self._user_counts, source.permission.user)
-            self._announced.pop(source.announced.id, None)
-            self._withdrawn[source.announced.id] = is_lost and (source.sent != WANTS_ALL or source.heard < source.round)
+            self._unsent_announcements.pop(source.announced.id, None)
+            may_be_asleep = source.sent != WANTS_ALL or source.heard < source.round
+            self._unsent_withdrawals[source.announced.id] = is_lost and may_be_asleep
             if not self._by_session[session.key]:
                 del self._by_session[session.key]
 
@@ -269,10 +276,10 @@ class OwnSources:
             self.changed[id] = None
 
     def send_announcements(self) -> None:
-        if self._announced or self._withdrawn:
-            for message in _messages(list(self._announced.values()), self._withdrawn):
+        if self._unsent_announcements or self._unsent_withdrawals:
+            for message in _messages(list(self._unsent_announcements.values()), self._unsent_withdrawals):
                 self._peers.send_all(message)
-            self._announced, self._withdrawn = {}, {}
+            self._unsent_announcements, self._unsent_withdrawals = {}, {}
 
     # Interest -----------------------------------------------------------------------------------------------------
 
@@ -291,17 +298,18 @@ class OwnSources:
     def update(self, most: int) -> None:
         """Compute the interest in up to `most` changed sources, and send it where that is due."""
         while self._syncing and self._syncing[0][0] <= self._peers.synced:
-            self.changed[self._syncing.popleft()[1]] = None
+            _, source_id = self._syncing.popleft()
+            self.changed[source_id] = None
         for _ in range(min(most, len(self.changed))):
             if (source := self.by_id.get(self.changed.popitem()[0])) is not None:
                 self._follow_placements(source)
-                self._update(source)
+                self._merge_answers(source)
                 if source.owes_reports and source.reply_ms is None:
                     self._send(source, source.sent, is_known=source.is_known)
-                if source.reply_ms is not None and self._is_due(source, source.reply_ms):
+                if source.reply_ms is not None and self._check_or_set_timer(source, source.reply_ms):
                     self._send(source, WANTS_ALL, is_known=False)
 
-    def _update(self, source: OwnSource) -> None:
+    def _merge_answers(self, source: OwnSource) -> None:
         answers = [answer for answer in source.answers.values() if answer is not None]
         if len(answers) < len(source.answers) or source.permission.interest == "none" or not self._peers.is_member:
             if source.is_known:  # this connection point has been removed, and gets no more answers
@@ -312,7 +320,7 @@ class OwnSources:
         is_wider = not includes(source.sent, wanted)
         if source.narrower is not None:
             source.narrower = merge(source.narrower, wanted)
-        if (source.announced.basis or not source.is_known) and not self._is_due(source, source.not_before_ms):
+        if source.is_rate_limited and not self._check_or_set_timer(source, source.not_before_ms):
             source.is_delayed = is_wider
             return
         source.is_delayed = False
@@ -325,10 +333,10 @@ class OwnSources:
         if wanted == source.sent:
             source.narrower = None
             return
-        if source.narrower in (None, source.sent):
+        if source.narrower in (None, source.sent):  # no wait has begun, or all of `sent` was wanted again during it
             source.narrower, source.narrow_sync = wanted, 0
             source.narrow_ms = self._clock.now_ms + NARROW_MS * source.is_known  # a first answer does not wait
-        if not self._is_due(source, source.narrow_ms):
+        if not self._check_or_set_timer(source, source.narrow_ms):
             return
         if not source.narrow_sync:
             source.narrow_sync = self._peers.sync()
@@ -336,9 +344,9 @@ class OwnSources:
         elif source.narrow_sync <= self._peers.synced:
             assert source.narrower is not None, "a sync without narrower interest"
             self._send(source, source.narrower)
-            self._narrow(source, wanted)
+            self._narrow(source, wanted)  # `wanted` may be narrower still
 
-    def _is_due(self, source: OwnSource, time_ms: int) -> bool:
+    def _check_or_set_timer(self, source: OwnSource, time_ms: int) -> bool:
         """Return whether a time has come. If not, the source's interest is computed again at that time."""
         if time_ms > self._clock.now_ms and time_ms not in source.timers:
             source.timers.add(time_ms)
@@ -347,7 +355,7 @@ class OwnSources:
 
     def _send(self, source: OwnSource, answer: bytes, *, is_known: bool = True, is_wider: bool = False) -> None:
         frame, now_ms = source.frame, self._clock.now_ms
-        if is_known and (source.announced.basis or not source.is_known):
+        if is_known and source.is_rate_limited:
             source.not_before_ms = now_ms + (FILTER_GAP_MS if source.announced.basis else PROBE_GAP_MS)
         if is_wider:
             # Rounds are unique among all sources, so that a late confirmation cannot count for a later announcement.

@@ -119,7 +119,7 @@ class InterestTracker:
             case SourcesChanged():
                 self._awake.lose(self.known.received(sender, message))
                 for announced in message.announced:
-                    self._awake.found(announced)
+                    self._awake.end_superseded_leases(announced)
             case SourcesWanted():
                 self._own.received(sender, message)
             case AskAwake() | SourcesAwake():

@@ -1,7 +1,7 @@
 """Continues the MQTT connections that other connection points have released (`release.py`).
 
 A connection waits here until its session is here too. A persistent session arrives by itself (`session_receiver.py`).
-A clean one is opened in advance, on a stand-in connection (`connection_sender.py`). A connection that is passed during
+A clean one is opened in advance, on a *stand-in*: a connection record without a socket. A socket that is passed during
 its login, because its session is here, just continues the login.
 
 If the session does not come, or the client has connected again meanwhile, the connection is closed and its will held.
@@ -38,7 +38,7 @@ class _StandIn(ClientEndpoint):
     def __init__(self, unanswered: int) -> None:
         self.unanswered = unanswered  # the subscriptions that the matchers have yet to confirm
         self.has_failed = False  # a subscription was refused, or the connection was closed
-        self.is_reported = self.is_declined = False  # whether the donor was sent an acceptance, or a refusal
+        self.is_accepted = self.is_declined = False  # whether the donor was sent an acceptance, or a refusal
 
     def send(self, frame: ServerFrame) -> None:
         self.unanswered -= isinstance(frame, Done)
@@ -69,7 +69,7 @@ class ConnectionArrivals:
         self._arrived: list[Session] = []
         """The clean sessions that still skip what their donor had received."""
         self._earlier: dict[tuple[int, int], Sequences] = {}
-        """`Offer.earlier`, by the key of the offer that brought it."""
+        """The last sequence that a donor had received from each publisher, by the key of the offer with that list."""
         parts.channel.on_restart.append(self._donor_restarted)
 
     def offered(self, donor: int, message: OfferClient) -> None:
@@ -107,17 +107,21 @@ class ConnectionArrivals:
             connection, _ = self.stand_ins.pop(key)
             if connection.session is not None:
                 self._parts.connections.remove(connection)
-            self._parts.channel.send(key[0], AboutOffer(key[1], is_held=False))
+            self._answer(key, is_held=False)
+
+    def _answer(self, key: tuple[int, int], *, is_held: bool) -> None:
+        donor, number = key
+        self._parts.channel.send(donor, AboutOffer(number, is_held))
 
     def _donor_restarted(self, slot: int) -> None:
-        for key in [key for key in self.stand_ins if key[0] == slot]:
+        for key in [(donor, number) for donor, number in self.stand_ins if donor == slot]:
             connection, _ = self.stand_ins.pop(key)  # the new process has its own numbers, and gets no reply
             if connection.session is not None:
                 self._parts.connections.remove(connection)
 
     def step(self) -> None:
         """Join the waiting connections to their sessions, and answer the donors."""
-        parts, buffered = self._parts, 0
+        parts = self._parts
         for endpoint, arrival in list(self._waiting.items()) if parts.availability.may_serve else ():
             try:
                 if endpoint.connection.number in self._table.connections and not self._join(endpoint, arrival):
@@ -125,18 +129,23 @@ class ConnectionArrivals:
             except Refusal as refusal:
                 parts.connections.refuse(endpoint.connection, refusal.bye)
             del self._waiting[endpoint]
+        self._review_stand_ins()
+
+    def _review_stand_ins(self) -> None:
+        """Answer the offers. A socket may be on its way, so a stand-in is closed only at twice the usual limits."""
+        buffered = 0
         for key, (connection, stand_in) in list(self.stand_ins.items()):
             if connection.session is not None and connection.session.overlap is not None:
                 buffered += connection.session.overlap.buffered_bytes
-            is_late = parts.clock.now_ms - connection.since_ms > 2 * STEP_MS
+            is_late = self._parts.clock.now_ms - connection.since_ms > 2 * STEP_MS
             if stand_in.has_failed or is_late or buffered > 2 * BUFFERED_BYTES:
                 self._close(key)
             elif buffered > BUFFERED_BYTES and not stand_in.is_declined:
                 stand_in.is_declined = True  # the donor withdraws the offer, unless the socket is on its way
-                parts.channel.send(key[0], AboutOffer(key[1], is_held=False))
-            elif not stand_in.unanswered and not stand_in.is_reported:
-                stand_in.is_reported = True
-                parts.channel.send(key[0], AboutOffer(key[1], is_held=True))
+                self._answer(key, is_held=False)
+            elif not stand_in.unanswered and not stand_in.is_accepted:
+                stand_in.is_accepted = True
+                self._answer(key, is_held=True)
 
     def _join(self, endpoint: MqttEndpoint, arrival: MovedConnection) -> bool:
         """Continue or close a connection. Return False if it must wait. Raises Refusal."""
@@ -170,9 +179,9 @@ class ConnectionArrivals:
         if former is None or session is None or session.overlap is None or session.client_id != connection.client_id:
             parts.release.disconnect(connection)
             return
-        connection.session, connection.counted = session, former.counted
-        former.session, former.counted = None, ""  # so that removing the stand-in does not end the session
-        session.connection, session.greeting, session.has_arrived = connection.number, None, True
+        connection.session, connection.counted_user = session, former.counted_user
+        former.session, former.counted_user = None, ""  # so that removing the stand-in does not end the session
+        session.connection, session.greeting, session.has_moved_here = connection.number, None, True
         session.awaits_socket = False
         parts.connections.remove(former)
         parts.connections.traces.attach(connection)
@@ -193,6 +202,6 @@ class ConnectionArrivals:
         if not self.stand_ins:
             self._earlier.clear()
         for session in self._arrived:
-            if session.overlap is not None and session.overlap.marks.over(now_ms, REMEMBERED_MS):
-                session.overlap, session.has_arrived = None, False
-        self._arrived = [session for session in self._arrived if session.has_arrived]
+            if session.overlap is not None and session.overlap.marks.tick_expiry(now_ms, REMEMBERED_MS):
+                session.overlap, session.has_moved_here = None, False
+        self._arrived = [session for session in self._arrived if session.has_moved_here]

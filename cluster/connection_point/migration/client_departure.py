@@ -3,8 +3,9 @@
 Clients are asked to move in batches, because restoring all subscriptions at once would delay publications at the new
 connection points. Both connection points serve a client while it moves.
 
-A client that has moved is disconnected only after a view change that began after its move, because all notifications in
-flight to it have arrived by then. When the last client has gone, the coordinator removes this connection point.
+A *barrier* is a view change, possibly one that changes no slice. When all exit points have ended the old epoch, every
+notification that was in flight at its start has arrived. ClientsMoved asks the coordinator for a barrier. A client that
+has moved is disconnected after the next one. When the last has gone, the coordinator removes this connection point.
 
 If the removal is cancelled, the clients that were already asked finish their move in the same way.
 
@@ -56,25 +57,24 @@ class ClientDeparture:
         self._retained = retained
         self._divisions = divisions
         self._session_sender: SessionSender | None = None
-        self._is_due = False
-        self._stays = False
+        self._needs_check = False
+        self._is_cancelled = False
         """Whether the departure was cancelled too late to stop the migration of the durable sessions."""
-        self.moving: list[str] | None = None
+        self.addresses: list[str] | None = None
         """The addresses to redirect clients to; None unless this connection point is departing."""
-        self._asked = 0
+        self._request_id = 0
         """The id of the coordinator's MoveClients request."""
         self._to_ask: deque[tuple[int, int]] = deque()
         """(session number, index for round-robin addresses) of the clients not yet asked to move."""
-        self._going: dict[int, tuple[int, int]] = {}
+        self._moving_now: dict[int, tuple[int, int]] = {}
         """(deadline in ms, amount counted towards MOVING_AT_ONCE) of each moving client, by session number."""
-        self._ended_by: tuple[int, set[int]] = (0, set())
-        """A cluster view's number, and the exit points that have finished sending notifications for that view."""
-        self._flushed: set[int] = set()
-        """The sessions whose clients had moved away before the current change of the cluster view began."""
+        self._ending_epoch = 0
+        self._ended_exit_points: set[int] = set()  # those that have sent their last notification of that epoch
+        self._moved_before_barrier: set[int] = set()  # session numbers
         self._waiting: dict[int, Session] = {}
-        """The sessions whose clients have moved as asked, until `_has_waiting` finds them complete."""
-        self._before_barrier: list[Callable[[], None]] = []  # the callbacks that wait for a view change (a barrier)
-        self._in_barrier = 0
+        """The sessions whose clients have moved as asked, until `_needs_barrier` finds them complete."""
+        self._callbacks: list[Callable[[], None]] = []  # the callbacks that wait for a barrier, oldest first
+        self._callbacks_due = 0
         """How many of those callbacks were added before the current view change began."""
         self.has_duties: Callable[[], bool] = bool  # `bool()` is False
         """Returns whether something other than a session must end before this connection point may leave."""
@@ -90,14 +90,14 @@ class ClientDeparture:
 
     def move_clients(self, addresses: list[str], number: int) -> None:
         """Start redirecting clients. The address list is rotated for each client to spread the load."""
-        self._asked = number
-        self._stays = False
+        self._request_id = number
+        self._is_cancelled = False
         self._divisions.cancel()
-        if self.moving != addresses:
-            self.moving = addresses
+        if self.addresses != addresses:
+            self.addresses = addresses
             ordinary = [number for number, session in self._table.sessions.items() if self._moves_itself(session)]
-            self._to_ask = deque((number, place) for place, number in enumerate(ordinary))
-            self._going = {}
+            self._to_ask = deque((number, turn) for turn, number in enumerate(ordinary))
+            self._moving_now = {}
         self._advance()
 
     def _moves_itself(self, session: Session) -> bool:
@@ -112,55 +112,55 @@ class ClientDeparture:
 
     def after_barrier(self, action: Callable[[], None]) -> None:
         """Call `action` once the notifications now in flight to here have arrived, unless a recovery comes first."""
-        self._before_barrier.append(action)
+        self._callbacks.append(action)
         self.schedule_check()
 
     @property
+    def is_closed(self) -> bool:
+        """Whether logins and arriving sessions are refused. After a late cancellation, this outlasts `is_leaving`."""
+        return self.addresses is not None
+
+    @property
     def is_leaving(self) -> bool:
-        return self.moving is not None and not self._stays
+        return self.is_closed and not self._is_cancelled
 
     def tick(self) -> None:
         """Ask more clients to move, in case earlier ones have timed out."""
-        if self._to_ask and self.moving is not None and not self._stays:
-            self._ask(self.moving)
+        if self._to_ask and self.addresses is not None and not self._is_cancelled:
+            self._ask_next_clients(self.addresses)
 
-    def _ask(self, addresses: list[str]) -> None:
+    def _ask_next_clients(self, addresses: list[str]) -> None:
         sessions, now_ms = self._table.sessions, self._clock.now_ms
-        for number, (until_ms, _) in list(self._going.items()):
+        for number, (until_ms, _) in list(self._moving_now.items()):
             session = sessions.get(number)
             if session is None or session.moved or now_ms > until_ms:
-                del self._going[number]
-        capacity = MOVING_AT_ONCE - sum(count for _, count in self._going.values())
+                del self._moving_now[number]
+        capacity = MOVING_AT_ONCE - sum(count for _, count in self._moving_now.values())
         while self._to_ask:
-            number, place = self._to_ask[0]
+            number, turn = self._to_ask[0]
             session = sessions.get(number)
             if session is not None and not session.moved:
                 count = 1 + len(session.subscriptions.held)
-                if self._going and count > capacity:
+                if self._moving_now and count > capacity:
                     break
                 capacity -= count
-                self._going[number] = (now_ms + WAIT_LIMIT_MS, count)
+                self._moving_now[number] = (now_ms + WAIT_LIMIT_MS, count)
                 session.was_asked_to_move = True
-                first = place % max(len(addresses), 1)
+                first = turn % max(len(addresses), 1)
                 self._out.write(session, frames.Move([*addresses[first:], *addresses[:first]]))
             self._to_ask.popleft()
-
-    @property
-    def takes_none(self) -> bool:
-        """Whether this connection point refuses incoming session migrations."""
-        return self.moving is not None
 
     def stay(self) -> None:
         """Cancel this connection point's departure. Durable sessions past the point of no return still migrate."""
         self.session_sender.stay()
-        self._stays = self.moving is not None and self.session_sender.pending
-        if not self._stays:
-            self.moving = None
+        self._is_cancelled = self.is_closed and self.session_sender.pending
+        if not self._is_cancelled:
+            self.addresses = None
         self.schedule_check()
 
     def may_move(self, session: Session) -> bool:
         """Return whether another session of the same client may be its successor, so that this one must stay open."""
-        return self.moving is not None or session.was_asked_to_move
+        return self.is_closed or session.was_asked_to_move
 
     def moved(self, session: Session) -> None:
         """Record that a client has all its subscriptions at another connection point."""
@@ -169,11 +169,11 @@ class ClientDeparture:
             self._waiting[session.key & SESSION_MASK] = session
         self.schedule_check()
 
-    def _has_waiting(self) -> bool:
-        """Return whether a client that has moved waits for a view change."""
+    def _needs_barrier(self) -> bool:
+        """Drop the completed moves, and return whether another move or a callback waits for a barrier."""
         sessions = self._table.sessions
         self._waiting = {key: one for key, one in self._waiting.items() if sessions.get(key) is one and not one.arrived}
-        return bool(self._waiting or self._before_barrier)
+        return bool(self._waiting or self._callbacks)
 
     def ended(self, session: Session) -> None:
         """Remove an ended durable session from the migration."""
@@ -182,11 +182,9 @@ class ClientDeparture:
 
     def schedule_check(self) -> None:
         """Schedule a check of the departure for the end of the round. A check per event would take quadratic time."""
-        if self._stays and not self.session_sender.pending:
-            self._stays, self.moving = False, None
-        self._is_due = (
-            self.moving is not None or bool(self._waiting or self._before_barrier) or self.session_sender.pending
-        )
+        if self._is_cancelled and not self.session_sender.pending:
+            self._is_cancelled, self.addresses = False, None
+        self._needs_check = self.is_closed or bool(self._waiting or self._callbacks) or self.session_sender.pending
 
     def step(self) -> None:
         """Continue moving this connection point's clients away, if `schedule_check` was called in this round.
@@ -195,65 +193,58 @@ class ClientDeparture:
         """
         if self._divisions.pending:
             self._divisions.step()
-        if self._is_due:
+        if self._needs_check:
             self._advance()
 
     def _advance(self) -> None:
         """Ask more clients to move, and report to the coordinator when clients have moved or none remain."""
-        self._is_due = False
-        if self.moving is None or self._stays:
-            if self._has_waiting() or self.session_sender.all_held:
+        self._needs_check = False
+        if self.addresses is None or self._is_cancelled:
+            if self._needs_barrier() or self.session_sender.all_held:
                 self._out.append(Send(COORDINATOR_PEER, ClientsMoved(0)))  # requests a view change outside a departure
             return
         if self._to_ask:
-            self._ask(self.moving)
-        self.session_sender.begin(self.moving)  # a session may have migrated here since the last call
+            self._ask_next_clients(self.addresses)
+        self.session_sender.begin(self.addresses)  # a session may have migrated here since the last call
         if not self._table.sessions and self._changes.settled and not (self._table.due_wills or self.has_duties()):
             if not self._retained.handover.leave():
                 return  # retained messages are still being handed over, or a disk write is pending
-            self._out.append(Send(COORDINATOR_PEER, Emptied(self._asked)))
-        elif (self.session_sender.all_held and not self._divisions.holds_sessions) or self._has_waiting():
-            self._out.append(Send(COORDINATOR_PEER, ClientsMoved(self._asked)))
+            self._out.append(Send(COORDINATOR_PEER, Emptied(self._request_id)))
+        elif (self.session_sender.all_held and not self._divisions.holds_sessions) or self._needs_barrier():
+            self._out.append(Send(COORDINATOR_PEER, ClientsMoved(self._request_id)))
 
-    def view_change(self) -> None:
-        """Handle the start of a cluster view change: record which clients have already moved away.
-
-        Their sessions can be closed when the change ends.
-        """
-        self._flushed = {number for number, session in self._table.sessions.items() if session.moved}
-        self._in_barrier = len(self._before_barrier)
-        self.session_sender.view_change()
+    def begin_barrier(self) -> None:
+        """Record what the view change that now starts will complete. Anything later needs another barrier."""
+        self._moved_before_barrier = {number for number, session in self._table.sessions.items() if session.moved}
+        self._callbacks_due = len(self._callbacks)
+        self.session_sender.begin_barrier()
         self._divisions.view_change()
 
-    def void(self) -> None:
-        """Handle a cluster view change that a recovery has interrupted.
-
-        The sessions of moved clients would have been closed at its end, and now wait for a later view change.
-        """
-        self._flushed, self._before_barrier, self._in_barrier = set(), [], 0
-        self.session_sender.void()
+    def cancel_barrier(self) -> None:
+        """Handle a recovery: drop the callbacks, and let the moved clients wait for a later barrier."""
+        self._moved_before_barrier, self._callbacks, self._callbacks_due = set(), [], 0
+        self.session_sender.cancel_barrier()
         self._divisions.cancel()
 
     def epoch_end(self, exit_point: int, epoch: int) -> None:
-        """Record that an exit point has sent its last notification for a cluster view.
-
-        Once all exit points have done so, the sessions of the clients that have moved away can be closed.
-        """
-        if self._ended_by[0] != epoch:
-            self._ended_by = (epoch, set())
-        ended = self._ended_by[1]
+        """Record that an exit point has ended an epoch. The last one to do so completes the barrier."""
+        if self._ending_epoch != epoch:
+            self._ending_epoch, self._ended_exit_points = epoch, set()
+        ended = self._ended_exit_points
         ended.add(exit_point)
-        if self._membership.view is None or not ended.issuperset(self._membership.view.exit_points):
-            return
-        for number in self._flushed:
+        if self._membership.view is not None and ended.issuperset(self._membership.view.exit_points):
+            self._complete_barrier()
+
+    def _complete_barrier(self) -> None:
+        for number in self._moved_before_barrier:
             session = self._table.sessions.get(number)
             if session is not None:
-                session.arrived = True
+                session.arrived = True  # the client is disconnected once its queue is empty
                 self._table.touched[number] = session
-        if self.moving is not None and self._divisions.holds_sessions:
-            self.session_sender.void()
-        self.session_sender.flushed()
+        if self.is_closed and self._divisions.holds_sessions:
+            self.session_sender.cancel_barrier()  # the durable sessions wait for the division of a condition
+        self.session_sender.complete_barrier()
         self._divisions.flushed()
-        for action in self._before_barrier[: self._in_barrier]:
+        for action in self._callbacks[: self._callbacks_due]:
             action()
-        self._before_barrier, self._in_barrier = self._before_barrier[self._in_barrier :], 0
+        self._callbacks, self._callbacks_due = self._callbacks[self._callbacks_due :], 0

@@ -26,6 +26,7 @@ from cluster.messages import ExpectClients
 UNNOTICED, RESUMES, RECONNECTS = range(3)
 """What a move means to a client: nothing, a reconnect to its session, or a reconnect without one."""
 BATCH = 250  # the most clean sessions that a departure moves at once
+FOLLOWED_AT_ONCE = 1000  # the most sessions that one call of `follow_sockets` moves
 FORWARDED_MS = 1000
 """How long a client is forwarded before its session follows. A device that only reports and sleeps is gone by then."""
 PASSES, PASS_MS = 40, 250
@@ -60,20 +61,20 @@ class ClientMoves:
         self._divisions = divisions
         self._departure = departure
         self._release = release
-        self._durable = departure.session_sender
-        self._clean = connection_sender
-        self._disconnected: dict[str, int] = {}
+        self._session_sender = departure.session_sender
+        self._connection_sender = connection_sender
+        self._spared: dict[str, int] = {}
         """When each client was last disconnected for the sake of balance, oldest first."""
         self._to_move: deque[Connection] = deque()
         """The clean MQTT sessions that a departure has yet to try in its current pass."""
-        self._passes = self._pass_ms = 0  # the passes so far, and when the next may begin
+        self._passes = self._next_pass_ms = 0  # the passes so far, and when the next may begin
         self._reported_ms = 0  # when the coordinator last got a sign of progress
         self._turn = 0  # chooses the receiving connection point (taker) round-robin
 
     @property
     def is_busy(self) -> bool:
         """Whether no batch of moves can start now."""
-        is_moving = self._durable.pending or bool(self._clean.moves) or self._departure.moving is not None
+        is_moving = self._session_sender.pending or bool(self._connection_sender.moves) or self._departure.is_closed
         return is_moving or self._membership.recovering or bool(self._journal.waits_for)
 
     def _connection(self, session: Session) -> Connection | None:
@@ -83,8 +84,8 @@ class ClientMoves:
         """Return what a move to `slot` means to a session's client, or None if it must not move."""
         connection, durable = self._connection(session), session.durable
         if session.greeting is not None or session.was_asked_to_move or session.rules.coming is not None:
-            return None
-        if durable is not None and not self._durable.can_move(session):
+            return None  # it is still logging in, moving away or moving in
+        if durable is not None and not self._session_sender.can_move(session):
             return None
         if session.is_condition:
             is_dividing = session.client_id in self._divisions.pending or self._divisions.listed(session) is None
@@ -92,13 +93,13 @@ class ClientMoves:
         if connection is None:  # a client with a held will is about to return
             return None if session.as_durable.will_hold_s else UNNOTICED
         if connection.full_ms is not None or (durable is None and not is_live(session)):
-            return None
+            return None  # the client is not reading, or is still catching up on earlier publications
         if not connection.is_mqtt:
             # A rule with `warm` would restart, and a durable client that does not reconnect would end.
             return None if durable is not None or session.subscriptions.replays else UNNOTICED
         if self._release.can_follow(connection, slot):
             return UNNOTICED
-        if connection.forwarded_by is not None or session.client_id in self._disconnected:
+        if connection.forwarded_by is not None or session.client_id in self._spared:
             return None
         if connection.is_pinned or session.ends_with_connection:  # it would return here, or lose its subscriptions
             return None
@@ -126,12 +127,12 @@ class ClientMoves:
         for session in sessions:
             connection = self._connection(session)
             if connection is not None and self.disruption(session, slot) != UNNOTICED:
-                self._disconnected[session.client_id] = self._clock.now_ms
+                self._spared[session.client_id] = self._clock.now_ms
                 returning.append(connection.address)
             if connection is None or session.durable is not None:
-                self._durable.move(session, slot)
+                self._session_sender.move(session, slot)
             elif connection.is_mqtt:
-                self._clean.begin(connection, session, slot)
+                self._connection_sender.begin(connection, session, slot)
             elif address:
                 self._departure.ask(session, address)
         if returning:
@@ -144,43 +145,48 @@ class ClientMoves:
 
     def follow_sockets(self, forwarded: Iterable[Connection]) -> None:
         """Move the sessions of forwarded MQTT clients to their sockets, because forwarding nearly doubles the work."""
-        now_ms, left = self._clock.now_ms, 0 if self.is_busy else 4 * BATCH
+        now_ms, left = self._clock.now_ms, 0 if self.is_busy else FOLLOWED_AT_ONCE
         for connection in forwarded:
             session, slot = connection.session, connection.forwarded_by
             if not left or now_ms - connection.since_ms < FORWARDED_MS:
-                break
+                break  # `forwarded` is ordered oldest first
             if session is not None and slot is not None and self.disruption(session, slot) == UNNOTICED:
-                self._durable.move(session, slot)
+                self._session_sender.move(session, slot)
                 left -= 1
 
     def tick(self) -> None:
-        """Move the next clean MQTT sessions of a departing connection point."""
+        """Expire the protection of spared clients, and continue a departure."""
         now_ms = self._clock.now_ms
-        while self._disconnected and now_ms - self._disconnected[first := next(iter(self._disconnected))] > SPARED_MS:
-            del self._disconnected[first]
+        while self._spared and now_ms - self._spared[first := next(iter(self._spared))] > SPARED_MS:
+            del self._spared[first]
         if not self._departure.is_leaving or self._membership.recovering:
             self._to_move.clear()
-            self._passes = self._pass_ms = 0
-            return
-        if not self._to_move and not self._clean.moves and now_ms >= self._pass_ms:
+            self._passes = self._next_pass_ms = 0
+        else:
+            self._move_clean_sessions(now_ms)
+
+    def _move_clean_sessions(self, now_ms: int) -> None:
+        """Try each clean MQTT session once per *pass*. A session whose move fails is found again by the next pass."""
+        if not self._to_move and not self._connection_sender.moves and now_ms >= self._next_pass_ms:
             for connection in self._table.connections.values():
                 if connection.is_mqtt and connection.session and connection.session.durable is None:
                     self._to_move.append(connection)
-            self._pass_ms, self._reported_ms = now_ms + PASS_MS, now_ms
-            self._turn = self._passes = self._passes + bool(self._to_move)  # each pass starts at another slot
-        while self._to_move and len(self._clean.moves) < BATCH:
-            self._leave(self._to_move.popleft())
+            self._next_pass_ms, self._reported_ms = now_ms + PASS_MS, now_ms
+            self._passes += bool(self._to_move)
+            self._turn = self._passes  # each pass starts at another slot
+        while self._to_move and len(self._connection_sender.moves) < BATCH:
+            self._move_or_disconnect(self._to_move.popleft())
             if now_ms - self._reported_ms > STEP_MS // 4:  # the coordinator takes the request for a sign of progress
                 self._reported_ms = now_ms
                 self._departure.after_barrier(lambda: None)
 
-    def _leave(self, connection: Connection) -> None:
+    def _move_or_disconnect(self, connection: Connection) -> None:
         session = connection.session
         if session is None or session.greeting is not None:
             return
         takers = [slot for slot in self._membership.others if self._release.can_follow(connection, slot)]
         if self._passes > PASSES or not takers:
-            self._clean.begin(connection, session, None)  # disconnects the client
+            self._connection_sender.begin(connection, session, taker=None)  # disconnects the client
         elif is_live(session):
             self._turn += 1
-            self._clean.begin(connection, session, takers[self._turn % len(takers)])
+            self._connection_sender.begin(connection, session, takers[self._turn % len(takers)])

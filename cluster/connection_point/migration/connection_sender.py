@@ -47,7 +47,7 @@ class Offer(msgspec.Struct, array_like=True):
     earlier_in: int = 0
     """The number of the offer that has `earlier`, because all offers of a round share it. 0 if none is needed."""
     earlier: list[tuple[str, int, int]] = []
-    """See `Overlap.earlier`."""
+    """(publisher, instance, last sequence) of what the donor received before the move, which a recovery may repeat."""
 
 
 class CleanSession(msgspec.Struct, array_like=True):
@@ -114,16 +114,16 @@ class ConnectionSender:
     def begin(self, connection: Connection, session: Session, taker: int | None) -> None:
         """Start moving a client. Without a taker that its socket can reach, it is disconnected once it is quiet."""
         self._last_number += 1
-        move = self.moves[self._last_number] = _Move(
-            connection, session, None, self._clock.now_ms, _changes(session), "ready"
-        )
+        move = _Move(connection, session, None, self._clock.now_ms, _changes(session), stage="ready")
+        self.moves[self._last_number] = move
         protocol = connection.endpoint.mqtt
         if taker is None or protocol is None or not self._release.can_follow(connection, taker):
             self._release.suspend(connection)
             return
         move.taker, move.stage = taker, "offered"
         session.overlap = session.overlap or Overlap(is_taker=False)
-        session.overlap.marks.since_ms, session.given = None, []
+        session.overlap.marks.since_ms = None  # restarts the expiry of the marks from an earlier move
+        session.given = []  # starts recording what its shared subscriptions receive
         subscriptions = [
             msgspec.structs.replace(frame, filter=text)
             for frame in protocol.subscriptions()
@@ -160,7 +160,7 @@ class ConnectionSender:
             if is_late or (move.stage != "sent" and connection.session is not session):
                 self._end(number)
             elif move.stage != "ready" or not self._release.make_quiet(connection):
-                pass
+                pass  # the move waits for the taker, the view change or the client
             elif move.taker is None:
                 self._release.disconnect(connection)
                 self._end(number)
@@ -194,6 +194,6 @@ class ConnectionSender:
         if move.connection.session is move.session:
             self._release.resume(move.connection)
             move.session.given = None
-            if not move.session.has_arrived:
+            if not move.session.has_moved_here:
                 move.session.overlap = None
         self._departure.schedule_check()

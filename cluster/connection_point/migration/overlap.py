@@ -15,7 +15,7 @@ class Overlap:
     """The old connection point (donor) records what it queues. The new one (taker) buffers, and later skips those."""
 
     def __init__(self, *, is_taker: bool) -> None:
-        self.marks = SessionMarks()
+        self.marks = SessionMarks()  # the last sequence that the session has received from each publisher
         self.buffer: list[Chunk] | None = [] if is_taker else None  # None unless the session awaits its socket
         self.buffered_bytes = 0
         self.earlier: Sequences = NO_DICT
@@ -24,9 +24,9 @@ class Overlap:
     def admit(self, chunk: Chunk, shared: Collection[int]) -> Chunk:
         """Return the notifications to queue now."""
         if self.buffer is None:
-            for run in chunk.runs:  # `run[:2]` is (publisher, instance)
-                self.marks.raise_to(run[:2], self.earlier.get(run[:2], 0))
-            return self.marks.new_of(chunk, shared)
+            for publisher, instance, _ in chunk.runs:
+                self.marks.raise_to((publisher, instance), self.earlier.get((publisher, instance), 0))
+            return self.marks.deduplicate(chunk, shared)
         self.buffer.append(chunk)
         self.buffered_bytes += chunk.size
         return Chunk([], b"", b"", b"", b"", b"", b"")

@@ -7,6 +7,9 @@
     (home)     The data is on disk, and the session belongs here. The coordinator is notified first, then the source.
                That waits for a connection that moves too, so that neither side leaves while its socket is in flight.
 
+The replies (`AboutHandover.word`) are `held`, `taken` (the source may delete the session), `busy` (retry later),
+`refused` (choose another receiver) and `unknown` (offer the session again).
+
 After a crash, the receiver restores the persisted sessions and reports them as held again, and the source repeats its
 unanswered requests. The receiver discards its copy on CancelMove, or when the source leaves the view. A source leaves
 only when it has no sessions, so by then the session has ended or migrated elsewhere.
@@ -118,10 +121,10 @@ class SessionReceiver:
         self._arrivals: dict[str, ArrivingSession] = {}
         self._opening: dict[str, ArrivingSession] = {}
         """The arrivals that have not been reported as held."""
-        self._taken: dict[str, tuple[int, int]] = {}
+        self._owed_replies: dict[str, tuple[int, int]] = {}
         """By client id: (source, attempt id) of completed migrations that the source does not know of yet."""
         self._notified_ms = 0  # when the coordinator was last notified of those
-        self._confirmed: dict[str, int] = {}
+        self._confirmed_ms: dict[str, int] = {}
         """Since when each of those that the coordinator has confirmed waits for its socket."""
 
     def restore(self) -> None:
@@ -134,9 +137,9 @@ class SessionReceiver:
     def received(self, sender: int, content: PrepareMove | TransferSession | CancelMove) -> None:
         match content:
             case PrepareMove():
-                self._bring(sender, content)
+                self._prepare(sender, content)
             case TransferSession():
-                self._hand(sender, content)
+                self._store_transfer(sender, content)
             case CancelMove(handover, client_id):
                 arrival = self._arrivals.get(client_id)
                 if arrival is not None and arrival.handover == handover and not arrival.finishing:
@@ -145,7 +148,7 @@ class SessionReceiver:
     def _answer(self, slot: int, handover: int, client_id: str, word: str) -> None:
         self._channel.send(slot, AboutHandover(handover, client_id, word))
 
-    def _is_home(self, sender: int, handover: int, client_id: str) -> bool:
+    def _answer_if_transferred(self, sender: int, handover: int, client_id: str) -> bool:
         """Reply and return True if this connection point already has all of the session's data."""
         durable, arrival = self._resident_sessions.find(client_id), self._arrivals.get(client_id)
         if durable is None and (arrival is None or not arrival.finishing):
@@ -157,10 +160,10 @@ class SessionReceiver:
         self._report_taken(client_id, sender, handover)
         return True
 
-    def _bring(self, sender: int, message: PrepareMove) -> None:
+    def _prepare(self, sender: int, message: PrepareMove) -> None:
         """Open a copy of the offered session, or answer again if the source repeats its offer."""
         client_id = message.client_id
-        if self._is_home(sender, message.handover, client_id):
+        if self._answer_if_transferred(sender, message.handover, client_id):
             return
         arrival = self._arrivals.get(client_id)
         has_copy = arrival is not None and arrival.source == sender
@@ -181,7 +184,7 @@ class SessionReceiver:
                 self._discard(client_id, arrival)
                 arrival = None
         if arrival is None:
-            if self._client_departure.takes_none and not message.frozen:
+            if self._client_departure.is_closed and not message.frozen:
                 self._answer(sender, message.handover, client_id, "refused")
                 return
             arrival = self._open(sender, message)
@@ -211,8 +214,9 @@ class SessionReceiver:
         self._opening[client_id] = arrival
         changes = []
         for subscription, held in sorted(durable.subscriptions.items()):
+            cluster_id = subscription_id(key, subscription)
             session.subscriptions.held[subscription] = self._changes.create(
-                number, None, None, subscription_id(key, subscription), held.normal_form
+                number, request=None, closed=None, subscription=cluster_id, normal_form=held.normal_form
             )
             changes.append(session.subscriptions.held[subscription])
         if changes:
@@ -226,10 +230,10 @@ class SessionReceiver:
         self._opening.pop(client_id, None)
         self._durable_sessions.discard(arrival.session)
 
-    def _hand(self, sender: int, message: TransferSession) -> None:
+    def _store_transfer(self, sender: int, message: TransferSession) -> None:
         """Merge the source's stored data into the copy of the session."""
         client_id = message.client_id
-        if self._is_home(sender, message.handover, client_id):
+        if self._answer_if_transferred(sender, message.handover, client_id):
             return
         arrival = self._arrivals.get(client_id)
         if arrival is None or arrival.handover != message.handover:
@@ -242,10 +246,11 @@ class SessionReceiver:
             durable, message.state, message.deliveries, entries, message.marks, shared=shared, given=given or ()
         )
         if message.away_ms is not None and self._clock.now_ms:
-            durable.detached_ms = self._clock.now_ms - message.away_ms
+            durable.detached_ms = self._clock.now_ms - message.away_ms  # its offline time continues
         self._replays.take_over(session, message.replays)
         if session.rule_subscriptions:
-            self._rule_resumption.take_over(session, message.rule_states, {mark[:2]: mark[2] for mark in message.marks})
+            marks = {(publisher, instance): sequence for publisher, instance, sequence in message.marks}
+            self._rule_resumption.take_over(session, message.rule_states, marks)
         self._journal.then(partial(self._on_arrived, client_id, arrival, durable))
 
     def _on_arrived(self, client_id: str, arrival: ArrivingSession, durable: DurableSession) -> None:
@@ -259,35 +264,35 @@ class SessionReceiver:
             for initial in durable.reservations.serving.values():
                 if not initial.asking:
                     self._retained.searches.ask(durable.number, initial)  # the matchers already have the subscription
-        durable.is_known_here = False
+        durable.is_known_here = False  # it must not move on before the coordinator knows that it is here
         self._report_taken(client_id, arrival.source, arrival.handover)
 
     def _report_taken(self, client_id: str, source: int, handover: int) -> None:
         """Notify the coordinator that a session is now stored here. `tick` repeats that until it is confirmed."""
-        if not self._taken:
+        if not self._owed_replies:
             self._notified_ms = self._clock.now_ms
-        self._taken[client_id] = source, handover
+        self._owed_replies[client_id] = source, handover
         self._out.append(Send(COORDINATOR_PEER, DurableMoved(client_id)))
 
     def home_known(self, message: HomeFound) -> None:
         """Let the source delete a migrated session, once the coordinator has recorded that it is now stored here."""
-        if message.home == self._membership.slot and message.client_id in self._taken:
-            self._confirmed.setdefault(message.client_id, self._clock.now_ms)
-            self._complete(message.client_id)
+        if message.home == self._membership.slot and message.client_id in self._owed_replies:
+            self._confirmed_ms.setdefault(message.client_id, self._clock.now_ms)
+            self._reply_once_socket_is_here(message.client_id)
 
-    def _complete(self, client_id: str) -> None:
+    def _reply_once_socket_is_here(self, client_id: str) -> None:
         if (durable := self._resident_sessions.find(client_id)) is not None:
             session = self._table.sessions[durable.number]
-            if session.awaits_socket and self._clock.now_ms - self._confirmed[client_id] <= STEP_MS:
+            if session.awaits_socket and self._clock.now_ms - self._confirmed_ms[client_id] <= STEP_MS:
                 return
             durable.is_known_here, session.awaits_socket = True, False
-        del self._confirmed[client_id]
-        self._answer(*self._taken.pop(client_id), client_id, "taken")
+        del self._confirmed_ms[client_id]
+        self._answer(*self._owed_replies.pop(client_id), client_id, "taken")
 
     def step(self) -> None:
         """Report to the sending connection point which incoming sessions now have their subscriptions active."""
-        for client_id in list(self._confirmed) if self._confirmed else ():
-            self._complete(client_id)
+        for client_id in list(self._confirmed_ms) if self._confirmed_ms else ():
+            self._reply_once_socket_is_here(client_id)
         for client_id, arrival in list(self._opening.items()) if self._opening else ():
             session = arrival.session
             if self._membership.recovering or not session.subscriptions.in_force:
@@ -303,13 +308,10 @@ class SessionReceiver:
 
     def _must_refuse(self, arrival: ArrivingSession) -> bool:
         """Return whether this connection point is leaving too, and the source can still cancel the migration."""
-        return self._client_departure.takes_none and not (arrival.frozen or arrival.finishing)
+        return self._client_departure.is_closed and not (arrival.frozen or arrival.finishing)
 
     def _repeat_held(self, slot: int) -> None:
-        """Resend to a restarted connection point the list of its sessions that are ready to be received here.
-
-        It then continues or cancels each of those migrations.
-        """
+        """Repeat the `held` replies to a restarted source, which then continues or cancels each migration."""
         for client_id, arrival in self._arrivals.items():
             if arrival.source == slot and arrival.held and not arrival.finishing:
                 self._report_held(client_id, arrival)
@@ -328,6 +330,6 @@ class SessionReceiver:
                 self._discard(client_id, arrival)
             elif arrival.held and not arrival.is_refused and self._must_refuse(arrival):
                 self._report_held(client_id, arrival)  # or two departing connection points could deadlock
-        if self._taken and now_ms - self._notified_ms >= NOTIFY_AGAIN_MS:
+        if self._owed_replies and now_ms - self._notified_ms >= NOTIFY_AGAIN_MS:
             self._notified_ms = now_ms
-            self._out += [Send(COORDINATOR_PEER, DurableMoved(client_id)) for client_id in self._taken]
+            self._out += [Send(COORDINATOR_PEER, DurableMoved(client_id)) for client_id in self._owed_replies]

@@ -14,7 +14,8 @@ A migration can be cancelled before freezing, and always completes afterwards: i
 starts again from PrepareMove. A session always has exactly one home, which is the sender until the receiver has
 persisted all the data. Subscription changes wait for the whole migration.
 
-Sessions move in batches, which are frozen together. The next batch starts when they are gone.
+Sessions move in batches, which are frozen together. The next batch starts when they are gone. In a *departure*, all
+sessions must leave, to any receiver. An *optional* move evens out the load: it has one receiver, and may be given up.
 """
 
 from __future__ import annotations
@@ -47,6 +48,7 @@ from cluster.wire.sequences import Watermarks
 
 RETRY_MS = 1_000
 """The pause before another attempt when no connection point can accept a session."""
+NEXT_TICK = 0  # as a retry time, it is always in the past
 BATCH = 1000
 """Maximum number of sessions in a batch of a departure. Their clients pause from the freeze until their turn."""
 PER_TICK = 250
@@ -63,12 +65,16 @@ class DepartingSession:
     receiver: int | None = None
     refused: set[int] = field(default_factory=set)
     """The connection points, by slot, that have refused the session because they are departing too."""
-    retry_ms: int | None = 0
+    retry_ms: int | None = NEXT_TICK
     """When to offer the session to its receiver (PrepareMove message); None while the reply is awaited."""
     held: bool = False  # whether the receiver has confirmed the subscriptions
     chosen_ms: int | None = None
-    """When the session was chosen for one receiver. It stays if that fails. None in a departure."""
-    then: Callable[[], None] | None = None  # see `when_taken`
+    """When an optional move began; None in a departure."""
+    on_taken: Callable[[], None] | None = None
+
+    @property
+    def is_optional(self) -> bool:
+        return self.chosen_ms is not None
 
 
 class SessionSender:
@@ -99,36 +105,31 @@ class SessionSender:
         self._release = release
         self._counters = counters
         self._end = end
-        self._next = first_number(incarnation)  # the id of the latest attempt
-        self._hands: dict[str, DepartingSession] = {}  # the current batch, by client id
-        self._addresses: list[str] = []
+        self._last_attempt = first_number(incarnation)
+        self._batch: dict[str, DepartingSession] = {}  # by client id
+        self._addresses: list[str] = []  # where SDK clients are redirected
         self._to_transfer: deque[DepartingSession] = deque()
         """The frozen sessions whose data is still to be sent."""
         self._is_in_barrier = False
-        """Whether the sessions can be handed over when the current cluster view change ends.
-
-        This requires that the receivers had confirmed every session before the change began.
-        """
-        self._is_freezing = False  # the batch can no longer be cancelled; `frozen` follows once that is on disk
-        self.frozen = False
-        """Whether the migrating sessions have stopped queueing notifications here, and that is recorded on disk."""
+        """Whether a barrier is running that began after the receivers had confirmed every session."""
+        self._is_freezing = False  # the batch is frozen in memory, and can no longer be cancelled
+        self._may_transfer = False  # the freeze is on disk too
         channel.on_restart.append(self._start_over)
 
     @property
     def pending(self) -> bool:
-        """Whether any session is migrating."""
-        return bool(self._hands)
+        return bool(self._batch)
 
     @property
     def all_held(self) -> bool:
         """Whether the receivers have confirmed all sessions' subscriptions, so that the cutover can begin."""
         if self._is_freezing:
             return False
-        return bool(self._hands) and all(move.held for move in self._hands.values())
+        return bool(self._batch) and all(move.held for move in self._batch.values())
 
     def moves(self, session: Session) -> bool:
         """Return whether this session is migrating, so that its subscriptions must not change."""
-        return session.durable is not None and session.client_id in self._hands
+        return session.durable is not None and session.client_id in self._batch
 
     def _mqtt_connection(self, session: Session) -> Connection | None:
         connection = None if session.connection is None else self._table.connections[session.connection]
@@ -147,12 +148,13 @@ class SessionSender:
             durable = self._resident_sessions.find(client_id)
             assert durable is not None, "just listed"
             if durable.frozen_to is not None:
-                self._is_freezing = self.frozen = True
+                self._is_freezing = self._may_transfer = True
                 self._add(self._table.sessions[durable.number]).receiver = durable.frozen_to
         self._keep_marks()  # earlier releases did not store them
 
     def _keep_marks(self) -> None:
-        sessions = [move.session.as_durable for move in self._hands.values()]
+        """Store with each session its *marks*: the last sequence that it has received from each recent publisher."""
+        sessions = [move.session.as_durable for move in self._batch.values()]
         marks = MarksByDigest(self._watermarks, [one.publishers for one in sessions if one.marks is None])
         for durable in sessions:
             deduplication.keep_marks(durable, marks.of(durable.publishers))
@@ -161,52 +163,52 @@ class SessionSender:
         """Add a session to a batch that is not frozen."""
         move, self._addresses = self._add(session), []
         move.receiver, move.chosen_ms = receiver, self._clock.now_ms
-        if len(self._hands) <= PER_TICK:  # `tick` offers the others
+        if len(self._batch) <= PER_TICK:  # `tick` offers the others
             self._offer(move)
 
     def when_taken(self, client_id: str, action: Callable[[], None]) -> None:
         """Call `action` once a frozen session has arrived at its receiver."""
-        self._hands[client_id].then = action
+        self._batch[client_id].on_taken = action
 
     def begin(self, addresses: list[str]) -> None:
         """Start the next batch of a departure. SDK clients are later redirected to one of `addresses`."""
         self._addresses = addresses
-        if self._is_freezing or len(self._hands) >= min(BATCH, len(self._resident_sessions)):
+        if self._is_freezing or len(self._batch) >= min(BATCH, len(self._resident_sessions)):
             return
-        new = (self._table.sessions[one.number] for one in self._resident_sessions if one.client_id not in self._hands)
-        for place, session in enumerate(list(islice(filter(self.can_move, new), BATCH - len(self._hands)))):
+        new = (self._table.sessions[one.number] for one in self._resident_sessions if one.client_id not in self._batch)
+        for index, session in enumerate(list(islice(filter(self.can_move, new), BATCH - len(self._batch)))):
             move = self._add(session)
-            if place < PER_TICK:  # `tick` offers the others
+            if index < PER_TICK:  # `tick` offers the others
                 self._offer(move)
 
     def stay(self) -> None:
         """Cancel all session migrations, unless the cutover (freeze) has begun."""
         if self._is_freezing:
             return
-        moves, self._hands = self._hands, {}
+        moves, self._batch = self._batch, {}
         for move in moves.values():
             move.session.given = None
-            self._cancel(move)
+            self._send_cancel(move)
         self._is_in_barrier = False
 
     def ended(self, session: Session) -> None:
         """Stop migrating a session that has ended or stays. A receiver that has not got its data drops its copy."""
-        move, session.given = self._hands.pop(session.client_id, None), None
+        move, session.given = self._batch.pop(session.client_id, None), None
         if move is not None:
-            self._cancel(move)
-        if not self._hands:
-            self._is_freezing = self.frozen = self._is_in_barrier = False
+            self._send_cancel(move)
+        if not self._batch:
+            self._is_freezing = self._may_transfer = self._is_in_barrier = False
             self._to_transfer.clear()
 
-    def _cancel(self, move: DepartingSession) -> None:
+    def _send_cancel(self, move: DepartingSession) -> None:
         if move.receiver is not None:
             self._channel.send(move.receiver, CancelMove(move.handover, move.session.client_id))
 
     def _add(self, session: Session) -> DepartingSession:
-        self._next += 1
+        self._last_attempt += 1
         self._is_in_barrier = False
-        session.given = []
-        move = self._hands[session.client_id] = DepartingSession(session, self._next)
+        session.given = []  # starts recording what its shared subscriptions receive
+        move = self._batch[session.client_id] = DepartingSession(session, self._last_attempt)
         return move
 
     def _offer(self, move: DepartingSession) -> None:
@@ -214,20 +216,20 @@ class SessionSender:
         self._is_in_barrier = False
         durable = move.session.as_durable
         if move.receiver is None:
-            able = [slot for slot in self._membership.others if slot not in move.refused]
+            slots = [slot for slot in self._membership.others if slot not in move.refused]
             if (connection := self._mqtt_connection(move.session)) is not None:
-                able = [slot for slot in able if self._release.can_follow(connection, slot)] or able
-            if not able:
+                slots = [slot for slot in slots if self._release.can_follow(connection, slot)] or slots
+            if not slots:
                 move.refused.clear()  # retry later: a connection point may join, or cancel its departure
                 move.retry_ms = self._clock.now_ms + RETRY_MS
                 return
-            move.receiver = able[move.handover % len(able)]
+            move.receiver = slots[move.handover % len(slots)]
         subscriptions = [(number, *held) for number, held in sorted(durable.subscriptions.items())]
         move.held, move.retry_ms = False, None
         login = move.session.guest
         guest = None if login is None else (login.role, login.source, login.terms)
-        after, context = moving.position_after_move(durable), dict(durable.context)
-        message = PrepareMove(move.handover, durable.client_id, self.frozen, after, subscriptions, context, guest)
+        after, context, frozen = moving.position_after_move(durable), dict(durable.context), self._may_transfer
+        message = PrepareMove(move.handover, durable.client_id, frozen, after, subscriptions, context, guest)
         self._channel.send(move.receiver, message)
 
     def _transfer(self, move: DepartingSession) -> None:
@@ -274,20 +276,21 @@ class SessionSender:
 
     def _start_over(self, slot: int) -> None:
         """Repeat the migrations to a connection point that has been restarted."""
-        for move in self._hands.values():
-            if move.receiver == slot and (self.frozen or not move.held):
-                move.retry_ms = 0
+        for move in self._batch.values():
+            if move.receiver == slot and (self._may_transfer or not move.held):
+                move.retry_ms = NEXT_TICK
 
-    def _give_up(self, move: DepartingSession) -> None:
+    def _drop_receiver(self, move: DepartingSession) -> None:
         """Abandon the current attempt, so that the next `_offer` chooses a receiver again."""
-        self._next += 1
-        move.handover = self._next
+        self._last_attempt += 1
+        move.handover = self._last_attempt
         move.receiver, move.held = None, False
 
     def received(self, sender: int, answer: AboutHandover) -> None:
         """Handle a receiver's reply. If the reply belongs to an abandoned attempt, cancel that attempt."""
-        move = self._hands.get(answer.client_id)
+        move = self._batch.get(answer.client_id)
         if move is None or move.handover != answer.handover:
+            # After the freeze, only the receiver has the newer notifications, so its copy must not be cancelled.
             has_only_copy = move is not None and self._is_freezing and sender == move.receiver
             if answer.word in ("held", "refused") and not has_only_copy:
                 self._channel.send(sender, CancelMove(answer.handover, answer.client_id))
@@ -299,100 +302,92 @@ class SessionSender:
                 move.retry_ms = self._clock.now_ms + RETRY_MS
             case "held" if not move.held:
                 move.held, move.retry_ms = True, None
-                if self.frozen:
+                if self._may_transfer:
                     self._transfer(move)
-            case "refused" if not self._is_freezing and move.chosen_ms is not None:
+            case "refused" if not self._is_freezing and move.is_optional:
                 self.ended(move.session)
             case "refused" if not self._is_freezing:
-                self._cancel(move)
+                self._send_cancel(move)
                 move.refused.add(sender)
-                self._give_up(move)
+                self._drop_receiver(move)
                 self._offer(move)
-            case "unknown" if self.frozen and move.held:  # the receiver has no copy for this attempt
+            case "unknown" if self._may_transfer and move.held:  # the receiver has no copy for this attempt
                 self._offer(move)
             case "taken":
                 move.receiver = None  # there is nothing to cancel
                 self._counters["clients_moved"] += 1
                 self._end(move.session)
-                if move.then is not None:
-                    move.then()
+                if move.on_taken is not None:
+                    move.on_taken()
             case _:
                 pass
 
-    def view_change(self) -> None:
-        """Handle the start of a cluster view change: record whether all sessions are ready for the handover.
-
-        If they are, the handover starts when the change ends.
-        """
+    def begin_barrier(self) -> None:
         self._is_in_barrier = self.all_held
 
-    def void(self) -> None:
-        """Postpone the handover of the sessions to a later view change, because a recovery has interrupted this one."""
+    def cancel_barrier(self) -> None:
         self._is_in_barrier = False
 
-    def flushed(self) -> None:
-        """Handle the end of a cluster view change: start handing over the sessions if they are ready.
-
-        Their receivers must have confirmed all of them before the change began.
-        """
+    def complete_barrier(self) -> None:
+        """Freeze the batch, if its receivers had confirmed all sessions before the barrier began."""
         if not self._is_in_barrier or not self.all_held:
             return
         self._is_in_barrier = False
-        for move in [one for one in self._hands.values() if not self._may_freeze(one)]:
+        for move in [one for one in self._batch.values() if not self._may_freeze(one)]:
             self.ended(move.session)
-        if not self._hands:
+        if not self._batch:
             return
         self._is_freezing = True
         self._keep_marks()
-        for move in self._hands.values():
+        for move in self._batch.values():
             if (connection := self._mqtt_connection(move.session)) is not None:
                 self._release.suspend(connection)
             assert move.receiver is not None, "held by nobody"
             moving.freeze(move.session.as_durable, move.receiver)
-        self._journal.then(partial(self._freeze, list(self._hands.values())))
+        self._journal.then(partial(self._start_transfers, list(self._batch.values())))
 
     def _may_freeze(self, move: DepartingSession) -> bool:
         session = move.session
         has_sdk_client = session.connection is not None and not (session.is_condition or self._mqtt_connection(session))
         # An SDK client is disconnected for a departure, but not merely to even out the load.
-        return self.can_move(session) and not (has_sdk_client and move.chosen_ms is not None)
+        return self.can_move(session) and not (has_sdk_client and move.is_optional)
 
-    def _freeze(self, batch: list[DepartingSession]) -> None:
+    def _start_transfers(self, batch: list[DepartingSession]) -> None:
         """Start sending the sessions to their new connection points, now that the decision to do so is on disk."""
-        if not any(self._hands.get(move.session.client_id) is move for move in batch):
+        if not any(self._batch.get(move.session.client_id) is move for move in batch):
             return  # they have all ended, and another batch may have begun
-        self.frozen = True
-        for move in self._hands.values():
+        self._may_transfer = True
+        for move in self._batch.values():
             move.session.as_durable.frozen = True
-        self._to_transfer = deque(self._hands.values())
+        self._to_transfer = deque(self._batch.values())
         self._transfer_some()
 
     def _transfer_some(self) -> None:
         for _ in range(min(len(self._to_transfer), PER_TICK)):
             move = self._to_transfer.popleft()
             # A session that is being offered again is sent when its receiver confirms that.
-            if self._hands.get(move.session.client_id) is move and move.held:
+            if self._batch.get(move.session.client_id) is move and move.held:
                 self._transfer(move)
 
     def tick(self, now_ms: int) -> None:
         """Start the migration attempts that are due, and replace receivers that have left the cluster."""
-        if not self._hands or self._membership.recovering or self._membership.view is None:
+        if not self._batch or self._membership.recovering or self._membership.view is None:
             return
         self._transfer_some()
         members = {None, *self._membership.view.connection_points}  # None stands for a receiver not yet chosen
-        left = PER_TICK
-        for move in list(self._hands.values()):
-            is_optional = move.chosen_ms is not None and not self._is_freezing
-            if is_optional and (move.receiver not in members or now_ms - (move.chosen_ms or now_ms) > STEP_MS):
+        offers_left = PER_TICK
+        for move in list(self._batch.values()):
+            may_give_up = move.is_optional and not self._is_freezing
+            if may_give_up and (move.receiver not in members or now_ms - (move.chosen_ms or now_ms) > STEP_MS):
                 self.ended(move.session)
                 continue
-            if self.frozen and move.receiver is not None and move.receiver not in members:
+            if self._may_transfer and move.receiver is not None and move.receiver not in members:
                 # It could leave only after passing the session on, so a crash has lost its reply.
                 self.received(move.receiver, AboutHandover(move.handover, move.session.client_id, "taken"))
                 continue
             if not self._is_freezing and move.receiver not in members:
-                self._give_up(move)
-                move.retry_ms = 0
-            if left and move.retry_ms is not None and now_ms >= move.retry_ms:
-                left -= 1
+                self._drop_receiver(move)
+                move.retry_ms = NEXT_TICK
+            if offers_left and move.retry_ms is not None and now_ms >= move.retry_ms:
+                offers_left -= 1
                 self._offer(move)

@@ -84,32 +84,34 @@ class Shedding:
 
     def _measure(self, request: MeasureLoad) -> Iterator[None]:
         sessions = list(self._sessions.values())
-        samples, self._keys, self._chosen = np.zeros((len(sessions), 3)), [], {}  # load, variance, is fixed
+        self._keys, self._chosen = [], {}
+        loads, variances, is_fixed = np.zeros((3, len(sessions)))  # each has one entry per session
         for first in range(0, len(sessions), PER_TICK):
             if first:
                 yield
-            batch = sessions[first : first + PER_TICK]
-            samples[first : first + PER_TICK, :2] = [_sample(session, self._clock.now_ms) for session in batch]
-            samples[first : first + PER_TICK, 2] = [self._moves.is_fixed(session) for session in batch]
+            span = slice(first, first + PER_TICK)
+            batch = sessions[span]
+            loads[span], variances[span] = np.transpose([_sample(session, self._clock.now_ms) for session in batch])
+            is_fixed[span] = [self._moves.is_fixed(session) for session in batch]  # such a session cannot move
             self._keys += [session.key for session in batch]
-        loads = self._loads = samples[:, 0]
-        hottest, noise = float(loads.max(initial=0)), math.sqrt(samples[:, 1].sum())
-        fixed = float((loads * samples[:, 2]).sum())
+        self._loads = loads
+        hottest, noise = float(loads.max(initial=0)), math.sqrt(variances.sum())
+        fixed = float((loads * is_fixed).sum())
         self._reply(LoadMeasured(request.number, len(loads), float(loads.sum()), hottest, noise, fixed))
 
     def _choose(self, request: ChooseClients) -> Iterator[None]:
         order, reconnects = np.argsort(-self._loads, kind="stable"), 0
         for share in request.shares:
-            chosen = yield from self._fill(share, order.tolist(), share.taker not in request.without_rules)
+            chosen = yield from self._choose_for(share, order.tolist(), share.taker not in request.without_rules)
             if chosen:
                 self._chosen[share.taker] = deque(self._keys[index] for index in chosen)
                 reconnects += sum(map(bool, chosen.values()))  # every disruption but UNNOTICED (0) is a reconnect
                 if any(chosen.values()):  # a load balancer needs time to notice
                     self._moves.announce(share.taker, [])
                 order = order[~np.isin(order, list(chosen))]
-        self._reply(ClientsChosen(request.number, self._waiting(), reconnects))
+        self._reply(ClientsChosen(request.number, self._chosen_counts(), reconnects))
 
-    def _fill(self, share: Share, order: list[int], with_rules: bool) -> Generator[None, None, dict[int, int]]:
+    def _choose_for(self, share: Share, order: list[int], with_rules: bool) -> Generator[None, None, dict[int, int]]:
         """Choose the sessions for one share. Return the disruption of each, by its index in the measurement."""
         movable: defaultdict[tuple[int, bool], list[int]] = defaultdict(list)  # by (disruption, has a long queue)
         for count, index in enumerate(order, 1):
@@ -129,7 +131,7 @@ class Shedding:
                 missing -= load
             elif not single:
                 larger = [index for index in indexes if share.load < loads[index] <= share.single]
-                single = dict.fromkeys(larger[-1:], disruption)
+                single = dict.fromkeys(larger[-1:], disruption)  # the lightest of them, if any
             yield
         return chosen or single
 
@@ -161,24 +163,28 @@ class Shedding:
             if not self._moves.is_busy and self._clock.now_ms > until_ms:
                 break
             yield
-        self._reply(ClientsChosen(request.number, self._waiting(), moved=len(batch) - staying))
+        self._reply(ClientsChosen(request.number, self._chosen_counts(), moved=len(batch) - staying))
 
-    def _waiting(self) -> dict[int, int]:
+    def _chosen_counts(self) -> dict[int, int]:
         return {taker: len(keys) for taker, keys in self._chosen.items() if keys}
 
 
 def _cross_section(indexes: list[int], loads: list[float], wanted: float) -> list[int]:
-    """Return evenly spaced ones of `indexes`, which descend by load, with about the wanted load in total."""
+    """Return evenly spaced ones of `indexes`, which descend by load, with about the wanted load in total.
+
+    Each session adds the wanted fraction of its load to `owed`, and is taken if that covers half of its own load.
+    For example, to get 7 from the loads 4, 4, 2, 2, 1, 1, it takes the first 4, the first 2 and the first 1.
+    """
     slack, taken = SLACK * wanted, []
     fitting = [index for index in indexes if loads[index] <= wanted + slack]
-    total, due = sum(loads[index] for index in fitting), 0.0
+    total, owed = sum(loads[index] for index in fitting), 0.0
     fraction = wanted / max(total, 1)
     for index in fitting:
         load = loads[index]
-        due += fraction * load  # the lighter sessions that follow make up for the rounding
-        if load / 2 <= due and load <= wanted + slack:
+        owed += fraction * load  # the lighter sessions that follow make up for the rounding
+        if load / 2 <= owed and load <= wanted + slack:
             taken.append(index)
-            due, wanted = due - load, wanted - load
+            owed, wanted = owed - load, wanted - load
     return taken
 
 
@@ -193,4 +199,5 @@ def _sample(session: Session, now_ms: int) -> tuple[float, float]:
     unbatched_per_s = per_s if per_s < UNBATCHED_PER_S or session.publications.is_mqtt else UNBATCHED_PER_S
     rule_load = READING_US * (traffic.rule_inputs - inputs_then) / seconds
     load = MESSAGE_US * unbatched_per_s + BATCHED_US * (per_s - unbatched_per_s) + rule_load
+    # For Poisson arrivals, the variance of a count equals the count. Each message adds MESSAGE_US / seconds of load.
     return load + (OFFLINE_US if session.connection is None else CONNECTED_US), MESSAGE_US * load / seconds

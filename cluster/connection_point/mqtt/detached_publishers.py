@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable
+from typing import NamedTuple
 
 from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
@@ -25,6 +26,13 @@ from cluster.wire.frames import ACKNOWLEDGE_MATCHED, Publish
 from cluster.wire.mqtt_state import DetachedPublication
 from cluster.wire.results import CLIENT_EVENTS, PUBLISHER_PREFIX
 from cluster.wire.sequences import Key
+
+
+class _Unsent(NamedTuple):
+    session: Session
+    frame: Publish
+    deleted_key: str  # the key of the retained message that the publication deletes, or ""
+    done: Callable[[], None] | None
 
 
 class DetachedPublishers:
@@ -45,8 +53,7 @@ class DetachedPublishers:
         self._table = table
         self._sessions = sessions
         self._intake = intake
-        self._waiting: deque[tuple[Session, Publish, str, Callable[[], None] | None]] = deque()
-        """The unsent frames, each with the key of the retained message that it deletes, or ""."""
+        self._waiting: deque[_Unsent] = deque()  # publications wait here during a recovery
         self.in_flight: list[tuple[Session, Callable[[], None] | None]] = []
         self._pending: Counter[str] = Counter()
         """The number of unacknowledged publications, by client id."""
@@ -64,7 +71,7 @@ class DetachedPublishers:
 
     def instances(self) -> set[Key]:
         """Return the publisher instances that have an unacknowledged publication here."""
-        sessions = [one[0] for one in self.in_flight] + [one[0] for one in self._waiting]
+        sessions = [session for session, _ in self.in_flight] + [unsent.session for unsent in self._waiting]
         return {(session.client_id, session.instance) for session in sessions}
 
     def publish(
@@ -82,9 +89,8 @@ class DetachedPublishers:
         home = self._sessions.home
         if home is not None and publication.home is not None:
             home = publication.home
-        self._publish(
-            client_id, publication.instance, frame, done, session_key, permission, "" if valid_ms else key, home
-        )
+        deleted_key = "" if valid_ms else key
+        self._publish(client_id, publication.instance, frame, done, session_key, permission, deleted_key, home)
 
     def report_clients(self, instance: int, first: int, events: list[bytes], done: Callable[[], None]) -> None:
         """Publish a batch of client events, and call `done` when it is acknowledged."""
@@ -110,10 +116,10 @@ class DetachedPublishers:
         instance: int,
         frame: Publish,
         done: Callable[[], None] | None,
-        routing_key: int | None = None,
+        routing_key: int | None = None,  # the session key that selects the access point
         permission: Permission = EVERYTHING_ALLOWED,
         deleted_key: str = "",
-        home: int | None = None,
+        home: int | None = None,  # the slot that selects the exit point
     ) -> None:
         if routing_key is None:
             routing_key = client_key(self._membership.slot, 0)
@@ -130,9 +136,9 @@ class DetachedPublishers:
             permission=permission,
             publications=ClientPublications(key, is_mqtt=True, home=home, granted_window=len(frame.lengths) // 4),
         )
-        self._intake.begin(number, session)
+        self._intake.register(number, session)
         self.begin_pending(client_id)
-        self._waiting.append((session, frame, deleted_key, done))
+        self._waiting.append(_Unsent(session, frame, deleted_key, done))
         if not self._membership.recovering:
             self._send_waiting()
 

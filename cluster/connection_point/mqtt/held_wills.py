@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterable
+from typing import NamedTuple
 
 from cluster.config import Config
 from cluster.connection_point.journal import Journal, Recovered
@@ -36,6 +37,12 @@ from cluster.wire.mqtt_state import DetachedPublication
 EXPLAIN_MS = 10_000  # a hold that lasts this long is explained in the log
 AT_ONCE = 2000
 """Maximum number of wills that are published in one second."""
+
+
+class _HeldWill(NamedTuple):
+    since_ms: int  # the start of the hold; 0 for a restored will, whose hold begins when the cluster serves
+    owner: LoggedIn | DueWill  # identifies the user: the login while the will is only in memory, then the stored note
+    will: DetachedPublication
 
 
 class HeldWills:
@@ -63,8 +70,7 @@ class HeldWills:
         self._publishers = publishers
         self._finished = finished
         self._quiet_until_ms = 0  # no wait is logged before this time
-        self.held: OrderedDict[str, tuple[int, LoggedIn | DueWill, DetachedPublication]] = OrderedDict()
-        """By client id, oldest first: the start of the hold in ms, the login or its stored note, and the will."""
+        self.held: OrderedDict[str, _HeldWill] = OrderedDict()  # by client id, oldest first
 
     @property
     def is_busy(self) -> bool:
@@ -85,7 +91,7 @@ class HeldWills:
             assert isinstance(frame, PublishAgain), "a will is a detached publication"
             login = connection.login or LoggedIn(connection.permission, connection.client_id)
             self._drop(connection.client_id)
-            self.held[connection.client_id] = self._clock.now_ms, login, frame.publication
+            self.held[connection.client_id] = _HeldWill(self._clock.now_ms, login, frame.publication)
             if self._is_stopping:
                 self._store(connection.client_id)
             else:
@@ -108,25 +114,26 @@ class HeldWills:
     def _store(self, client_id: str) -> None:
         since_ms, login, will = self.held[client_id]
         if isinstance(login, LoggedIn) and (permission := self._permission(login)) is not None:
-            note = DueWill(will, 0, login.guest, permission.identity if permission.user else None, is_held=True)
-            self.held[client_id] = since_ms, note, will
+            identity = permission.identity if permission.user else None
+            note = DueWill(will, session_key=0, guest=login.guest, identity=identity, is_held=True)
+            self.held[client_id] = _HeldWill(since_ms, note, will)
             self._journal.write(save_note((client_id, will.instance, will.sequence), note))
 
     def restore(self, recovered: Recovered) -> None:
         """Load the stored wills, and pass on those that were already due."""
         for key, note in stored_notes(recovered, DueWill).items():
             if note.is_held:
-                client_id = key[0]
+                client_id, _, _ = key
                 self._drop(client_id)
-                self.held[client_id] = 0, note, note.will  # 0: the hold begins when the cluster serves
+                self.held[client_id] = _HeldWill(0, note, note.will)
                 self._sessions.has_restored_holds = True
             else:
                 self._sessions.publish_noted(key, note)
 
     def _drop(self, client_id: str) -> None:
         if client_id in self.held:
-            _, source, will = self.held.pop(client_id)
-            if isinstance(source, DueWill):
+            _, owner, will = self.held.pop(client_id)
+            if isinstance(owner, DueWill):
                 self._journal.write(remove_note((client_id, will.instance, will.sequence)))
 
     def _permission(self, login: LoggedIn) -> Permission | None:
@@ -139,14 +146,14 @@ class HeldWills:
             self._watch_for_return(client_id)
 
     def _watch_for_return(self, client_id: str) -> None:
-        _, source, will = self.held[client_id]
-        has_user = source.identity is not None if isinstance(source, DueWill) else bool(source.permission.user)
+        _, owner, will = self.held[client_id]
+        has_user = owner.identity is not None if isinstance(owner, DueWill) else bool(owner.permission.user)
         digest = digest_of_will(owner_of(client_id) if has_user else "", will.payload)
         self._out.append(Send(COORDINATOR_PEER, AwaitClient(client_id, will.instance, will_digest=digest)))
 
     def returned(self, client_id: str, instance: int) -> None:
         """Drop the will of the connection with this instance."""
-        if client_id in self.held and self.held[client_id][2].instance == instance:
+        if client_id in self.held and self.held[client_id].will.instance == instance:
             self._sessions.count_return(self._settings.will_hold_s)
             self._drop(client_id)
 
@@ -156,16 +163,16 @@ class HeldWills:
             return
         self._serving_ms = self._serving_ms or self._clock.now_ms
         for _ in range(min(len(self.held), AT_ONCE)):
-            client_id, (since_ms, source, will) = next(iter(self.held.items()))
+            client_id, (since_ms, owner, will) = next(iter(self.held.items()))
             since_ms = since_ms or self._serving_ms
             if self._clock.now_ms - since_ms < 1000 * self._settings.will_hold_s or self._sessions.is_fleet_returning:
                 self._log_wait(client_id, since_ms)
                 return
             del self.held[client_id]
             self._out.append(Send(COORDINATOR_PEER, AwaitClient(client_id, will.instance, is_over=True)))
-            if isinstance(source, DueWill):
-                self._sessions.publish_noted((client_id, will.instance, will.sequence), source)
-            elif (permission := self._permission(source)) is not None:
+            if isinstance(owner, DueWill):
+                self._sessions.publish_noted((client_id, will.instance, will.sequence), owner)
+            elif (permission := self._permission(owner)) is not None:
                 self._publishers.publish(client_id, None, permission, will)
                 self._finished.add((client_id, will.instance))
 

@@ -1,9 +1,11 @@
 """Stores the extra state of a persistent MQTT session: its packet identifiers and its will.
 
 Both belong to the durable session, so they survive a crash and move with it. `cluster/mqtt/exchanges.py` and
-`receipts.py` use the identifiers. The will is published once the client has been offline for the will delay, or when
-the session ends earlier [3.1.2-8]. The delay restarts after a crash. A *hold* delays the will of a client that the
-broker itself has disconnected (`held_wills.py`).
+`receipts.py` use the identifiers. A *receipt* records an incoming QoS 2 message, so that it is published only once.
+
+The will is published once the client has been offline for the will delay, or when the session ends earlier [3.1.2-8].
+The delay restarts after a crash. A *hold* delays the will of a client that the broker itself has disconnected
+(`held_wills.py`).
 
 A will that is due moves from the session to a note (`notes.py`) in one write, and the note is deleted when the will is
 acknowledged. After a crash the will is published again under the same id, so that subscribers get it once.
@@ -79,7 +81,11 @@ class MqttSessions:
         return self._clock.now_ms < min(self._returning_until_ms, self._serving_ms + RETURNING_MAX_MS)
 
     def count_return(self, hold_s: int) -> None:
-        """Record the login of a device whose will was held for `hold_s`. That prolongs the holds after a start."""
+        """Record the login of a device whose will was held for `hold_s`.
+
+        After a start, the other wills wait until no device has returned for a third of the hold. With a hold of 30 s,
+        a return at second 28 prolongs it to second 38. A return after the holds have ended does not revive them.
+        """
         now_ms = self._clock.now_ms
         self._serving_ms = self._serving_ms or now_ms  # the time is unknown before the first tick
         if self.has_restored_holds and now_ms < max(self._serving_ms + 1000 * hold_s, self._returning_until_ms):
@@ -99,8 +105,8 @@ class MqttSessions:
                 if session.durable is not None and session.durable.will_hold_s:
                     session.durable.detached_ms = None  # a slow start must not use up the hold
                     self.has_restored_holds = True
-            for about, due in list(self._table.due_wills.items()):
-                self._publish(about, due)
+            for will_id, due in list(self._table.due_wills.items()):
+                self._publish(will_id, due)
 
     def greet(self, session: Session, durable: DurableSession) -> None:
         """Send the packet identifiers in use to an MQTT client's new connection."""
@@ -110,7 +116,7 @@ class MqttSessions:
         if not self._table.connections[session.connection].is_mqtt:
             if state.closed:  # an SDK client may reuse the numbers of these subscriptions
                 state.closed = {}
-                durable.settlement.only(durable.subscriptions)
+                durable.settlement.narrow_all(durable.subscriptions)
                 durable.save()
             return
         gone = sorted({one.position for one in state.sent.values() if one.position not in durable.queue.entries})
@@ -146,7 +152,7 @@ class MqttSessions:
         durable.save(can_wait=not (frame.request or frame.received))
         _update(state.sent, frame.sent)
         if frame.received:
-            home = session.publications.home
+            home = session.publications.home  # a retransmission must reach the same exit point
             _update(state.received, {key: one and replace(one, home=home) for key, one in frame.received.items()})
         if frame.received and any(one is not None and not one.is_acknowledged for one in frame.received.values()):
             connection.publishes_after = self._journal.present  # a QoS 2 receipt is stored before its publication
@@ -173,8 +179,8 @@ class MqttSessions:
             self._out.write(session, Refused(frame.request, error.code, str(error), None, None))
         else:
             again, state = frame.publication, session.as_durable.mqtt or MqttState()
-            about = again.instance, again.sequence
-            receipts = {key: one for key, one in state.received.items() if (one.instance, one.sequence) == about}
+            message_id = again.instance, again.sequence
+            receipts = {key: one for key, one in state.received.items() if (one.instance, one.sequence) == message_id}
 
             def done() -> None:
                 self._confirm(session.as_durable, receipts)
@@ -230,43 +236,45 @@ class MqttSessions:
             return
         will, durable.mqtt.will = durable.mqtt.will, None
         durable.save()
-        about = session.client_id, will.instance, will.sequence
+        will_id = session.client_id, will.instance, will.sequence
         due = DueWill(will, session.key, durable.mqtt.guest, durable.identity if durable.is_owned else None)
-        self._journal.write(save_note(about, due))
-        self.publish_noted(about, due)
+        self._journal.write(save_note(will_id, due))
+        self.publish_noted(will_id, due)
 
-    def publish_noted(self, about: PublicationId, due: DueWill) -> None:
+    def publish_noted(self, will_id: PublicationId, due: DueWill) -> None:
         """Publish a will that is stored as a note, as soon as the cluster serves, and then delete the note."""
-        self._table.due_wills[about] = due
+        self._table.due_wills[will_id] = due
         if self.is_serving:
-            self._publish(about, due)
+            self._publish(will_id, due)
 
-    def _publish(self, about: PublicationId, due: DueWill) -> None:
-        client_id = about[0]
+    def _publish(self, will_id: PublicationId, due: DueWill) -> None:
+        client_id, _, _ = will_id
         # The client's next login waits for the note's deletion, within the limit of `clients/takeovers.py`, so that a
         # crash does not repeat the will after the client's "online".
         self._publishers.begin_pending(client_id)
         permission = self._gate.owner_permission(client_id, due.guest)
         is_removed = due.identity is not None and self._gate.has_removed(owner_of(client_id), due.identity)
         if permission is None or is_removed:
-            self._delete(about)
+            self._delete_note(will_id)
         else:
-            self._publishers.publish(client_id, due.session_key, permission, due.will, partial(self._delete, about))
+            self._publishers.publish(
+                client_id, due.session_key, permission, due.will, partial(self._delete_note, will_id)
+            )
 
-    def _delete(self, about: PublicationId) -> None:
-        self._journal.write(remove_note(about))
-        self._journal.then(partial(self._deleted, about))
+    def _delete_note(self, will_id: PublicationId) -> None:
+        self._journal.write(remove_note(will_id))
+        self._journal.then(partial(self._note_deleted, will_id))
 
-    def _deleted(self, about: PublicationId) -> None:
-        self._table.due_wills.pop(about, None)
-        client_id, instance, _ = about
+    def _note_deleted(self, will_id: PublicationId) -> None:
+        self._table.due_wills.pop(will_id, None)
+        client_id, instance, _ = will_id
         self._publishers.end_pending(client_id)
         self._finished.add((client_id, instance))
 
 
 def _update(stored: dict[int, Stored], changes: Mapping[int, Stored | None]) -> None:
     for packet_id, one in changes.items():
-        if one is None:
+        if one is None:  # the packet identifier is free again
             stored.pop(packet_id, None)
         else:
             stored[packet_id] = one

@@ -15,15 +15,9 @@ from cluster.wire.rounds import packed
 
 MESSAGE_CHANGES = 500
 MESSAGE_BYTES = 256 << 10
-"""The maximum size of one message to an access point.
-
-This and MESSAGE_CHANGES each correspond to about 10 ms of a matcher's work.
-"""
+"""The limits of one message of subscription changes. Each corresponds to about 10 ms of a matcher's work."""
 CHANGE_ROUNDS = 4
-"""The maximum number of scheduling rounds for which subscription changes are buffered.
-
-Changes are batched across rounds while a single client has queued frames.
-"""
+"""The maximum number of scheduling rounds for which subscription changes are buffered."""
 
 Taken = tuple[Run, bytes, bytes, int]
 """One Publish frame as forwarded: its header (run), lengths and payload, and the payload's original size."""
@@ -46,13 +40,11 @@ class Forwarder:
         return bool(self._changes)
 
     def publish(self, access_point: Peer, taken: Taken) -> None:
-        """Buffer publications for an access point."""
         if self._changes:
             self._send_changes(access_point)
         self._publications[access_point].append(taken)
 
     def change(self, access_point: Peer, changes: list[SubscriptionChange]) -> None:
-        """Buffer subscription changes for an access point."""
         self._send_publications(access_point)
         self._changes.setdefault(access_point, []).extend(changes)
 
@@ -62,13 +54,11 @@ class Forwarder:
         self._send_publications(access_point)
 
     def send_changes(self) -> None:
-        """Flush all buffered subscription changes."""
         self._change_rounds = 0
         while self._changes:
             self._send_changes(next(iter(self._changes)))
 
     def send_all(self) -> None:
-        """Flush all buffers."""
         self.send_changes()
         self.end_round()
 

@@ -42,12 +42,13 @@ class OutcomeCounters:
     def record(self, count: int, outcome: tuple[int, int, int]) -> None:
         """Count acknowledged publications. `outcome` holds the numbers of matched, rejected and duplicate ones."""
         counters = self._counters
-        if outcome[0] >= count:
+        matched, rejected, repeated = outcome
+        if matched >= count:
             counters["outcome_matched"] += count
             return
-        matched = outcome[0]
-        rejected = min(outcome[1], count - matched)
-        repeated = min(outcome[2], count - matched - rejected)
+        # After a recovery, `outcome` can include publications that are counted already, so it is capped at `count`.
+        rejected = min(rejected, count - matched)
+        repeated = min(repeated, count - matched - rejected)
         counters["outcome_matched"] += matched
         counters["outcome_unmatched"] += count - matched - rejected - repeated
         counters["outcome_rejected"] += rejected

@@ -2,7 +2,8 @@
 
 Publications are forwarded without being decoded, buffered until they are acknowledged, and resent after a recovery. The
 client's window bounds its buffer, and a pool bounds the total. A publication with `valid_for` is acknowledged once it
-is both matched and on disk.
+is both matched and on disk. A *run* is the header of consecutive publications that travel together. A sequence is
+*acknowledged* by an exit point, then *reported* to the client, and *settled* once the client will not resend it.
 
 A split message (`wire/split.py`) arrives as one publication, and is forwarded as one run of its readings. It needs
 credit only for the first of them, or a window smaller than the message would never admit it. A role accepts or refuses
@@ -74,7 +75,7 @@ TIMED_MAX = 4096
 _pack_length = struct.Struct("<I").pack
 
 _Entry = tuple[tuple[int, int, list[tuple[int, str]]], tuple[int, int, int]]
-"""One entry of an exit point's Acknowledge message, with its counts of matched, rejected and duplicate publications."""
+"""((publisher key, last sequence, rejections with reasons), counts of (matched, rejected, duplicate) publications)."""
 
 
 class PublicationIntake:
@@ -108,8 +109,8 @@ class PublicationIntake:
         self._forwarder = forwarder
         self._journal = journal
         # The latest journal batch, and the latest claim on a replacing key, that any acknowledgement has waited for.
-        self._settled_in = self._claimed_in = 0
-        self._retransmissions = 0
+        self._awaited_batch = self._awaited_claim = 0
+        self._recoveries = 0
         """How many recoveries have resent the unacknowledged publications."""
         self._retained = retained
         self.credit = PublisherCredit(config, clock, table, counters)
@@ -118,11 +119,8 @@ class PublicationIntake:
         """The arrival times of the MQTT messages that were just acknowledged. `metrics/waits.py` drains it."""
         self._deferred: dict[int, Session] = {}
         """Sessions, by key, whose acknowledgements are sent on the next Tick."""
-        self._durable: dict[int, Session] = {}
-        """The durable and temporary sessions, by the number that identifies them as publishers.
-
-        Temporary sessions publish wills.
-        """
+        self._registered: dict[int, Session] = {}
+        """The sessions that `table.sessions` does not list under their publisher number. See `register`."""
 
     def validate(self, session: Session, frame: frames.Publish) -> None:
         """Check that a client's frame is well-formed. Raises Refusal."""
@@ -162,7 +160,7 @@ class PublicationIntake:
         """
         publications, first = session.publications, frame.first_sequence
         lengths, payload = frame.lengths, frame.payload
-        count, size = len(lengths) // 4, len(payload)
+        count, size = len(lengths) // 4, len(payload)  # each length is a uint32
         # A connection's first frame may start at any sequence. In a later frame, `_start` refuses the mismatch.
         if first != publications.next_sequence:
             self._start(session, first)
@@ -177,7 +175,7 @@ class PublicationIntake:
         elif original and count <= READINGS_MAX:
             split = split_message_of(frame, original, self._payloads, session.permission.user, self._limits)
             if (budget := publications.budget) is not None:
-                budget.publish(0, max(len(split) - size, 0), self._clock.now_ms)
+                budget.publish(0, max(len(split) - size, 0), self._clock.now_ms)  # `charge` adds `size`
                 # Only a real split message may overshoot a rate limit. A client cannot know, so it is not cut off.
                 has_no_credit = not split and credited > publications.credit_upto
             credited = first
@@ -203,7 +201,7 @@ class PublicationIntake:
             now_us,  # time_us
             frame.acknowledge == frames.ACKNOWLEDGE_STORED,  # stored
             frame.time_us,  # published_us
-            settled if settled > oldest else oldest,
+            settled if settled > oldest else oldest,  # settled
             can_wait,
             is_single_reading,
             publications.home,
@@ -214,14 +212,14 @@ class PublicationIntake:
         # A refused publication is replaced by a placeholder instead of being removed. The sequence thus has no gap, and
         # the refusal reaches the client in order, as a rejection by the matchers.
         if split:
-            split, lengths, payload = self._split(session, run, split, lengths, payload)
+            split, lengths, payload = self._authorize_split(session, run, split, lengths, payload)
             run = replace(run, split=split) if split and split is not REFUSED else run
         elif has_no_credit:
             lengths, payload = self._refuse_all(session, run, _NOT_SPLIT)
         elif session.permission.must_check(payload):
             lengths, payload = self._authorized(session, first, lengths, payload)
         if frame.valid_for_ms and self._marks_retained and not publications.is_mqtt:
-            lengths, payload = self._marked(session, frame, lengths, payload)
+            lengths, payload = self._with_uplink_marks(session, frame, lengths, payload)
         # `size` is still that of the client's payload, because the acknowledgement must return the credit that was
         # taken.
         taken = (run, lengths, payload, size)
@@ -231,11 +229,11 @@ class PublicationIntake:
         session.traffic.published += count
         # A split message is retained whole, under the sequence of its last reading.
         if frame.valid_for_ms and split:
-            self._keep(
+            self._retain(
                 session, replace(frame, first_sequence=last, keys=frame.keys[:1]), [split], now_us, is_whole=True
             )
         elif frame.valid_for_ms:
-            self._keep(session, frame, columns.cut(payload, columns.unpack(columns.UINT32, lengths)), now_us)
+            self._retain(session, frame, columns.cut(payload, columns.unpack(columns.UINT32, lengths)), now_us)
         self._forwarder.publish(session.access_point, taken)
 
     def takes_reading(self, connection: Connection) -> bool:
@@ -262,19 +260,21 @@ class PublicationIntake:
         """
         session, (sequence, qos, payload) = connection.session, reading
         assert session is not None, "a reading before the login"
-        own, size = session.publications, len(payload)
-        assert sequence == own.next_sequence, f"{session.client_id}: {sequence} where {own.next_sequence} was due"
+        state, size = session.publications, len(payload)
+        assert sequence == state.next_sequence, f"{session.client_id}: {sequence} where {state.next_sequence} was due"
         self.credit.charge(session, sequence, 1, size)
-        own.next_sequence = sequence + 1
+        state.next_sequence = sequence + 1
         if qos:
-            own.awaited = sequence
-        can_wait = not qos and own.unreported_bytes + size < own.granted_window_bytes and sequence < own.credit_upto
+            state.awaited = sequence
+        can_wait = (
+            not qos and state.unreported_bytes + size < state.granted_window_bytes and sequence < state.credit_upto
+        )
         connection.heard_ms, now_us = self._clock.now_ms, self._clock.time_us
-        settled = max(own.settled, sequence - self._flow.publish_window)
+        settled = max(state.settled, sequence - self._flow.publish_window)
         run = Run(
             session.client_id,  # publisher
             session.instance,
-            own.key,  # client
+            state.key,  # client
             sequence,  # first_sequence
             1,  # count
             now_us,  # time_us
@@ -283,13 +283,13 @@ class PublicationIntake:
             settled,
             can_wait,
             True,  # is_single_reading
-            own.home,
+            state.home,
         )
         lengths = _pack_length(size)
         if session.permission.must_check(payload):
             lengths, payload = self._authorized(session, sequence, lengths, payload)
         taken = (run, lengths, payload, size)
-        own.unacknowledged.append(taken)
+        state.unacknowledged.append(taken)
         self._recent.accepted.append(run)
         self._counters["accepted"] += 1
         self._counters["mqtt_messages"] += 1
@@ -303,7 +303,7 @@ class PublicationIntake:
         self._counters["refused_publish"] += refused
         return lengths, payload
 
-    def _split(
+    def _authorize_split(
         self, session: Session, run: Run, message: bytes, lengths: bytes, payload: bytes
     ) -> tuple[bytes, bytes, bytes]:
         """Apply the user's role to a split message. Return it or REFUSED, and its readings' lengths and payload.
@@ -326,7 +326,9 @@ class PublicationIntake:
         self._counters["refused_publish"] += run.count
         return _pack_length(len(REFUSED)) * run.count, REFUSED * run.count
 
-    def _marked(self, session: Session, frame: frames.Publish, lengths: bytes, payload: bytes) -> tuple[bytes, bytes]:
+    def _with_uplink_marks(
+        self, session: Session, frame: frames.Publish, lengths: bytes, payload: bytes
+    ) -> tuple[bytes, bytes]:
         """Return the lengths and payload of retained messages with the marks that an uplink needs."""
         pieces, limits = columns.cut(payload, columns.unpack(columns.UINT32, lengths)), self._limits
         keys = [session.permission.replacing_key(key, is_mqtt=False) for key in frame.keys] or [""] * len(pieces)
@@ -336,7 +338,7 @@ class PublicationIntake:
         ]
         return columns.pack(columns.UINT32, map(len, pieces)), b"".join(pieces)
 
-    def _keep(
+    def _retain(
         self, session: Session, frame: frames.Publish, payloads: list[bytes], now_us: int, *, is_whole: bool = False
     ) -> None:
         """Retain a frame's publications for later subscribers.
@@ -362,8 +364,8 @@ class PublicationIntake:
             payloads,
             frame.valid_for_ms,
             keys,
-            _permits(session, keys),
-            partial(_deny, session, session.instance),
+            _replace_check(session, keys),
+            partial(_record_not_retained, session, session.instance),
             permission.limits.valid_publications,
             login=permission.user,
             is_mqtt=publications.is_mqtt or is_whole,
@@ -372,11 +374,11 @@ class PublicationIntake:
         publications.not_kept += not_kept
         self._counters["refused_valid"] += len(not_kept) if permission.user else 0
         if keys:
-            publications.claimed_in = self._claimed_in = self._retained.replacing.last
+            publications.awaited_claim = self._awaited_claim = self._retained.replacing.last
             if not self._membership.recovering:  # else `send_unacknowledged` sends and tracks them
-                self._track(session, frame.first_sequence, len(payloads))
+                self._delay_retained_searches(session, frame.first_sequence, len(payloads))
 
-    def _track(self, session: Session, first: int, count: int) -> None:
+    def _delay_retained_searches(self, session: Session, first: int, count: int) -> None:
         """Make searches for retained messages wait until these sequences have been delivered."""
         origin = publisher_of(session.client_id), session.instance
         self._retained.in_flight.add(session.publications.key, origin, first, first + count - 1, self._retained.now_ms)
@@ -391,7 +393,7 @@ class PublicationIntake:
         publications.next_sequence = first
         publications.acknowledged = publications.settled = publications.reported = first - 1
         publications.awaited = 0
-        self.credit.first(session, first)
+        self.credit.start_at(session, first)
 
     def published(self, session: Session, publication: bytes) -> bytes:
         """Return a publication with the user's role applied to it. Raises NotPermittedError."""
@@ -399,7 +401,7 @@ class PublicationIntake:
 
     def unpublish_key(self, session: Session, connection: int, request: int, key: str) -> None:
         """Withdraw the retained message stored under `key`, if the user is allowed to. Reply to `connection`."""
-        permits = _permits(session, [key])
+        permits = _replace_check(session, [key])
         scoped_key = session.permission.replacing_key(key, is_mqtt=session.publications.is_mqtt)
         if scoped_key != key and permits is not None:
             # The user may have published under the unprefixed key with an earlier role. Without a topic, the role
@@ -423,7 +425,7 @@ class PublicationIntake:
         sessions, credit = self._table.sessions, self.credit
         total = accepted = matched = 0
         for (client, upto, rejected), outcome in entries:
-            session = sessions.get(client & SESSION_MASK) or self._durable.get(client & SESSION_MASK)
+            session = sessions.get(client & SESSION_MASK) or self._registered.get(client & SESSION_MASK)
             if session is None or (publishing := session.publications).key != client:
                 # The publisher has gone. Keep the order with its acknowledgements that still wait for the disk.
                 count_late = partial(self.outcomes.record_orphaned, client, upto, outcome)
@@ -431,7 +433,7 @@ class PublicationIntake:
                     count_late()
                 else:
                     self._retained.in_flight.delivered(client, upto)
-                    self._retained.when(self._settled_in, self._claimed_in, count_late)
+                    self._retained.when(self._awaited_batch, self._awaited_claim, count_late)
                 continue
             assert upto < (publishing.next_sequence or 0), (
                 f"{session.client_id}: {upto} is acknowledged but not published"
@@ -440,9 +442,9 @@ class PublicationIntake:
             if count <= 0:
                 continue  # a duplicate after a recovery
             # Acknowledgements are cumulative. Once a client has retained anything, each of them must therefore wait
-            # behind its disk writes. `_defer` calls this method again with `is_saved` set.
+            # behind its disk writes. This method is then called again with `is_saved` set.
             if publishing.kept_any and not is_saved:
-                self._defer(session, ((client, upto, rejected), outcome))
+                self._acknowledge_when_saved(session, ((client, upto, rejected), outcome))
                 continue
             publishing.acknowledged = upto
             total += count
@@ -453,7 +455,7 @@ class PublicationIntake:
             else:
                 accepted += count
                 matched += hits if hits < count else count
-            if refused or publishing.standing != credit.best or not publishing.is_mqtt:
+            if refused or publishing.standing != credit.standing_max or not publishing.is_mqtt:
                 credit.acknowledged(session, count, refused)
             unacknowledged = publishing.unacknowledged
             # A run is resent whole after a recovery, so it stays buffered until its last publication is acknowledged.
@@ -478,33 +480,32 @@ class PublicationIntake:
                     or 2 * (publishing.unreported_bytes + publishing.flight_bytes) >= publishing.granted_window_bytes
                 ):
                     self._report(session, [], [])
-            elif credit.lasts(session):
+            elif credit.can_delay_renewal(session):
                 self._deferred[session.key] = session
             else:
                 self._report(session, [], [])
         self._counters["acknowledged"] += total
         self.outcomes.record(accepted, (matched, 0, 0))
 
-    def _defer(self, session: Session, entry: _Entry) -> None:
+    def _acknowledge_when_saved(self, session: Session, entry: _Entry) -> None:
         """Apply an acknowledgement once the client's retained messages up to it are on disk."""
-        own = session.publications
+        state = session.publications
         (_, upto, rejected), _ = entry
-        self._retained.in_flight.delivered(own.key, upto)
-        if own.is_mqtt and upto + 1 == own.next_sequence:
-            own.recent_values = None  # an idle device should cost no memory for it
-        batch = self._retained.settle(
-            publisher_of(session.client_id), session.instance, own.acknowledged + 1, upto, [one for one, _ in rejected]
-        )
-        own.settled_in = max(own.settled_in, batch)
-        self._settled_in = max(self._settled_in, batch)
-        self._retained.when(own.settled_in, own.claimed_in, partial(self._saved, entry, self._retransmissions))
+        self._retained.in_flight.delivered(state.key, upto)
+        if state.is_mqtt and upto + 1 == state.next_sequence:
+            state.recent_values = None  # an idle device should cost no memory for it
+        publisher, failed = publisher_of(session.client_id), [sequence for sequence, _ in rejected]
+        batch = self._retained.settle(publisher, session.instance, state.acknowledged + 1, upto, failed)
+        state.awaited_batch = max(state.awaited_batch, batch)
+        self._awaited_batch = max(self._awaited_batch, batch)
+        self._retained.when(state.awaited_batch, state.awaited_claim, partial(self._saved, entry, self._recoveries))
 
-    def _saved(self, entry: _Entry, retransmissions: int) -> None:
+    def _saved(self, entry: _Entry, recoveries: int) -> None:
         """Apply a deferred acknowledgement, unless a recovery has resent its publications meanwhile.
 
         The resent copies get their own acknowledgement. Until then, they can still match a new subscription.
         """
-        if retransmissions == self._retransmissions:
+        if recoveries == self._recoveries:
             self._acknowledge([entry], is_saved=True)
 
     def _report_failures(self, session: Session, rejected: list[tuple[int, str]]) -> None:
@@ -514,7 +515,7 @@ class PublicationIntake:
         publications.refused.release(publications.acknowledged)
         self._counters["rejected"] += len(rejected)
         self._recent.rejected(publisher_of(session.client_id), rejected)
-        not_kept = [one for one in publications.not_kept if one[0] <= publications.acknowledged]
+        not_kept = [(sequence, why) for sequence, why in publications.not_kept if sequence <= publications.acknowledged]
         del publications.not_kept[: len(not_kept)]
         self._report(session, rejected, not_kept)
 
@@ -538,21 +539,21 @@ class PublicationIntake:
 
     def tick(self, former_ms: int) -> None:
         """Send deferred acknowledgements, and new credit for throttled clients. `former_ms` is the previous Tick."""
-        for session in [*self._deferred.values(), *self.credit.due(self._clock.now_ms - former_ms if former_ms else 0)]:
+        elapsed_ms = self._clock.now_ms - former_ms if former_ms else 0
+        for session in [*self._deferred.values(), *self.credit.tick(elapsed_ms)]:
             self._report(session, [], [])
 
     # Sessions -----------------------------------------------------------------------------------------------------
 
-    def knows(self, number: int) -> bool:
-        """Return whether this publisher number belongs to a durable or temporary session."""
-        return number in self._durable
+    def is_registered(self, number: int) -> bool:
+        return number in self._registered
 
-    def begin(self, number: int, session: Session) -> None:
+    def register(self, number: int, session: Session) -> None:
         """Register the publisher number of a durable or temporary session.
 
-        A durable session gets a new number for each connection.
+        A durable session gets a new number for each connection. A temporary one publishes for an absent client.
         """
-        self._durable[number] = session
+        self._registered[number] = session
 
     def disconnected(self, session: Session) -> None:
         """Release a session's credit and deferred acknowledgements when its connection ends."""
@@ -563,7 +564,7 @@ class PublicationIntake:
     def end(self, session: Session) -> None:
         """Reset a durable session's publishing state. Its next connection publishes under a new number."""
         publications = session.publications
-        del self._durable[publications.key & SESSION_MASK]
+        del self._registered[publications.key & SESSION_MASK]
         self._deferred.pop(session.key, None)
         publications.next_sequence = publications.recent_values = None
         publications.unacknowledged.clear()
@@ -584,26 +585,26 @@ class PublicationIntake:
 
     def send_again(self) -> None:
         """Resend all unacknowledged publications after a recovery."""
-        self._retransmissions += 1
+        self._recoveries += 1
         self.send_unacknowledged(self._table.sessions.values())
 
     def send_unacknowledged(self, sessions: Iterable[Session]) -> None:
-        """Resend the unacknowledged publications of these sessions."""
         counts: dict[Peer, int] = {}
         for session in sessions:
             access_point = session.access_point
             for taken in session.publications.unacknowledged:
+                run, *_ = taken
                 if session.publications.kept_any:
-                    self._track(session, taken[0].first_sequence, taken[0].count)
+                    self._delay_retained_searches(session, run.first_sequence, run.count)
                 self._forwarder.publish(access_point, taken)
-                counts[access_point] = counts.get(access_point, 0) + taken[0].count
-                self._counters["sent_again"] += taken[0].count
+                counts[access_point] = counts.get(access_point, 0) + run.count
+                self._counters["sent_again"] += run.count
                 if counts[access_point] >= self._flow.batch_publications:
                     counts[access_point] = 0
                     self._forwarder.send(access_point)
 
 
-def _permits(session: Session, keys: Iterable[str]) -> Permits | None:
+def _replace_check(session: Session, keys: Iterable[str]) -> Permits | None:
     """Return a predicate for the retained messages that a client may replace, or None if it may replace all.
 
     A client may replace its own publications, and any that its current role would allow it to publish. Only the NGSI
@@ -623,12 +624,8 @@ def _may_own(session: Session, holder: KeyHolder) -> bool:
     return owner_of(holder.publisher) == session.permission.user or "topic" in decode_values(holder.payload)
 
 
-def _deny(session: Session, instance: int, sequence: int, reason: str) -> None:
-    """Record why a publication could not be retained, so that its client can be notified.
-
-    Does nothing if the client has restarted since it published.
-    """
-    if session.instance == instance:
+def _record_not_retained(session: Session, instance: int, sequence: int, reason: str) -> None:
+    if session.instance == instance:  # else the client has restarted since it published
         insort(session.publications.not_kept, (sequence, f"not kept as valid: {reason}"))
 
 

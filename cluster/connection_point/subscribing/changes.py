@@ -5,6 +5,9 @@ stall the matchers for a second.
 
 A recovery resends the unconfirmed changes, and the subscriptions that a new matcher lacks, also gradually
 (`ChangeReplay`). Removals for departed clients wait until the recovery ends.
+
+A durable session's change is *gated* while it waits for its disk write (`state/output_gate.py`). If the matchers
+applied it first, a crash could restore a subscription that has missed publications.
 """
 
 from __future__ import annotations
@@ -60,7 +63,7 @@ REPLAYED_BYTES_IN_FLIGHT = 1 << 20
 They apply to the changes that are not yet confirmed. A new matcher that received seconds of work at once would miss its
 heartbeats, and be declared dead.
 """
-_REMOVED = REMOVED.encode()
+_REMOVED = REMOVED.encode()  # occurs in the encoded filter of a subscription that asks for removal notices
 
 
 class ChangeReplay:
@@ -79,7 +82,7 @@ class ChangeReplay:
         return self._changes is None and not self._unanswered
 
     @property
-    def more(self) -> bool:
+    def can_send(self) -> bool:
         """Whether another batch can be sent without waiting for confirmations."""
         has_capacity = len(self._unanswered) < REPLAYED_IN_FLIGHT and self._bytes < REPLAYED_BYTES_IN_FLIGHT
         return self._changes is not None and has_capacity
@@ -131,18 +134,18 @@ class PendingChanges:
         self._journal = journal
         self._on_change = on_change
         self._on_uplink = on_uplink
-        self._next = first_number(incarnation)
+        self._last_number = first_number(incarnation)
         self.in_flight: dict[int, PendingChange] = {}
         """The changes that the matchers have not confirmed, by change number."""
-        self._order: dict[int, deque[int]] = {}
+        self._by_subscription: dict[int, deque[int]] = {}
         """For each subscription, the numbers of its in-flight changes, ascending."""
-        self._early: set[int] = set()
+        self._confirmed_early: set[int] = set()
         """Changes confirmed ahead of an older change of the same subscription. They wait, to keep replies in order."""
         self._bytes = 0  # the size of all changes in flight, including the gated ones
         self._gated: dict[int, int] = {}
         """The size of each change that waits at the output gate (`state/output_gate.py`), by change number."""
         self._gated_bytes = 0
-        self._left: deque[tuple[ClientKey, deque[SubscriptionChange]]] = deque()
+        self._ended_sessions: deque[tuple[ClientKey, deque[SubscriptionChange]]] = deque()
         """Ended sessions, each with its subscriptions that remain to be removed (at least one)."""
         self._removals: dict[int, int] = {}
         """The unconfirmed removals for ended sessions: change number -> bytes removed."""
@@ -171,19 +174,20 @@ class PendingChanges:
     @property
     def settled(self) -> bool:
         """Whether the matchers have confirmed all changes, including the removals for departed clients."""
-        return not self.in_flight and not self._left and not self._journal.gated
+        return not self.in_flight and not self._ended_sessions and not self._journal.gated
 
     def number(self) -> int:
         """Allocate the next change number. Numbers keep increasing across restarts."""
-        self._next += 1
-        return self._next
+        self._last_number += 1
+        return self._last_number
 
     def create(
         self, session: int, request: int | None, closed: int | None, subscription: int, normal_form: bytes | None
     ) -> SubscriptionChange:
         """Create a subscription change, and track it until the matchers confirm it.
 
-        If the client closed the subscription, `closed` is the subscription's number.
+        `subscription` is the cluster-wide id, and a `normal_form` of None removes it. If a client has requested the
+        change, `request` is what to answer, and `closed` is the client's number for a subscription that it closes.
         """
         self._table.recounted.add(session)
         self._table.shared_rules.update(session, subscription & SUBSCRIPTION_MASK, normal_form)
@@ -200,33 +204,22 @@ class PendingChanges:
         # other change just must not overtake a gated one.
         if session in self._journal.gated:
             replaces = former is not None and (former.normal_form, former.member) != (normal_form, member)
-            if replaces or any(earlier in self._gated for earlier in self._order.get(subscription, ())):
+            if replaces or any(earlier in self._gated for earlier in self._by_subscription.get(subscription, ())):
                 pending.journal_batch = self._journal.gated[session]
                 self._gated[change.change] = size
                 self._gated_bytes += size
-        self._order.setdefault(subscription, deque()).append(change.change)
+        self._by_subscription.setdefault(subscription, deque()).append(change.change)
         self._bytes += size
         if owner is not None and owner.durable is not None:
             owner.subscriptions.unanswered += 1
         return change
 
     def renew(self, session: Session, number: int, normal_form: bytes) -> int:
-        """Update a subscription's filter at the matchers, unless it is unchanged.
-
-        Return the number of the change that carries this filter.
-        """
+        """Update a subscription's filter at the matchers if it differs. Return the number of its latest change."""
         change = session.subscriptions.held[number]
         if normal_form != change.normal_form:
             session.queue.save_normal_form(number, normal_form)  # first, because it closes the output gate
-            change = self.create(
-                session.key & SESSION_MASK,
-                request=None,
-                closed=None,
-                subscription=change.subscription,
-                normal_form=normal_form,
-            )
-            session.subscriptions.held[number] = change
-            self.send(session.access_point, [change])
+            return self._replace(session, number, normal_form)
         return change.change
 
     def answered(self, numbers: list[int]) -> list[PendingChange]:
@@ -242,14 +235,14 @@ class PendingChanges:
             change = self.in_flight.get(number)
             if change is None:
                 continue  # duplicate confirmation of a change that a recovery resent
-            self._early.add(number)
-            order = self._order[change.message.subscription]
-            while order and order[0] in self._early:
-                self._early.discard(order[0])
+            self._confirmed_early.add(number)
+            order = self._by_subscription[change.message.subscription]
+            while order and order[0] in self._confirmed_early:
+                self._confirmed_early.discard(order[0])
                 answered.append(self.in_flight.pop(order.popleft()))
                 self._bytes -= answered[-1].size
             if not order:
-                del self._order[change.message.subscription]
+                del self._by_subscription[change.message.subscription]
         return answered
 
     def update_groups(self, session: Session) -> None:
@@ -263,13 +256,12 @@ class PendingChanges:
         held = session.subscriptions.held[number]
         if held.member == group_member(session, number):
             return 0
-        change = self.create(
-            session.key & SESSION_MASK,
-            request=None,
-            closed=None,
-            subscription=held.subscription,
-            normal_form=held.normal_form,
-        )
+        return self._replace(session, number, held.normal_form)
+
+    def _replace(self, session: Session, number: int, form: bytes | None) -> int:
+        """Send a new version of an open subscription without a client's request, and return the change's number."""
+        owner, subscription = session.key & SESSION_MASK, session.subscriptions.held[number].subscription
+        change = self.create(owner, request=None, closed=None, subscription=subscription, normal_form=form)
         session.subscriptions.held[number] = change
         self.send(session.access_point, [change])
         return change.change
@@ -278,20 +270,20 @@ class PendingChanges:
         """Queue all subscriptions of an ended session for removal from the matchers."""
         self._table.recounted.add(session.key & SESSION_MASK)
         if held := session.subscriptions.held:
-            self._left.append((session.key, deque(held[number] for number in sorted(held))))
-            self.remove_left()
+            self._ended_sessions.append((session.key, deque(held[number] for number in sorted(held))))
+            self.send_removals()
 
-    def remove_left(self) -> None:
+    def send_removals(self) -> None:
         """Send the next removals for ended sessions, within the limit on unconfirmed removals."""
-        if self._membership.recovering or not self._left:
+        if self._membership.recovering or not self._ended_sessions:
             return
         assert self._membership.view is not None, "a session before a view"
         size = sum(self._removals.values())
-        while self._left and len(self._removals) < REMOVALS_IN_FLIGHT and size < REMOVAL_BYTES_IN_FLIGHT:
-            key, subscriptions = self._left[0]
+        while self._ended_sessions and len(self._removals) < REMOVALS_IN_FLIGHT and size < REMOVAL_BYTES_IN_FLIGHT:
+            key, subscriptions = self._ended_sessions[0]
             held = subscriptions.popleft()
             if not subscriptions:
-                self._left.popleft()  # pop now, so that `settled` is true when the last removal is confirmed
+                self._ended_sessions.popleft()  # pop now, so that `settled` is true when the last removal is confirmed
             change = self.create(
                 key & SESSION_MASK, request=None, closed=None, subscription=held.subscription, normal_form=None
             )
@@ -326,7 +318,6 @@ class PendingChanges:
     # Recovery -----------------------------------------------------------------------------------------------------
 
     def abandon_replay(self) -> None:
-        """Abandon the previous recovery's retransmission, because a new recovery is starting."""
         self.replay = None
 
     def rebuild(self, view: View, matchers: set[int], *, everything: bool) -> None:
@@ -347,7 +338,7 @@ class PendingChanges:
         """Yield (access point, change) for each change that the recovery must resend."""
         for change in changes:
             number = change.message.change
-            if number in self.in_flight and number not in self._early and not self._superseded(change):
+            if number in self.in_flight and number not in self._confirmed_early and not self._superseded(change):
                 key = client_key(self._membership.slot, change.session)
                 yield Peer(ACCESS_POINT, access_point_of(view, key)), change.message
         if not matchers and not everything:
@@ -363,7 +354,7 @@ class PendingChanges:
         number = change.message.subscription & SUBSCRIPTION_MASK
         held = None if session is None else session.subscriptions.held.get(number)
         if change.message.normal_form is None:
-            return held is not None
+            return held is not None  # a removal is superseded if the subscription was opened again
         return held is not change.message
 
     def send_again(self) -> None:
@@ -372,7 +363,7 @@ class PendingChanges:
             return
         for access_point, changes in self.replay.step().items():
             self._out.append(Send(access_point, ChangeSubscriptions(changes)))
-        if self.replay.more:
+        if self.replay.can_send:
             self._out.append(Again())
         self.report_if_rebuilt()
 
@@ -392,4 +383,4 @@ class PendingChanges:
         unsent, self._unsent = self._unsent, []
         for access_point, changes in unsent:
             self.send(access_point, changes)
-        self.remove_left()
+        self.send_removals()

@@ -30,10 +30,7 @@ from cluster.wire.frames import Define
 
 CHEAP_CHARACTERS: Final = 400
 CHEAP_CONJUNCTIONS: Final = 32
-"""The size limits up to which a filter is parsed inline, which takes 1 to 6 ms.
-
-They count the filter's characters, and its `or` branches once expanded.
-"""
+"""The most characters and expanded `or` branches of a filter that is parsed inline, which takes 1 to 6 ms."""
 
 
 class FilterParsing:

@@ -48,14 +48,14 @@ class FilterWork:
 
         A user can have several, because the user's login tokens may name roles with different limits.
         """
-        self._others = Bucket(COSTLY_BURST_US, 1000 * COSTLY_BURST_US / COSTLY_US_PER_S, 0)  # for anonymous clients
+        self._anonymous = Bucket(COSTLY_BURST_US, 1000 * COSTLY_BURST_US / COSTLY_US_PER_S, 0)
         self._waiting: set[int] = set()
         """The connections whose next frame is throttled."""
 
     def _bucket(self, connection: Connection) -> Bucket | None:
         user, limit = connection.permission.user, connection.permission.limits.filter_ms_per_s
         if not user:
-            return self._others
+            return self._anonymous
         if limit is None:
             return None
         bucket = self._users.get((user, limit))
@@ -73,7 +73,7 @@ class FilterWork:
         waits = (
             bucket is not None
             and bucket.refill(self._clock.now_ms) < 0
-            and (bucket is not self._others or filter is None or len(filter) > LONG)
+            and (bucket is not self._anonymous or filter is None or len(filter) > LONG)
         )
         if waits:
             self._waiting.add(connection.number)
@@ -92,7 +92,7 @@ class FilterWork:
     def spend(self, connection: Connection, cost_us: int) -> None:
         """Charge a subscription request's CPU time to its user, even if the request was rejected."""
         bucket = self._bucket(connection)
-        if bucket is self._others:
+        if bucket is self._anonymous:
             cost_us -= COSTLY_US
         if bucket is not None and cost_us > 0:
             bucket.spend(cost_us, self._clock.now_ms)
@@ -102,8 +102,7 @@ class FilterWork:
         self._waiting &= self._table.connections.keys()
         self._counters["throttled_filters_us"] += 1000 * elapsed_ms * len(self._waiting)
 
-    def tidy(self) -> None:
-        """Drop the token buckets of idle users. Called periodically."""
+    def drop_idle_buckets(self) -> None:
         for key in [key for key, bucket in self._users.items() if self._is_full(bucket)]:
             del self._users[key]
 

@@ -84,10 +84,7 @@ class ReceivePermissions:
         self._waiting: deque[Session] = deque()
         """Sessions that still have subscriptions to update."""
         self._in_flight: dict[int, tuple[Session, Guard | None]] = {}
-        """The filter updates that the matchers have not confirmed, by change number.
-
-        Each entry has the session, and the guard that enforces its permission meanwhile.
-        """
+        """For each unconfirmed update, by change number: its session, and the guard that filters meanwhile."""
         self._is_reported = True
         """Whether the coordinator has been notified that the current users file is in effect here."""
         self.renewed_shared = False
@@ -113,11 +110,11 @@ class ReceivePermissions:
 
     # Applying a permission ----------------------------------------------------------------------------------------
 
-    def hold(self, session: Session, permission: Permission) -> None:
+    def apply(self, session: Session, permission: Permission) -> None:
         """Apply a permission to a session, and schedule the update of its subscriptions if necessary."""
         subscriptions = session.subscriptions
         session.permission = permission
-        self._charge(session, permission.user)
+        self._charge_filters_to(session, permission.user)
         if subscriptions.held.account is not None:
             subscriptions.held.account.limits = permission.limits
         if permission.user:
@@ -138,14 +135,14 @@ class ReceivePermissions:
         self._rule_runner.check_permission(session)
         subscriptions.outdated = set(subscriptions.held) or NO_SET
         for change in subscriptions.closing.values():
-            self._await(session, change)
+            self._guard_until_confirmed(session, change)
         self._schedule(session)
 
     def _schedule(self, session: Session) -> None:
         # The updates of durable sessions wait for the disk, so they must not be ahead of the others.
         (self._waiting.appendleft if session.durable is None else self._waiting.append)(session)
 
-    def _charge(self, session: Session, user: str) -> None:
+    def _charge_filters_to(self, session: Session, user: str) -> None:
         session.subscriptions.held.charge_to(self.filter_quotas.account(user) if user else None)
 
     def install(self, changed: set[str]) -> None:
@@ -153,7 +150,7 @@ class ReceivePermissions:
         self._is_reported = False
         for session in list(self._table.sessions.values()) if changed else ():
             if session.connection is not None:
-                self.hold(session, self._table.connections[session.connection].permission)
+                self.apply(session, self._table.connections[session.connection].permission)
             elif owner_of(session.client_id) in changed:
                 self.apply_to_offline(session)
         self._report_if_applied()
@@ -166,11 +163,11 @@ class ReceivePermissions:
         """
         permission = self._gate.owner_permission(session.client_id, session.guest)
         if permission is None or (session.durable is not None and session.durable.has_lost_owner(self._gate)):
-            self._charge(session, owner_of(session.client_id))
+            self._charge_filters_to(session, owner_of(session.client_id))
             return
         if permission is EVERYTHING_ALLOWED and session.durable is not None and not session.durable.is_owned:
             session.subscriptions.permission = permission  # its filters were also normalised without authentication
-        self.hold(session, permission)
+        self.apply(session, permission)
 
     def apply_to_restored(self) -> None:
         """Apply permissions to all sessions recovered from disk, once the users are known."""
@@ -187,6 +184,7 @@ class ReceivePermissions:
         count = size = 0
         while self._waiting and not self._changes.full:
             session = self._waiting[0]
+            # Changes that wait for the disk must not use up the limit for sessions that need no disk.
             if len(self._in_flight) >= RENEWALS_IN_FLIGHT + (self._changes.gated if session.durable is None else 0):
                 break
             if count >= RENEWED_AT_ONCE or size >= RENEWED_BYTES:
@@ -206,15 +204,15 @@ class ReceivePermissions:
         held = session.subscriptions.held.get(number)
         if held is None or held.normal_form is None:
             # The subscription was closed, but its old normal form still matches until the removal is confirmed.
-            self._await(session, session.subscriptions.closing.get(number, 0))
+            self._guard_until_confirmed(session, session.subscriptions.closing.get(number, 0))
             return 0
         spelling = session.spelling(number)
-        with_names = session.context_filter(number)
-        if with_names is None:
+        context_filter = session.context_filter(number)
+        if context_filter is None:
             form = self._renewed_form(session, spelling, held.normal_form)
         else:
-            form = with_names.filed_form(session.permission, self.limits)
-        self._await(session, self._changes.renew(session, number, form))
+            form = context_filter.filed_form(session.permission, self.limits)
+        self._guard_until_confirmed(session, self._changes.renew(session, number, form))
         if held.member is not None:
             self._renew_group(session, number)
         return len(spelling) + len(form)
@@ -223,7 +221,7 @@ class ReceivePermissions:
         """Move a shared subscription to the group of its user's current role, if necessary."""
         follow_role(session, number)
         if change := self._changes.update_member(session, number):
-            self._await(session, change)
+            self._guard_until_confirmed(session, change)
 
     def _renewed_form(self, session: Session, spelling: str, former: bytes) -> bytes:
         """Return a subscription's normal form under the current permission.
@@ -244,13 +242,14 @@ class ReceivePermissions:
             form = encode_normal(parsed.normal_form)
             return permitted_form(parsed, session.permission, self.limits)
         except FilterError as error:
-            if form is not former and error.limit is None:  # the filter is valid, but the permission excludes it
+            is_filter_valid = form is not former  # so the error comes from `permitted_form`
+            if is_filter_valid and error.limit is None:  # the permission excludes all that the filter matches
                 return encode_normal(NOTHING)
         if session.guard is not None:
             session.guard.stays = True
         return form
 
-    def _await(self, session: Session, change: int) -> None:
+    def _guard_until_confirmed(self, session: Session, change: int) -> None:
         """Keep checking the session's notifications against its permission until the matchers confirm this change."""
         if change in self._changes.in_flight and self._in_flight.get(change) != (session, session.guard):
             self._in_flight[change] = session, session.guard
@@ -276,8 +275,8 @@ class ReceivePermissions:
         if session.subscriptions.outdated:
             return
         if guard is session.guard and guard is not None and not guard.unanswered and not guard.stays:
-            guard.until_us = min(guard.until_us, self._clock.time_us + CLOCKS_US)
-        self._durable_sessions.greet(session)
+            guard.until_us = min(guard.until_us, self._clock.time_us + CLOCKS_US)  # allows for clock skew
+        self._durable_sessions.greet(session)  # its Welcome may have waited for these updates
 
     def _report_if_applied(self) -> None:
         """Notify the coordinator once, when the current users file is in effect for every session here."""

@@ -48,6 +48,8 @@ from cluster.wire.results import CLIENT_EVENTS, NAME_ATTRIBUTE
 DURABLE_POLICIES = ("block", "drop_oldest")
 CHANGE_US = 20
 """Estimated base CPU time of a subscription change, in microseconds. The filter's size adds to it."""
+CHARACTERS_PER_US, FORM_BYTES_PER_US, COUNTED_PER_US = 2, 10, 16
+"""Estimated speeds of parsing a filter, of processing its normal form, and of counting a session's subscriptions."""
 CONDITION_US = 3
 """Estimated CPU time to check whether a role may receive one condition's results, in microseconds."""
 
@@ -58,7 +60,7 @@ class _AcceptedSubscription(NamedTuple):
     filter: str
     rule: ParsedRule | None
     normal_form: bytes
-    with_names: ContextFilter | None  # set if the filter has `$name` variables
+    contextual: ContextFilter | None  # set if the filter has `$name` variables
     policy: Policy
     stored_policy: str
     hint: str
@@ -88,7 +90,7 @@ class SubscriptionIntake:
         replays: Replays,
     ) -> None:
         self._replays = replays
-        replays.is_matched, replays.withdraw = self._is_matched, self._withdraw
+        replays.is_matched, replays.withdraw = self._is_at_matchers, self._withdraw
         self._limits = config.client_limits
         self._table = table
         self._out = out
@@ -96,7 +98,7 @@ class SubscriptionIntake:
         self._client_names = client_names
         self._drop_reports = drop_reports
         self._public_conditions = public_conditions
-        self._answered = answered  # receives the arrival time of each request that the matchers have confirmed
+        self._request_times_us = answered  # receives the arrival time of each confirmed request
         self._filter_parsing = filter_parsing
         self._has_client_events = config.log.client_events
         self._log = RefusalLog(clock, out)
@@ -122,9 +124,9 @@ class SubscriptionIntake:
         """Validate a Subscribe, and open or update the subscription. Return the estimated CPU time in microseconds."""
         if not 0 <= frame.number < 1 << SUBSCRIPTION_BITS:
             raise Refusal("malformed", f"subscription number {frame.number}, allowed is below {1 << SUBSCRIPTION_BITS}")
-        cost = CHANGE_US + len(frame.filter) // 2
+        cost = CHANGE_US + len(frame.filter) // CHARACTERS_PER_US
         if self._counts_by_parity(session, frame.number):
-            cost += len(session.subscriptions.held) // 16
+            cost += len(session.subscriptions.held) // COUNTED_PER_US
         job = self._filter_parsing.subscription(session, frame.filter)
         self._filter_parsing.forget(session.connection)
         merges_before = Work.merges
@@ -151,7 +153,7 @@ class SubscriptionIntake:
             self._changes.in_flight[session.subscriptions.held[frame.number].change].warning = warning
         elif NAME_ATTRIBUTE in accepted.filter and not session.permission.unrestricted_receive:
             cost += self._warn_of_withheld_results(session, frame.number, accepted.normal_form)
-        return cost + max(len(accepted.normal_form) // 10, MERGE_US * (Work.merges - merges_before))
+        return cost + max(len(accepted.normal_form) // FORM_BYTES_PER_US, MERGE_US * (Work.merges - merges_before))
 
     def _warn_of_withheld_results(self, session: Session, number: int, normal_form: bytes) -> int:
         """Warn if the user's role hides condition results that a new filter selects. Return the CPU time in µs.
@@ -163,7 +165,7 @@ class SubscriptionIntake:
         if warning:
             self._changes.in_flight[session.subscriptions.held[number].change].warning = warning
             self._log.write(f"results withheld: client {session.client_id!r}", "", warning)
-        return len(normal_form) // 10 + CONDITION_US * len(conditions)
+        return len(normal_form) // FORM_BYTES_PER_US + CONDITION_US * len(conditions)
 
     def _refuse(self, session: Session, request: int, error: RefusedError | FilterError) -> None:
         position = error.position if isinstance(error, PolicyError | FilterError) else None
@@ -200,8 +202,8 @@ class SubscriptionIntake:
         check_group(frame.policy)
         queue_policy, stored_policy = split_policy(frame.policy, session.permission.role)
         policy = policy_of(queue_policy, limits)
-        if not frame.wakes and stored_policy == queue_policy:
-            stored_policy += PASSIVE
+        if not frame.wakes and stored_policy == queue_policy:  # the two differ for a shared subscription
+            stored_policy += PASSIVE  # this suffix stores that the subscription wakes no sources
         if not frame.wakes and self._table.is_mqtt(session):
             # This subscription matches nothing. It only records that the client has asked for a source's wanted flag.
             parsed = ParsedSubscription(merges=0, filter=frame.filter, normal_form=encode_normal(NOTHING))
@@ -217,17 +219,17 @@ class SubscriptionIntake:
             raise FilterError("this client is too old for subscriptions with a lifetime")
         rule = parsed.rule if parsed.shared is None else read_subscription(frame.filter, WIDEST_LIMITS)[1]
         hint = "" if rule is None else never_true(rule)
-        with_names = self._contexts.read(session, frame.number, parsed)
-        normal_form = parsed.normal_form if with_names is None else with_names.filed_form(session.permission, limits)
+        contextual = self._contexts.read(session, frame.number, parsed)
+        normal_form = parsed.normal_form if contextual is None else contextual.filed_form(session.permission, limits)
         if session.durable is not None and queue_policy not in DURABLE_POLICIES:
             raise PolicyError(
                 f"policy {frame.policy[:32]!r}, a durable session supports only {', '.join(DURABLE_POLICIES)}"
             )
-        return _AcceptedSubscription(parsed.filter, parsed.rule, normal_form, with_names, policy, stored_policy, hint)
+        return _AcceptedSubscription(parsed.filter, parsed.rule, normal_form, contextual, policy, stored_policy, hint)
 
     def _open(self, session: Session, frame: frames.Subscribe, accepted: _AcceptedSubscription) -> None:
         """Open or update the subscription, and send it to the matchers."""
-        filter, rule, normal_form, with_names, policy, stored_policy, _ = accepted
+        filter, rule, normal_form, contextual, policy, stored_policy, _ = accepted
         subscriptions = session.subscriptions
         wants_retained = asks_for_retained = frame.initial == INITIAL_VALID and frame.number not in subscriptions.held
         text = self._rule_runner.start_lifetime(session, frame.number, frame.filter)
@@ -250,9 +252,9 @@ class SubscriptionIntake:
             initial = Initial(frame.number, normal_form)
             subscriptions.serving[frame.number] = subscriptions.initials[frame.number] = initial
         self._send_change(session, frame.request, frame.number, normal_form)
-        if with_names is not None:
+        if contextual is not None:
             # Pass `asks_for_retained`, which stays true even if migrated rule state supplied the retained messages.
-            self._contexts.open(session, frame.number, with_names, wants_retained=asks_for_retained, again=frame.again)
+            self._contexts.open(session, frame.number, contextual, wants_retained=asks_for_retained, again=frame.again)
 
     def unsubscribe(self, session: Session, frame: frames.Unsubscribe) -> None:
         """Close a subscription, and remove it from the matchers. If it is not open, reply immediately."""
@@ -274,7 +276,7 @@ class SubscriptionIntake:
         self._send_change(session, frame.request, frame.number, None)
         del subscriptions.held[frame.number]  # last, because `PendingChanges.create` reads the filter's size from it
 
-    def _is_matched(self, session: Session, number: int) -> bool:
+    def _is_at_matchers(self, session: Session, number: int) -> bool:
         """Return whether the matchers have an open subscription's current filter."""
         is_pending = session.subscriptions.held[number].change in self._changes.in_flight
         return not is_pending and not self._durable_sessions.awaits(session)
@@ -322,25 +324,19 @@ class SubscriptionIntake:
                 self._durable_sessions.greet(session)
             if session is None or change.request is None:
                 continue
-            self._answered.append(change.asked_us)
+            self._request_times_us.append(change.asked_us)
             closed = change.closed
             subscriptions = session.subscriptions
             if closed is not None and subscriptions.closing.get(closed) == change.message.change:
                 del subscriptions.closing[closed]
-            if closed is not None and closed not in subscriptions.held:
-                subscriptions.set_live(closed, False)
-                self._replays.discard(session, closed)
-                self._rule_runner.close(session, closed)
-                self._contexts.close(session, closed)
-                # Only now: until the matchers confirm, retained messages could still arrive as live duplicates.
-                subscriptions.initials.pop(closed, None)
-                subscriptions.closed_any = subscriptions.closed_now = True
+            if closed is not None and closed not in subscriptions.held:  # unless it was opened again meanwhile
+                self._finish_closing(session, closed)
                 self._table.touched[change.session] = session
             done = change.refusal or frames.Done(change.request, change.warning)
             number = change.message.subscription & SUBSCRIPTION_MASK
             is_current = closed is None and change.connection in (None, session.connection)
             if is_current and isinstance(done, frames.Done) and self._replays.holds(session, number, done):
-                continue
+                continue  # the replay of stored publications sends the reply later
             if session.durable is None:
                 self._drop_reports.send(session)  # report earlier drops under the previous policy
             if change.connection in (None, session.connection):
@@ -350,6 +346,16 @@ class SubscriptionIntake:
                 self._retained.searches.ask(change.session, initial)
         self._changes.report_if_rebuilt()
         self._client_departure.schedule_check()
+
+    def _finish_closing(self, session: Session, number: int) -> None:
+        subscriptions = session.subscriptions
+        subscriptions.set_live(number, False)
+        self._replays.discard(session, number)
+        self._rule_runner.close(session, number)
+        self._contexts.close(session, number)
+        # Only now: until the matchers confirm, retained messages could still arrive as live duplicates.
+        subscriptions.initials.pop(number, None)
+        subscriptions.closed_any = subscriptions.closed_now = True
 
     def ask_for_retained(self) -> None:
         """Resume the deliveries of retained messages that a recovery has interrupted."""

@@ -115,7 +115,7 @@ class Moves:
             kinds = {
                 "forwarded devices": any(one.client.connection.is_mqtt for one in machine._forwarded.homes.values()),
                 "held wills": parts.held_wills.held,
-                "departures": parts.client_moves.is_busy or parts.client_departure._has_waiting(),
+                "departures": parts.client_moves.is_busy or parts.client_departure._needs_barrier(),
                 "arrivals": machine._mqtt.arrivals or machine._arrivals.stand_ins,
                 "suspended devices": any(one._protocol._suspension for one in machine._mqtt.clients.values()),
                 "closed sockets": (parts.connections.sockets | machine._mqtt.clients).keys() - self.network.sockets,

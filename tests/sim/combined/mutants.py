@@ -107,7 +107,7 @@ MUTANTS = {
         ".durable.durable_sessions.DurableSessions.restore", lambda old, self, found: old(self, found._replace(took=[]))
     ),
     "taken-by-both-homes": around(".durable.moving.take_over", lambda old, *given, **_: old(*given[:-1], [])),
-    "marks-end-early": returns(".durable.marks.SessionMarks.over", value=True),
+    "marks-end-early": returns(".durable.marks.SessionMarks.tick_expiry", value=True),
     "arrival-counts-as-seen": after("client.core.positions.Positions.arrived", lambda self, at: self.hand(at)),
     "stale-acknowledgement": around(".publishing.publication_intake.PublicationIntake.end", _stale_acknowledgement),
     # MQTT
@@ -156,7 +156,7 @@ MUTANTS = {
     "narrows-early": around(".subscribing.changes.PendingChanges.update_member", _without_gate),
     # Sources
     "missing-answer-is-no": before(
-        f"{SOURCES}._update",
+        f"{SOURCES}._merge_answers",
         lambda self, one: not one.is_known and b"" in one.answers.values() and self._send(one, b""),
     ),
     "narrower-before-wider": before(

@@ -157,7 +157,7 @@ class Run:
                 one for one in ("durable_queued", "durable_bytes", "held_runs", "durable_arriving") if gauges[one]
             ]:
                 return f"{peer} still has {left}"
-            if parts.client_departure.moving is not None or parts.session_sender.pending:
+            if parts.client_departure.is_closed or parts.session_sender.pending:
                 return f"{peer} is still leaving"
             for session in parts.resident_sessions:
                 session.check()

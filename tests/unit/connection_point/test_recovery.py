@@ -329,7 +329,7 @@ def test_a_rebuild_goes_in_steps_and_waits_for_answers(monkeypatch: pytest.Monke
     sent = [one for _, changes in changes_of(edge) for one in changes]
     assert len(sent) == 2
     assert edge.machine.parts.changes.replay is not None
-    assert edge.machine.parts.changes.replay.more, "one more has room"
+    assert edge.machine.parts.changes.replay.can_send, "one more has room"
     edge.drain()
     sent += [one for _, changes in changes_of(edge) for one in changes]
     edge.drain()

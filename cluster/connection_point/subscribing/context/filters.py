@@ -47,9 +47,9 @@ class SharedPredicate:
     names: tuple[str, ...]  # the variables that it uses
     exact: Tree
     """The predicate with the current values."""
-    filed: Tree
+    padded: Tree
     """The predicate that the matchers index, widened (padded) so that small changes of value need no update."""
-    users: set[int] = field(default_factory=set)
+    subscriptions: set[int] = field(default_factory=set)
     """The numbers of the subscriptions that contain the predicate."""
 
 
@@ -89,20 +89,17 @@ class Filing:
 
 @dataclass(slots=True, eq=False)
 class ContextFilter:
-    template: Tree
+    template: Tree  # the filter as written, with its variables
     predicates: list[SharedPredicate]
     """The template's predicates that use variables, left to right."""
     filings: list[Filing] = field(default_factory=list)
     """The versions of the filter that the matchers index: one, or old and new while its variables change."""
     served: Tree | None = None
-    """The version of the filter for which retained messages have already been delivered.
-
-    It has the earlier `$name` values substituted. None if unknown.
-    """
+    """The filter with the earlier `$name` values, whose retained messages were delivered. None if unknown."""
 
     def filing(self, changed: Mapping[SharedPredicate, Tree]) -> Filing:
         """Build the filter that the matchers should index, using the new predicates in `changed`."""
-        return Filing(filled(self.template, (changed.get(one, one.filed) for one in self.predicates)))
+        return Filing(filled(self.template, (changed.get(one, one.padded) for one in self.predicates)))
 
     def filed_form(self, permission: Permission, limits: FilterLimits) -> bytes:
         """Return the encoded normal form for the matchers: the union of all current versions of the filter."""
@@ -116,10 +113,7 @@ class ProposedFilter:
 
     filter: ContextFilter
     any_context: Filing | None = None
-    """A version of the filter that covers all possible values of its `$name` variables.
-
-    It shows whether a filter that matches nothing now could ever match.
-    """
+    """The filter for all possible `$name` values. It shows whether one that matches nothing now could ever match."""
 
     def jobs(self, permission: Permission, limits: FilterLimits) -> Iterator[FilterJob[NormalisedTree]]:
         """Yield the jobs that validate the filter. The last job's result is the verdict.
@@ -163,17 +157,10 @@ class ContextFilters:
         """A cache of the filters with the current values substituted, by subscription."""
         self._proposed: ProposedFilter | None = None
         """The prepared filter of the client's next Subscribe frame; dropped when variables or predicates change."""
-        self._refiled: set[int] = set()
-        """The subscriptions to match locally, because the matchers may have missed their publications.
-
-        This applies to the publications accepted up to `_refiled_us`.
-        """
-        self._refiled_us = 0
-        self._had: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
-        """The recently delivered publications, oldest first, so that none is sent again as a retained message.
-
-        Only the subscriptions that want retained messages are tracked.
-        """
+        self._matched_locally: set[int] = set()  # see `match_locally`
+        self._locally_until_us = 0
+        self._delivered: OrderedDict[tuple[int, str, int, int], None] = OrderedDict()
+        """Recent deliveries, as (subscription, publisher, instance, sequence), not to repeat as retained messages."""
 
     @classmethod
     def restored(cls, context: Context, wants_retained: set[int], texts: Mapping[int, str]) -> ContextFilters | None:
@@ -216,8 +203,8 @@ class ContextFilters:
             shared = self.predicates.get(key) or created.get(key)
             if shared is None:
                 exact = predicate.bound(self._context)
-                filed = with_slack(exact, widens=predicate.widens) if slack else exact
-                shared = created[key] = SharedPredicate(predicate, names_of(predicate.predicate), exact, filed)
+                padded = with_slack(exact, widens=predicate.widens) if slack else exact
+                shared = created[key] = SharedPredicate(predicate, names_of(predicate.predicate), exact, padded)
             filter.predicates.append(shared)
         filter.filings.append(filter.filing({}))
         return filter
@@ -226,9 +213,9 @@ class ContextFilters:
         self.remove(number)
         self.by_number[number] = filter
         for one in filter.predicates:
-            if not one.users:
+            if not one.subscriptions:
                 self.predicates[repr(one.open)] = one
-            one.users.add(number)
+            one.subscriptions.add(number)
 
     def remove(self, number: int) -> None:
         """Remove a subscription's filter, if present, and the shared predicates that only it used."""
@@ -237,10 +224,10 @@ class ContextFilters:
             return
         self._proposed = None
         self._exact.pop(number, None)
-        self._refiled.discard(number)
+        self._matched_locally.discard(number)
         for one in set(filter.predicates):
-            one.users.remove(number)
-            if not one.users:
+            one.subscriptions.remove(number)
+            if not one.subscriptions:
                 del self.predicates[repr(one.open)]
 
     def exact(self, number: int) -> Tree:
@@ -251,24 +238,23 @@ class ContextFilters:
             found = self._exact[number] = filled(filter.template, (one.exact for one in filter.predicates))
         return found
 
-    def switch(self, exact: Mapping[SharedPredicate, Tree], filed: Mapping[SharedPredicate, Tree], now_us: int) -> None:
-        """Switch the predicates to the client's new `$name` values.
-
-        `exact` has the new predicates, and `filed` has their widened versions for the matchers.
-        """
+    def switch(
+        self, exact: Mapping[SharedPredicate, Tree], padded: Mapping[SharedPredicate, Tree], now_us: int
+    ) -> None:
+        """Replace the exact and the padded predicates with those for the client's new `$name` values."""
         for one, tree in exact.items():
-            one.exact, one.filed = tree, filed.get(one, one.filed)
+            one.exact, one.padded = tree, padded.get(one, one.padded)
         self._exact = {}
         self._proposed = None
         self.changed_us = now_us
 
-    def distrust(self, numbers: Iterable[int], until_us: int) -> None:
+    def match_locally(self, numbers: Iterable[int], until_us: int) -> None:
         """Match these subscriptions locally for a while, because the matchers may miss their publications.
 
         This applies to the publications accepted up to `until_us` that arrive for any filter with variables.
         """
-        self._refiled.update(numbers)
-        self._refiled_us = max(self._refiled_us, until_us)
+        self._matched_locally.update(numbers)
+        self._locally_until_us = max(self._locally_until_us, until_us)
 
     # Publications ----------------------------------------------------------------------------------------------------
 
@@ -287,12 +273,12 @@ class ContextFilters:
             columns.unpack(UINT32, chunk.matches),
             strict=True,
         ):
-            run = chunk.runs[run_index]  # (publisher, instance, acceptance time)
-            hits = self._matching(numbers[first : first + count], run[2], payload)
+            publisher, instance, accepted_us = run = chunk.runs[run_index]
+            hits = self._matching(numbers[first : first + count], accepted_us, payload)
             first += count
             if hits:
                 for number in self.wants_retained.intersection(hits):
-                    self._remember((number, run[0], run[1], sequence))
+                    self._remember((number, publisher, instance, sequence))
                 run_indexes.append(runs.setdefault(run, len(runs)))
                 sequences.append(sequence)
                 payloads.append(payload)
@@ -311,16 +297,16 @@ class ContextFilters:
     def _matching(self, hits: list[int], taken_us: int, payload: bytes) -> list[int]:
         if self.by_number.keys().isdisjoint(hits):
             return hits
-        if taken_us <= self._refiled_us:
-            hits = sorted(self._refiled.union(hits))
+        if taken_us <= self._locally_until_us:
+            hits = sorted(self._matched_locally.union(hits))
         attributes = _decode_attributes(payload)
         return [one for one in hits if one not in self.by_number or evaluate(self.exact(one), attributes)]
 
     def takes_retained(self, number: int, one: RetainedPublication) -> bool:
-        """Return whether a retained message matches the current values and has not been delivered before."""
+        """Return whether a retained message is new and matches the current values. If so, record it as delivered."""
         key = number, one.publisher, one.instance, one.sequence
-        if key in self._had:
-            self._had.move_to_end(key)
+        if key in self._delivered:
+            self._delivered.move_to_end(key)
             return False
         attributes, served = _decode_attributes(one.payload), self.by_number[number].served
         if not evaluate(self.exact(number), attributes) or (served is not None and evaluate(served, attributes)):
@@ -328,11 +314,10 @@ class ContextFilters:
         self._remember(key)
         return True
 
-    def forget_had(self, numbers: set[int]) -> None:
-        """Clear the record of what was delivered to these subscriptions."""
-        self._had = OrderedDict.fromkeys(key for key in self._had if key[0] not in numbers)
+    def forget_delivered(self, numbers: set[int]) -> None:
+        self._delivered = OrderedDict.fromkeys(key for key in self._delivered if key[0] not in numbers)
 
     def _remember(self, key: tuple[int, str, int, int]) -> None:
-        self._had[key] = None
-        if len(self._had) > REMEMBERED:
-            self._had.popitem(last=False)
+        self._delivered[key] = None
+        if len(self._delivered) > REMEMBERED:
+            self._delivered.popitem(last=False)

@@ -1,7 +1,8 @@
 """Switches all of a client's subscriptions atomically to new values of their `$name` variables (its context).
 
 Guarantee: all of a client's filters evaluate a publication with the same context, one that was current while the
-publication was in flight. Values within the indexed padding take effect immediately. Other changes take three steps:
+publication was in flight. The matchers index each filter with *padding*, such as a larger radius, and a *filing* is one
+such padded version. Values within the padding take effect immediately. Other changes take three steps:
 
     1. widen    the matchers index "old or new" for each affected subscription
     2. switch   once they have confirmed, the new values take effect here, and the client receives Done
@@ -51,17 +52,14 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.wire.frames import Done, Refused, SetContext
 
 WAIT = 0  # yielded instead of a cost, to end the client's turn
+OLD, NEW = 0, 1  # the positions in `ContextFilter.filings` while the matchers index both versions of a filter
 REQUEST_US, BIND_US, FILE_US = 20, 10, 20
-"""Estimated CPU times, in microseconds, of the steps that apply new `$name` values.
-
-The steps are: accept a request, substitute the values into one predicate, and build or send one filter for the
-matchers.
-"""
+"""Estimated CPU times in µs to accept a request, to put values into a predicate, and to build or send a filter."""
 TURN_US, ROUND_US = 500, 3000
 """CPU budgets in µs for applying new `$name` values: per client, and for all clients, in one scheduling round."""
 MAX_WAITING = 256
 """Maximum number of queued requests per client to set `$name` values (SetContext frames)."""
-CLOCKS_US = 1_000_000
+CLOCK_SKEW_US = 1_000_000
 """The tolerated clock skew between connection points."""
 
 
@@ -82,7 +80,7 @@ class ContextChange:
 
     context: dict[str, Scalar]  # the new values
     exact: dict[SharedPredicate, Tree] = field(default_factory=dict)  # the affected predicates, with those values
-    filed: dict[SharedPredicate, Tree] = field(default_factory=dict)  # new padded forms, where the old ones do not fit
+    padded: dict[SharedPredicate, Tree] = field(default_factory=dict)  # new padded forms, where the old ones do not fit
     filings: dict[int, Filing] = field(default_factory=dict)  # the filters to reindex, by subscription number
 
 
@@ -223,21 +221,21 @@ class ContextSwitching:
     def _serve(self, requests: ContextRequests) -> Iterator[int]:
         session, waiting = requests.session, requests.waiting
         filters = _filters_of(session)
-        singly = 0  # requests left to retry one by one after a merged change was rejected
+        single_retries = 0  # requests left to retry one by one after a merged change was rejected
         while waiting:
             while not filters.wants_retained.isdisjoint(session.subscriptions.serving):
-                yield WAIT
+                yield WAIT  # retained messages for the current values are still being delivered
             connection = session.connection
-            taken = [waiting.popleft() for _ in range(1 if singly else len(waiting))]
-            singly = max(0, singly - 1)
-            frames = [frame for asker, frame in taken if asker == connection]
+            taken = [waiting.popleft() for _ in range(1 if single_retries else len(waiting))]
+            single_retries = max(0, single_retries - 1)
+            frames = [frame for asker, frame in taken if asker == connection]  # skips earlier connections
             requests.is_locked = True
             try:
                 change = yield from self._plan(session, filters, frames)
             except FilterError as error:
                 if len(taken) > 1:
                     waiting.extendleft(reversed(taken))
-                    singly = len(taken)
+                    single_retries = len(taken)
                 elif connection == session.connection:
                     self._out.write(session, Refused(frames[0].request, error.code, error.reason, None, error.limit))
                 requests.is_locked = False
@@ -252,7 +250,7 @@ class ContextSwitching:
             requests.is_locked = False
             yield REQUEST_US
             if change.filings:
-                yield from self._narrow(session, filters, change, keep=1 if is_wanted else 0)
+                yield from self._narrow(session, filters, change, keep=NEW if is_wanted else OLD)
 
     def _plan(
         self, session: Session, filters: ContextFilters, frames: list[SetContext]
@@ -269,16 +267,17 @@ class ContextSwitching:
         number = 0  # the subscription that an error names
         try:
             for one in list(filters.predicates.values()):
-                if names.isdisjoint(one.names) or not one.users:
+                if names.isdisjoint(one.names) or not one.subscriptions:
                     yield 1
                     continue
-                number = next(iter(one.users))
+                number = next(iter(one.subscriptions))
                 exact = change.exact[one] = one.open.bound(new)
-                if not is_within_slack(exact, one.filed, widens=one.open.widens):
-                    change.filed[one] = with_slack(exact, widens=one.open.widens)
+                if not is_within_slack(exact, one.padded, widens=one.open.widens):
+                    change.padded[one] = with_slack(exact, widens=one.open.widens)
                 yield BIND_US
-            for number in sorted({user for one in change.filed for user in one.users if user in held}):
-                filing = change.filings[number] = filters.by_number[number].filing(change.filed)
+            affected = {each for predicate in change.padded for each in predicate.subscriptions if each in held}
+            for number in sorted(affected):
+                filing = change.filings[number] = filters.by_number[number].filing(change.padded)
                 yield from self._normalise(session, number, filing)
         except FilterError as error:
             raise FilterError(f"subscription {number}: {error.reason}", limit=error.limit) from error
@@ -317,22 +316,22 @@ class ContextSwitching:
             while self._changes.full:
                 yield WAIT
             filters.by_number[number].filings.append(filing)
-            yield self._file(session, number, filters.by_number[number])
+            yield self._send_to_matchers(session, number, filters.by_number[number])
             filters.changes.append(session.subscriptions.held[number].change)
         while self._unconfirmed(filters):
             yield WAIT
 
     def _switch(self, session: Session, filters: ContextFilters, change: ContextChange) -> None:
         if filters.unserved and session.durable is None:
-            filters.forget_had(filters.unserved)
+            filters.forget_delivered(filters.unserved)
         wants_retained = filters.unserved | {
-            number for one in change.exact for number in one.users & filters.wants_retained
+            number for one in change.exact for number in one.subscriptions & filters.wants_retained
         }
         for number in sorted(wants_retained & session.subscriptions.held.keys()):
             self._give_retained(session, filters, number)
-        filters.switch(change.exact, change.filed, self._clock.time_us)
+        filters.switch(change.exact, change.padded, self._clock.time_us)
         if change.filings:
-            filters.distrust(change.filings, self._clock.time_us + CLOCKS_US)
+            filters.match_locally(change.filings, self._clock.time_us + CLOCK_SKEW_US)
         session.context.clear()  # update in place, because the session's rules hold a reference to this dict
         session.context.update(change.context)
         self._rule_runner.context_changed(session)
@@ -360,11 +359,7 @@ class ContextSwitching:
         self._retained.searches.ask(session.key & SESSION_MASK, initial)
 
     def _narrow(self, session: Session, filters: ContextFilters, change: ContextChange, keep: int) -> Iterator[int]:
-        """Finish a variable update by removing the unneeded version of each filter from the matchers.
-
-        During the update, the matchers hold an old and a new version. Once the publications in flight are matched, only
-        the old (`keep` = 0) or the new (1) is kept.
-        """
+        """Once the publications in flight are matched, leave the matchers only the OLD or the NEW filters."""
         barrier = self._barrier.next
         while not self._barrier.has_passed(barrier):
             yield WAIT
@@ -374,9 +369,9 @@ class ContextSwitching:
             filter = filters.by_number.get(number)
             if filter is not None and filing in filter.filings and number in session.subscriptions.held:
                 filter.filings = [filter.filings[keep]]
-                yield self._file(session, number, filter)
+                yield self._send_to_matchers(session, number, filter)
 
-    def _file(self, session: Session, number: int, filter: ContextFilter) -> int:
+    def _send_to_matchers(self, session: Session, number: int, filter: ContextFilter) -> int:
         """Send a subscription's filter to the matchers if it has changed. Return the CPU time in microseconds."""
         form = filter.filed_form(session.permission, self._limits)
         self._changes.renew(session, number, form)

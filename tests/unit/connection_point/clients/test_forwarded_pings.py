@@ -133,12 +133,12 @@ def test_pings_go_on_while_nothing_is_relayed_until_the_home_counts_as_lost(clie
 @pytest.mark.parametrize("pong", [encode_frame(Pong()), b"\3\0\0\0\x91\xcc\x06"])
 def test_the_home_gets_only_the_answer_to_its_own_ping(client, pong):
     pings = []
-    while not client.at_home.pongs:
+    while not client.at_home.unanswered_pings:
         pings += client.read(TICK_MS)
     client.send(pong * (len(pings) - 1))
-    assert client.at_home.pongs == 1
+    assert client.at_home.unanswered_pings == 1
     client.send(pong)
-    assert client.at_home.pongs == 0
+    assert client.at_home.unanswered_pings == 0
 
 
 def test_a_client_on_a_slow_link_stays_connected(client):

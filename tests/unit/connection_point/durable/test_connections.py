@@ -73,7 +73,7 @@ def test_each_connection_publishes_from_a_number_of_its_own(acknowledged: int, c
         (told,) = [one for one in bench.heard(client) if isinstance(one, frames.Acknowledged)]
         assert told.upto == first + 2
         assert bench.machine.gauges()["unacknowledged_bytes"] == 0
-        assert len(bench.machine.parts.publication_intake._durable) == 1, "keys of former connections are kept"
+        assert len(bench.machine.parts.publication_intake._registered) == 1, "keys of former connections are kept"
 
 
 # The coordinator is another one ------------------------------------------------------------------------------------

@@ -178,7 +178,7 @@ def test_a_login_asks_again_if_its_session_has_left_since_the_coordinator_answer
     parts.durable_sessions.end(*parts.table.sessions.values())  # as when the receiver has taken it
     live_here(bench, connection)
     assert bench.machine.gauges()["durable_sessions"] == 0
-    assert parts.table.connections[connection].asked is not None
+    assert parts.table.connections[connection].pending_hello is not None
 
 
 def test_a_frozen_session_takes_no_login_and_other_sessions_do() -> None:

@@ -166,7 +166,7 @@ async def test_the_copy_of_an_abandoned_move_is_discarded_when_its_source_has_le
 async def test_the_copy_of_an_abandoned_move_does_not_keep_its_holder_from_leaving():
     async with LocalCluster(connection_points=2) as local, abandoned_copy(local) as tap:
         operation = await local.admin.replace("connection_point", OTHER.slot, wait=False)
-        await until(lambda: machine_of(local, OTHER).parts.client_departure.moving is not None)
+        await until(lambda: machine_of(local, OTHER).parts.client_departure.is_closed)
         tap.lost = -1
         assert (await local.admin.wait(operation["number"]))["state"] == "done"
         assert stored_sessions(local) == 0
@@ -234,14 +234,14 @@ async def test_the_copy_of_a_session_that_ends_while_it_is_being_frozen_is_disca
         async with durable(local, connection_point=1) as client:
             await client.subscribe("n > 0")
         tap, parts = Tap(local), machine_of(local, LEAVER).parts
-        flushed = parts.session_sender.flushed
+        flushed = parts.session_sender.complete_barrier
 
         def expire_before_the_write():
             flushed()
             if any(one.frozen_to is not None for one in parts.resident_sessions):
                 parts.durable_sessions.end(*parts.table.sessions.values())
 
-        parts.session_sender.flushed = expire_before_the_write
+        parts.session_sender.complete_barrier = expire_before_the_write
         await local.admin.scale(connection_points=1)
         assert [type(one) for one in tap.seen if isinstance(one, TransferSession | CancelMove)] == [CancelMove]
 
@@ -253,7 +253,7 @@ async def test_a_session_is_no_longer_held_once_its_only_receiver_refuses_it():
             await client.subscribe("n > 0")
         sender = machine_of(local, LEAVER).parts.session_sender
         sender.begin([""])
-        ((client_id, hand),) = sender._hands.items()
+        ((client_id, hand),) = sender._batch.items()
         sender.received(OTHER.slot, AboutHandover(hand.handover, client_id, "held"))
         assert sender.all_held
         sender.received(OTHER.slot, AboutHandover(hand.handover, client_id, "refused"))
@@ -267,10 +267,10 @@ async def test_a_former_receiver_discards_its_copy_while_the_session_is_frozen_f
             await client.subscribe("n > 0")
         sender = machine_of(local, LEAVER).parts.session_sender
         sender.begin([""])
-        ((client_id, hand),) = sender._hands.items()
+        ((client_id, hand),) = sender._batch.items()
         sender.received(hand.receiver, AboutHandover(hand.handover, client_id, "held"))
-        sender.view_change()
-        sender.flushed()
+        sender.begin_barrier()
+        sender.complete_barrier()
         former = 2 - hand.receiver
         with patch.object(sender._channel, "send") as send:
             for slot in (hand.receiver, former):

@@ -22,7 +22,7 @@ def made(count: int) -> Iterator[tuple[Peer, SubscriptionChange]]:
 def test_nothing_is_done_at_once() -> None:
     empty = ChangeReplay(iter(()))
     assert not empty.done
-    assert empty.more
+    assert empty.can_send
     assert empty.step() == {}
     assert empty.done
 
@@ -39,7 +39,7 @@ def test_everything_is_sent_once_within_the_window_and_a_step(seed: int, monkeyp
     for _ in range(1000):
         if task.done:
             break
-        if task.more and rng.random() < 0.6:
+        if task.can_send and rng.random() < 0.6:
             chosen = task.step()
             numbers = [one.change for changes in chosen.values() for one in changes]
             assert len(numbers) <= 7
