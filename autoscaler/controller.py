@@ -34,13 +34,13 @@ from cluster.messages import MATCHER
 
 KEPT: Final = 500
 """Maximum number of decisions kept for `kittiwake autoscaler explain`. Consecutive equal decisions count as one."""
-PAUSE_S: Final = 10.0  # the first delay before a failed request is retried
-PAUSE_S_MAX: Final = 600.0
+BACKOFF_S: Final = 10.0  # the first delay before a failed request is retried
+BACKOFF_S_MAX: Final = 600.0
 REQUEST_TIMEOUT_S: Final = 600.0
 """A resize request fails if the coordinator does not report its completion within this time."""
 MODES: Final = ("auto", "advise", "manual")
 
-QUIET: Final = ("", "advised", "waiting")
+UNREQUESTED: Final = ("", "advised", "waiting")
 """Outcomes of decisions that did not lead to a resize request."""
 
 PLURALS: Final = {layer: f"{layer}s" for layer in (*LAYERS, WORKER)}
@@ -123,18 +123,18 @@ class Controller:
     def __init__(self, decider: Decider, memory: Memory | None = None) -> None:
         self._decider = decider
         memory = memory or Memory()
-        self._mode = memory.mode
-        self._paused = memory.paused
+        self._mode_override = memory.mode
+        self._paused_override = memory.paused
         decider.effectiveness.blocks.update(memory.blocks)
         self.bursting = Bursting(decider.policy, memory.borrowed)
-        self._apply()
+        self._apply_overrides()
         self._now_s: float | None = None
         """The autoscaler's clock in seconds. It starts at Unix time and advances by each metrics interval's length."""
-        self._since_s = 0.0
+        self._repeated_since_s = 0.0
         """When the newest run of identical scaling decisions began, on the monotonic clock."""
         self._entries: deque[Entry] = deque(maxlen=KEPT)
         self._requested: Entry | None = None  # the decision whose resize is pending
-        self._asked_s = 0.0  # when that resize was requested
+        self._requested_s = 0.0  # when that resize was requested
         self._failure: Failure | None = None
         self.planned: dict[str, int] = {}
         self.observed: dict[str, int] = {}
@@ -166,21 +166,21 @@ class Controller:
 
     def memory(self) -> Memory:
         """Return the autoscaler state that must survive a restart. The caller saves it whenever it changes."""
-        return Memory(self._mode, self._paused, dict(self._decider.effectiveness.blocks), self.bursting.saved)
+        blocks = dict(self._decider.effectiveness.blocks)
+        return Memory(self._mode_override, self._paused_override, blocks, self.bursting.saved)
 
-    def tick(self, now_s: float, signals: Signals) -> list[ResizeRequest]:
-        """Process one metrics interval at Unix time `now_s`, and return at most one resize request."""
-        clock_s = now_s
+    def tick(self, clock_s: float, signals: Signals) -> list[ResizeRequest]:
+        """Process one metrics interval at Unix time `clock_s`, and return at most one resize request."""
         now_s = self._now_s = clock_s if self._now_s is None else self._now_s + signals.interval_s
         self.observed = dict(signals.sizes)
         decision = self._decider.decide(now_s, signals, clock_s)
-        if self._requested is not None and now_s - self._asked_s > REQUEST_TIMEOUT_S:
+        if self._requested is not None and now_s - self._requested_s > REQUEST_TIMEOUT_S:
             self.ended("aborted", f"its completion was not reported within {REQUEST_TIMEOUT_S:g} s")
         if decision.held == BETWEEN:
             return []
         failure = self._failure.reason if self._failure is not None and decision.targets else ""
         self.bursting.evaluate(now_s, decision, failure)
-        entry = self._note(now_s, decision)
+        entry = self._record_decision(now_s, decision)
         if not decision.targets:
             self.planned = {}
             return []
@@ -198,7 +198,7 @@ class Controller:
             entry.reason = f"failed {times}, next attempt in {failed.until_s - now_s:.0f} s: {failed.reason}"
             return []
         entry.outcome = "requested"
-        self._requested, self._asked_s = entry, now_s
+        self._requested, self._requested_s = entry, now_s
         return [request]
 
     # Request outcomes
@@ -210,43 +210,43 @@ class Controller:
             self._requested.outcome = "running"
 
     def refused(self, reason: str) -> None:
-        self._failed("refused", reason)
+        self._fail_request("refused", reason)
 
     def ended(self, state: str, reason: str | None = None) -> None:
         """Record the resize operation's final state: `done`, `merged` (into a later operation) or `aborted`."""
         if state == "aborted":
-            self._failed("aborted", reason or "no reason was given")
+            self._fail_request("aborted", reason or "no reason was given")
         elif self._requested is not None:
             self._requested.outcome = state
             self._requested, self._failure = None, None
 
-    def _failed(self, outcome: str, reason: str) -> None:
+    def _fail_request(self, outcome: str, reason: str) -> None:
         entry, self._requested = self._requested, None
         if entry is None or self._now_s is None:
             return
         entry.outcome, entry.reason = outcome, reason
         targets = _request_of(entry.decision).shape
         count = self._failure.count + 1 if self._failure is not None and self._failure.sizes == targets else 1
-        pause_s = min(PAUSE_S * 2 ** min(count - 1, 30), PAUSE_S_MAX)
-        self._failure = Failure(dict(targets), reason, self._now_s + pause_s, count)
+        backoff_s = min(BACKOFF_S * 2 ** min(count - 1, 30), BACKOFF_S_MAX)  # a larger power could overflow
+        self._failure = Failure(dict(targets), reason, self._now_s + backoff_s, count)
 
     # Operator commands
 
     def set_mode(self, mode: str) -> None:
         """Override the policy's mode. The override survives restarts."""
         assert mode in MODES, f"mode {mode!r}"
-        self._mode = mode
-        self._apply()
+        self._mode_override = mode
+        self._apply_overrides()
 
     def pause(self) -> None:
         """Pause autoscaling until `resume` is called. The pause survives restarts."""
-        self._paused = True
-        self._apply()
+        self._paused_override = True
+        self._apply_overrides()
 
     def resume(self) -> None:
         """Resume autoscaling, even if the policy file sets `paused`."""
-        self._paused = False
-        self._apply()
+        self._paused_override = False
+        self._apply_overrides()
 
     def use(self, decider: Decider) -> None:
         """Continue with another policy. Past decisions, the pending request and the operator's overrides remain."""
@@ -256,26 +256,27 @@ class Controller:
         if decider.policy.burst.partners:
             self.bursting.reason = former.reason
             self.bursting.served |= {name: former.served.get(name, 0) for name in self.bursting.served}
-        self._apply()
+        self._apply_overrides()
 
-    def _apply(self) -> None:
+    def _apply_overrides(self) -> None:
         policy = self._decider.policy
-        self._decider.mode = policy.mode if self._mode is None else self._mode
-        self._decider.paused = policy.paused if self._paused is None else self._paused
+        self._decider.mode = policy.mode if self._mode_override is None else self._mode_override
+        self._decider.paused = policy.paused if self._paused_override is None else self._paused_override
 
     def entries(self, count: int) -> list[Entry]:
         """Return the last `count` decisions with their outcomes, oldest first."""
         return list(self._entries)[-count:] if count > 0 else []
 
-    def _note(self, now_s: float, decision: Decision) -> Entry:
+    def _record_decision(self, now_s: float, decision: Decision) -> Entry:
+        """Return the decision's entry in the history. A repeated decision that caused no request reuses the last."""
         last = self._entries[-1] if self._entries else None
-        quiet = last is not None and last.outcome in QUIET and not decision.notes
-        if last is not None and quiet and _same(last.decision, decision):
+        may_merge = last is not None and last.outcome in UNREQUESTED and not decision.notes
+        if last is not None and may_merge and _is_repetition(last.decision, decision):
             last.decision, last.outcome, last.reason = decision, "", ""
             last.repeats += 1
-            last.since_s = decision.at_s - (now_s - self._since_s)  # stays correct after a clock adjustment
+            last.since_s = decision.at_s - (now_s - self._repeated_since_s)  # stays correct after a clock adjustment
             return last
-        self._since_s = now_s
+        self._repeated_since_s = now_s
         entry = Entry(decision=decision, since_s=decision.at_s)
         self._entries.append(entry)
         return entry
@@ -285,12 +286,12 @@ def _request_of(decision: Decision) -> ResizeRequest:
     return ResizeRequest(dict(decision.targets), decision.strategy, decision.grid)
 
 
-def _same(one: Decision, other: Decision) -> bool:
+def _is_repetition(one: Decision, other: Decision) -> bool:
     """Return whether two decisions have the same result and reasons, ignoring the measured values."""
-    return list(_gist(one)) == list(_gist(other))
+    return list(_result_and_reasons(one)) == list(_result_and_reasons(other))
 
 
-def _gist(decision: Decision) -> Iterator[object]:
+def _result_and_reasons(decision: Decision) -> Iterator[object]:
     yield from (decision.held.partition(",")[0], decision.mode, decision.targets)  # without the warm-up's countdown
     for layer in decision.layers:
         yield layer.layer, layer.size, layer.target, layer.grid, layer.target_grid, layer.missing

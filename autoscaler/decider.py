@@ -45,7 +45,7 @@ from autoscaler.policy import LayerPolicy, ScalingPolicy, Slo, SplitMerge
 from autoscaler.stages.burn import Level, Watch
 from autoscaler.stages.effectiveness import Effectiveness
 from autoscaler.stages.gates import cost_per_hour
-from autoscaler.stages.guards import Floor, affordable, free_cores
+from autoscaler.stages.guards import MinRatio, affordable, free_cores
 from autoscaler.stages.layer import LayerMachine
 from autoscaler.stages.partitioning import Reshaping, ladder, needed_bounds, obstacle, steps_to, substitute
 from autoscaler.stages.rates import Peaks, Rise
@@ -60,8 +60,9 @@ BETWEEN = "between evaluations"
 """The reason reported for not scaling when the next policy evaluation is not due yet."""
 FULL = 0.95
 """From this utilisation on, a connection point's throughput is its capacity."""
-PLACEMENTS = 50
+DURATIONS_KEPT = 50
 """Number of recent resize durations used to choose how far ahead to forecast the load."""
+_SLO_GROWTH, _OTHER_GROWTH, _NO_GROWTH = range(3)  # the priorities of changes, most urgent first
 
 
 class Decider:
@@ -99,19 +100,19 @@ class Decider:
         self._reshaping = None if policy.layers.matcher is None else Reshaping(policy.layers.matcher)
         self._periods = tuple((text, period_of(text)) for text in policy.guards.excluded_periods)
         self._zone = ZoneInfo(policy.timezone)
-        self._placements: deque[float] = deque(maxlen=PLACEMENTS)  # durations of recent resizes, in seconds
+        self._resize_durations_s: deque[float] = deque(maxlen=DURATIONS_KEPT)
         self._now_s = 0.0
-        self._sizes: dict[str, int] = {}
-        self._moving = False  # whether the previous interval had a transition
+        self._sizes: dict[str, int] = {}  # in the latest interval, including the partition count
+        self._had_transition = False  # in the previous interval
         self._settled_s: float | None = None  # when the last transition ended
         self._evaluated_s: float | None = None
-        self._notes: list[str] = []
+        self._notes: list[str] = []  # findings for the next decision to report
 
     def succeed(self, former: Decider) -> None:
         """Take over what the decider of the previous policy has learned, and begin with a warm-up."""
         old, new = former.policy, self.policy
         self.effectiveness.blocks.update(former.effectiveness.blocks)
-        self._placements, self._moving = former._placements, True
+        self._resize_durations_s, self._had_transition = former._resize_durations_s, True
         if old.capacity == new.capacity and former.scales_workers == self.scales_workers:
             self._capacity = former._capacity
         if all(getattr(old, key) == getattr(new, key) for key in ("forecast", "timezone", "look_back_period_s")):
@@ -132,19 +133,19 @@ class Decider:
         clock_s = now_s if clock_s is None else clock_s
         signals = worker_signals(signals) if self.scales_workers else signals
         held = self._collect(now_s, signals)
-        since = None if self._evaluated_s is None else now_s - self._evaluated_s
-        if since is not None and since < self.policy.evaluate_interval_s - 1e-6:
-            return self._nothing(clock_s, signals, BETWEEN)
+        elapsed_s = None if self._evaluated_s is None else now_s - self._evaluated_s
+        if elapsed_s is not None and elapsed_s < self.policy.evaluate_interval_s - 1e-6:
+            return self._unevaluated(clock_s, signals, BETWEEN)
         self._evaluated_s = now_s
         if held:
-            return self._nothing(clock_s, signals, held)
+            return self._unevaluated(clock_s, signals, held)
         decision = self._evaluate(now_s, clock_s, signals)
         return worker_decision(decision) if self.scales_workers else decision
 
     def _collect(self, now_s: float, signals: Signals) -> str:
         """Store an interval's metrics. Return the reason not to evaluate the policy now, or an empty string."""
         if signals.placement_s is not None:
-            self._placements.append(signals.placement_s)
+            self._resize_durations_s.append(signals.placement_s)
         for watch in self._watches.values():
             watch.add(now_s, signals)
         self._forecast.observe(now_s, signals.publications_per_s)
@@ -159,15 +160,15 @@ class Decider:
                 machine.changed(now_s, size, size - self._sizes[layer])
                 if self._shortage is not None:
                     self._shortage.changed(now_s, layer, size, size - self._sizes[layer])
-        if changed or (self._moving and not signals.transition):
+        if changed or (self._had_transition and not signals.transition):
             self._settled_s = now_s
-        self._sizes, self._moving = shape, signals.transition
+        self._sizes, self._had_transition = shape, signals.transition
         if signals.transition:
-            self._unsettled()
+            self._clear_measurements()
             return "transition"
         left = 0.0 if self._settled_s is None else self._settled_s + self.policy.guards.warmup_s - now_s
         if left > 1e-6:
-            self._unsettled()
+            self._clear_measurements()
             return f"warm-up, {left:.0f} s left"
         self._history.add(now_s, signals)
         self._capacity.observe(now_s, signals)
@@ -175,7 +176,7 @@ class Decider:
             return "manual"
         return "paused" if self.paused else ""
 
-    def _unsettled(self) -> None:
+    def _clear_measurements(self) -> None:
         self._history.clear()
         for watch in self._watches.values():
             watch.unsettled()
@@ -185,9 +186,9 @@ class Decider:
         horizon = self.policy.forecast.horizon
         if horizon != "auto":
             return float(horizon)
-        if not self._placements:
+        if not self._resize_durations_s:
             return HORIZON_S
-        ranked = sorted(self._placements)
+        ranked = sorted(self._resize_durations_s)
         return ranked[min(len(ranked) - 1, math.ceil(0.95 * len(ranked)) - 1)]
 
     def _evaluate(self, now_s: float, clock_s: float, signals: Signals) -> Decision:
@@ -197,21 +198,25 @@ class Decider:
         if self.policy.layers.matcher is not None:
             bounds = needed_bounds(self.policy.layers.matcher, scene)
             scene.grids = ladder(bounds, self.policy.guards.disruption_budget, scene).grids
-        self._notes += self.effectiveness.evaluate(now_s, self._settled_s, self._matured(now_s), scene)
+        self._notes += self.effectiveness.evaluate(now_s, self._settled_s, self._is_resize_measurable(now_s), scene)
         horizon_s = self.horizon_s()
         forecast_rate = self._forecast.rate_ahead(now_s, horizon_s)
-        floors = self._forecast.floors(clock_s, horizon_s)
-        floors = {CONNECTION_POINT: floors[WORKER]} if WORKER in floors else floors
+        scheduled = self._forecast.floors(clock_s, horizon_s)
+        scheduled = {CONNECTION_POINT: scheduled[WORKER]} if WORKER in scheduled else scheduled
         decisions: dict[str, LayerDecision] = {}
-        limits = {layer: self.effectiveness.against(now_s, self._settled_s, layer) for layer in self._ordered()}
+        limits = {
+            layer: self.effectiveness.growth_limit(now_s, self._settled_s, layer) for layer in self._layer_order()
+        }
         for layer, limit in limits.items():
             growth_limit = limit or free_cores(self.policy.guards, signals.cores, scene)
             machine = self._layers[layer]
-            decision = machine.decide(now_s, scene, forecast_rate, floors.get(layer), growth_limit)
-            decisions[layer] = decision = self._shaped(now_s, scene, bounds, decision) if layer == MATCHER else decision
+            decision = machine.decide(now_s, scene, forecast_rate, scheduled.get(layer), growth_limit)
+            if layer == MATCHER:
+                decision = self._with_grids(now_s, scene, bounds, decision)
+            decisions[layer] = decision
             scene.decided |= {layer: decision.target} if decision.target_grid is None else decision.target_grid.sizes
             scene.wanted |= scene.resized(layer, machine.wanted)
-        targets, held = self._transition(clock_s, signals, scene, decisions)
+        targets, held = self._plan_resize(clock_s, signals, scene, decisions)
         grid = decisions[MATCHER].target_grid if MATCHER in targets else None
         for layer, target in targets.items():
             if target > signals.sizes[layer] and self.mode == "auto":
@@ -220,12 +225,12 @@ class Decider:
         unplaced = short_of_cores = 0
         if self._shortage is not None:
             unplaced = count_unplaced(decisions.values())
-            short_of_cores = self._shortage.of_cores(now_s, scene, forecast_rate, floors, limits, decisions)
+            short_of_cores = self._shortage.of_cores(now_s, scene, forecast_rate, scheduled, limits, decisions)
         notes, self._notes = tuple(self._notes), []
         return Decision(
             at_s=clock_s,
             epoch=signals.epoch,
-            layers=tuple(self._estimated(decisions[layer], scene) for layer in LAYERS if layer in decisions),
+            layers=tuple(self._with_estimate(decisions[layer], scene) for layer in LAYERS if layer in decisions),
             targets=targets,
             strategy=self.policy.transition.strategy,
             mode=self.mode,
@@ -234,7 +239,7 @@ class Decider:
             causes=incurable_causes(scene),
             rate=scene.rate,
             forecast_rate=forecast_rate,
-            **_of_levels(levels),
+            **_slo_fields(levels),
             cost_per_hour=cost_per_hour(self.policy.cost, signals.sizes),
             target_cost_per_hour=cost_per_hour(self.policy.cost, {**signals.sizes, **targets}),
             currency=self.policy.cost.currency,
@@ -243,7 +248,7 @@ class Decider:
             excluded="" if period is None else f"excluded period {period}",
         )
 
-    def _shaped(self, now_s: float, scene: Scene, bounds: Bounds, decision: LayerDecision) -> LayerDecision:
+    def _with_grids(self, now_s: float, scene: Scene, bounds: Bounds, decision: LayerDecision) -> LayerDecision:
         """Add the current and target grids (partitions x copies) to the matcher layer's scaling decision."""
         assert self._reshaping is not None, "the policy names the matchers"
         grid, stage = self._reshaping.decide(now_s, scene, bounds, decision, self._layers[MATCHER].wanted)
@@ -259,9 +264,10 @@ class Decider:
         return _cut(decision, decision.size if grid == present else grid.size, *refusal, grid)
 
     def _headroom(self, signals: Signals) -> int | None:
+        """Return how many more processes may start, or None for no limit."""
         return signals.placeable if self.policy.guards.require_placeable else None
 
-    def _ordered(self) -> list[str]:
+    def _layer_order(self) -> list[str]:
         """Return the layers in the order of deciding: matchers first, but each after those that its ratios refer to."""
         ordered: list[str] = []
 
@@ -275,7 +281,7 @@ class Decider:
             add(layer)
         return ordered
 
-    def _matured(self, now_s: float) -> bool:
+    def _is_resize_measurable(self, now_s: float) -> bool:
         """Return whether enough time has passed since the last resize to measure its effect.
 
         That is the warm-up plus a third of a look-back period. A full period would delay further growth.
@@ -284,30 +290,31 @@ class Decider:
             return False
         return now_s >= self._settled_s + self.policy.guards.warmup_s + self.policy.look_back_period_s / 3
 
-    def _transition(
+    def _plan_resize(
         self, clock_s: float, signals: Signals, scene: Scene, decisions: dict[str, LayerDecision]
     ) -> tuple[dict[str, int], str]:
         """Return the layer sizes to request in one resize, and the reason if the resize is postponed.
 
-        Growth for an SLO has the highest priority, and shrinking the lowest.
+        A layer whose change is reduced or postponed gets a new entry in `decisions`, with the reason.
         """
 
         def rank(layer: str) -> int:
-            grows = decisions[layer].target > signals.sizes[layer]
-            return 0 if grows and _slo_asks(decisions[layer]) else 1 if grows else 2
+            if decisions[layer].target <= signals.sizes[layer]:
+                return _NO_GROWTH
+            return _SLO_GROWTH if _slo_asks(decisions[layer]) else _OTHER_GROWTH
 
         wanted = {layer: decisions[layer].target for layer in sorted(decisions, key=rank) if decisions[layer].changes}
-        floors = [
-            Floor(layer, one.of, one.one_per) for layer, machine in self._layers.items() for one in machine.ratios
+        ratios = [
+            MinRatio(layer, one.of, one.one_per) for layer, machine in self._layers.items() for one in machine.ratios
         ]
         period = excluded(self._periods, self._zone, clock_s)
         held = ""
         if period is not None and wanted:
             # In an excluded period, only growth for an SLO goes ahead, with the growth that a ratio trigger ties to it.
-            urgent = {layer: target for layer, target in wanted.items() if rank(layer) == 0}
-            for floor in floors:
-                if floor.of in urgent and wanted.get(floor.layer, 0) > signals.sizes[floor.layer]:
-                    urgent[floor.layer] = wanted[floor.layer]
+            urgent = {layer: target for layer, target in wanted.items() if rank(layer) == _SLO_GROWTH}
+            for ratio in ratios:
+                if ratio.of in urgent and wanted.get(ratio.layer, 0) > signals.sizes[ratio.layer]:
+                    urgent[ratio.layer] = wanted[ratio.layer]
             for layer in set(wanted) - set(urgent):
                 decisions[layer] = _cut(decisions[layer], signals.sizes[layer], "excluded", f"excluded period {period}")
             held = "" if urgent else f"excluded period {period}"
@@ -315,21 +322,22 @@ class Decider:
         headroom, steps = self._headroom(signals), Ladder(signals.sizes[MATCHER])
         if MATCHER in wanted and (grid := decisions[MATCHER].target_grid) is not None:
             steps = steps_to(grid, scene)
-            if headroom is not None:  # reserve capacity for the matchers that replace others
+            if headroom is not None:
+                # Reserve capacity for the matchers that replace others, because they start before those stop. From
+                # 3 x 1 to 2 x 2, two matchers are kept, one is replaced, and `affordable` counts one as growth.
                 headroom -= min(grid.size, steps.size) - min(grid.kept_in(grid_of(scene.sizes)), steps.size)
         budget = self.policy.guards.disruption_budget
-        # The layers are listed by priority, so a shortage of capacity cuts the least urgent change first. Each cut is
-        # then recorded in its decision, for `explain`.
-        targets, cut = affordable(budget, headroom, signals.sizes, wanted, floors, steps.grids)
-        for layer, (word, reason) in cut.items():
+        # The layers are listed by priority, so a shortage of capacity cuts the least urgent change first.
+        targets, cut = affordable(budget, headroom, signals.sizes, wanted, ratios, steps.grids)
+        for layer, (code, reason) in cut.items():
             target = targets.get(layer, signals.sizes[layer])
             grid = steps.grid(target) if layer == MATCHER and layer in targets else None
-            decisions[layer] = _cut(decisions[layer], target, word, reason, grid)
+            decisions[layer] = _cut(decisions[layer], target, code, reason, grid)
         if MATCHER in wanted and decisions[MATCHER].changes:
             targets[MATCHER] = decisions[MATCHER].target  # also if only the grid changes, not the size
         return targets, held
 
-    def _estimated(self, decision: LayerDecision, scene: Scene) -> LayerDecision:
+    def _with_estimate(self, decision: LayerDecision, scene: Scene) -> LayerDecision:
         rate, subscriptions = scene.rate, scene.history.last.subscriptions
         if rate is None or subscriptions is None:
             return decision
@@ -351,7 +359,7 @@ class Decider:
         )
         return msgspec.structs.replace(decision, estimate=estimate)
 
-    def _nothing(self, clock_s: float, signals: Signals, held: str) -> Decision:
+    def _unevaluated(self, clock_s: float, signals: Signals, held: str) -> Decision:
         cost = cost_per_hour(self.policy.cost, signals.sizes)
         levels = {name: watch.level() for name, watch in self._watches.items()} if held != BETWEEN else {}
         return Decision(
@@ -360,7 +368,7 @@ class Decider:
             mode=self.mode,
             held=held,
             rate=signals.publications_per_s,
-            **_of_levels(levels),
+            **_slo_fields(levels),
             cost_per_hour=cost,
             target_cost_per_hour=cost,
             currency=self.policy.cost.currency,
@@ -377,7 +385,7 @@ def _layers_of(policy: ScalingPolicy) -> dict[str, LayerPolicy]:
     return layers
 
 
-def _of_levels(levels: Mapping[str, Level]) -> dict[str, Any]:
+def _slo_fields(levels: Mapping[str, Level]) -> dict[str, Any]:
     burns = {name: {"fast": level.fast, "slow": level.slow} for name, level in levels.items()}
     return {
         "slo_left": {name: level.left for name, level in levels.items() if level.left is not None},
@@ -400,9 +408,9 @@ def _slo_asks(decision: LayerDecision) -> bool:
     )
 
 
-def _cut(decision: LayerDecision, target: int, word: str, reason: str, grid: Grid | None = None) -> LayerDecision:
+def _cut(decision: LayerDecision, target: int, code: str, reason: str, grid: Grid | None = None) -> LayerDecision:
     """Return a copy of a decision with a different target size. `grid` defaults to the current grid."""
-    stage = Stage(name="transition", before=decision.target, after=target, reason=reason, blocked=word)
+    stage = Stage(name="transition", before=decision.target, after=target, reason=reason, blocked=code)
     grid = grid or decision.grid
     more = decision.why_not_more if decision.target <= target else f"transition: {reason}"
     less = decision.why_not_less if decision.target >= target else f"transition: {reason}"

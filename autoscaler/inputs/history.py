@@ -22,7 +22,7 @@ FRESH: Final = 2
 """The number of latest intervals that count as current. A reporting slice has a value in one of them."""
 SURGE: Final = 1.5
 """A surge is a publication rate of at least this many times its mean in each of the last FRESH intervals."""
-STEADY: Final = 30
+LONG_TERM: Final = 30
 """Length of the long-term average of each process's utilisation, in look-back periods."""
 
 
@@ -31,7 +31,7 @@ class Seen(NamedTuple):
 
     value: float | None
     """The aggregated metric, or None if none of the layer's processes reported it."""
-    whole: bool
+    all_reported: bool
     """Whether all of the layer's processes reported the metric."""
 
 
@@ -48,7 +48,8 @@ class History:
 
     def __init__(self, look_back_s: float, keep_s: float) -> None:
         self._look_back_s = look_back_s
-        self._steady: dict[tuple[str, int], tuple[float, float]] = {}  # seconds averaged, mean busy fraction
+        self._long_term: dict[tuple[str, int], tuple[float, float]] = {}
+        """For each (layer, slot): the seconds averaged so far, and the mean utilisation."""
         self._keep_s = max(keep_s, look_back_s)
         self._intervals: deque[Interval] = deque()
 
@@ -60,17 +61,17 @@ class History:
         for report in signals.slices:
             slices.setdefault(report.layer, {})[report.slot] = report
             if report.useful_share is not None:
-                seconds, mean = self._steady.get((report.layer, report.slot), (0.0, 0.0))
-                seconds = min(seconds + signals.interval_s, STEADY * self._look_back_s)
+                seconds, mean = self._long_term.get((report.layer, report.slot), (0.0, 0.0))
+                seconds = min(seconds + signals.interval_s, LONG_TERM * self._look_back_s)
                 mean += (report.useful_share - mean) * min(1.0, signals.interval_s / seconds)
-                self._steady[report.layer, report.slot] = seconds, mean
+                self._long_term[report.layer, report.slot] = seconds, mean
         self._intervals.append(Interval(now_s, signals, slices))
         while self._intervals[0].at_s <= now_s - self._keep_s:
             self._intervals.popleft()
 
     def clear(self) -> None:
         self._intervals.clear()
-        self._steady.clear()
+        self._long_term.clear()
 
     @property
     def last(self) -> Signals:
@@ -104,23 +105,23 @@ class History:
 
     def busiest(self, layer: str) -> Seen:
         """Return the utilisation of the layer's busiest process, averaged over the look-back period."""
-        means, whole = self._means(layer, lambda one: one.useful_share)
-        return Seen(max(means, default=None), whole)
+        means, all_reported = self._means(layer, lambda one: one.useful_share)
+        return Seen(max(means, default=None), all_reported)
 
     def busiest_of_late(self, layer: str) -> float | None:
         """Return the utilisation of the layer's busiest process in the last FRESH intervals, or None if unknown."""
         means, _ = self._means(layer, lambda one: one.useful_share, FRESH)
         return max(means, default=None)
 
-    def steady(self, layer: str) -> float | None:
+    def busiest_long_term(self, layer: str) -> float | None:
         """Return the long-term utilisation of the layer's busiest process, or None if no process reported.
 
-        This is an exponential moving average over STEADY look-back periods, restarted at each resize.
+        This is an exponential moving average over LONG_TERM look-back periods, restarted at each resize.
         """
-        means = [self._steady[layer, slot][1] for slot in self._slots(layer) if (layer, slot) in self._steady]
+        means = [self._long_term[layer, slot][1] for slot in self._slots(layer) if (layer, slot) in self._long_term]
         return max(means, default=None)
 
-    def used(self) -> float | None:
+    def busy_cores(self) -> float | None:
         """Return the total utilisation of all broker processes, in cores, or None if no process reported.
 
         Time that a slice spends waiting for a core counts as busy.
@@ -140,11 +141,11 @@ class History:
 
     def shares(self, layer: str) -> list[float]:
         """Return the utilisation of each of the layer's processes that reported."""
-        return self._means(layer, lambda one: one.useful_share)[0]
+        return list(self._means_by_slot(layer, lambda one: one.useful_share).values())
 
     def write_ms(self) -> float:
         """Return the mean of each interval's longest disk write, at the connection point where it is highest."""
-        return max(self._means(CONNECTION_POINT, lambda one: one.write_ms)[0], default=0.0)
+        return max(self._means_by_slot(CONNECTION_POINT, lambda one: one.write_ms).values(), default=0.0)
 
     @property
     def rebalancing(self) -> bool:
@@ -156,7 +157,7 @@ class History:
 
         Every matcher partition processes every publication, so the slowest partition (the sum of its copies) counts.
         """
-        means = self._by_slot(layer, lambda one: one.publications_per_s)
+        means = self._means_by_slot(layer, lambda one: one.publications_per_s)
         if not means or len(means) < len(self._slots(layer)):
             return None
         if layer != MATCHER:
@@ -166,10 +167,10 @@ class History:
     def backlog(self, layer: str, metric: str = "lane_backlog") -> Seen:
         """Return the layer's total backlog in messages or bytes, averaged over the look-back period."""
         if metric == "lane_backlog_bytes":
-            means, whole = self._means(layer, lambda one: one.backlog_bytes)
+            means, all_reported = self._means(layer, lambda one: one.backlog_bytes)
         else:
-            means, whole = self._means(layer, lambda one: one.backlog_messages)
-        return Seen(sum(means) if means else None, whole)
+            means, all_reported = self._means(layer, lambda one: one.backlog_messages)
+        return Seen(sum(means) if means else None, all_reported)
 
     def sum_of(self, layer: str, value: Callable[[SliceSignals], float | None]) -> Seen:
         """Sum the latest known value of a slowly changing metric, such as memory use, over a layer's processes.
@@ -185,8 +186,10 @@ class History:
                     newest.setdefault(slot, found)
         if not newest:
             return Seen(None, False)
-        groups = [[one.slot for one in copies] for copies in self.last.partitions] if layer == MATCHER else None
-        known = [[newest[slot] for slot in group if slot in newest] for group in groups or [[slot] for slot in slots]]
+        groups = [[slot] for slot in slots]  # each group of slots contributes its maximum
+        if layer == MATCHER:
+            groups = [[one.slot for one in copies] for copies in self.last.partitions]
+        known = [[newest[slot] for slot in group if slot in newest] for group in groups]
         return Seen(sum(max(values, default=0) for values in known), len(newest) == len(slots))
 
     def match_windows(self, layer: str, count: int, least_s: float, most_s: float) -> tuple[dict[int, Spread], bool]:
@@ -228,10 +231,10 @@ class History:
         self, layer: str, value: Callable[[SliceSignals], float | None], count: int | None = None
     ) -> tuple[list[float], bool]:
         """Return each process's recent mean of a metric, and whether all of the layer's processes have one."""
-        means = self._by_slot(layer, value, count)
+        means = self._means_by_slot(layer, value, count)
         return list(means.values()), bool(means) and len(means) == len(self._slots(layer))
 
-    def _by_slot(
+    def _means_by_slot(
         self, layer: str, value: Callable[[SliceSignals], float | None], count: int | None = None
     ) -> dict[int, float]:
         """Return each process's mean of a metric over the look-back period, or over its `count` newest intervals."""
@@ -240,7 +243,8 @@ class History:
         for slot in self._slots(layer):
             row = [None if (one := slices.get(slot)) is None else value(one) for slices in recent]
             known = [one for one in row if one is not None]
-            if any(one is not None for one in row[:FRESH]) and 2 * len(known) >= len(row):
+            is_reporting = any(one is not None for one in row[:FRESH]) and 2 * len(known) >= len(row)
+            if is_reporting:
                 means[slot] = sum(known) / len(known)
         return means
 

@@ -32,7 +32,7 @@ class _Load(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Known:
+class _LatestReport:
     """A broker process's latest metrics report, its arrival time, and the values derived from it."""
 
     incarnation: int
@@ -50,7 +50,7 @@ class Observer:
 
     def __init__(self, interval_ms: int) -> None:
         self._interval_ms = interval_ms
-        self._known: dict[Peer, _Known] = {}
+        self._latest: dict[Peer, _LatestReport] = {}
         self._last_ms: int | None = None
         self._operation: int | None = None  # the number of the last finished operation
         self._begun = False  # an operation that had finished before the first call is not reported
@@ -67,15 +67,15 @@ class Observer:
         now_ms = observed.now_ms
         interval_ms = self._interval_ms if self._last_ms is None else max(now_ms - self._last_ms, 1)
         self._last_ms = now_ms
-        self._known = {peer: known for peer, known in self._known.items() if peer in observed.slices}
+        self._latest = {peer: latest for peer, latest in self._latest.items() if peer in observed.slices}
         for peer, one in observed.slices.items():
             if one.report is not None:
                 self._record(peer, one.incarnation, one.report, now_ms)
         slices = self._slices(observed, now_ms)
-        serving = [known for peer, known in self._known.items() if peer.layer == CONNECTION_POINT]
+        serving = [latest for peer, latest in self._latest.items() if peer.layer == CONNECTION_POINT]
 
         def histogram(key: str) -> Histogram | None:
-            return added(known.histograms.get(key) for known in serving if known.fresh)
+            return added(latest.histograms.get(key) for latest in serving if latest.fresh)
 
         signals = Signals(
             interval_s=interval_ms / 1000,
@@ -96,44 +96,48 @@ class Observer:
             slices=slices,
             floor=observed.floor,
         )
-        for known in self._known.values():
-            known.fresh = False
+        for latest in self._latest.values():
+            latest.fresh = False
         return signals
 
     def _record(self, peer: Peer, incarnation: int, report: Report, now_ms: int) -> None:
-        known = self._known.get(peer)
-        if known is not None and known.incarnation == incarnation and known.report.at_ms == report.at_ms:
+        latest = self._latest.get(peer)
+        if latest is not None and latest.incarnation == incarnation and latest.report.at_ms == report.at_ms:
             return
-        earlier = known.report if known is not None and known.incarnation == incarnation else None
-        self._known[peer] = _Known(
+        earlier = latest.report if latest is not None and latest.incarnation == incarnation else None
+        self._latest[peer] = _LatestReport(
             incarnation,
             report,
             now_ms,
             _signals_of(peer, earlier, report),
-            {key: _difference(earlier, report, key) for key in report.histograms},
+            {key: _new_bucket_counts(earlier, report, key) for key in report.histograms},
             _load(earlier, report),
             fresh=True,
         )
 
     def _slices(self, observed: Observed, now_ms: int) -> tuple[SliceSignals, ...]:
-        backlog = backlogs({peer: (None, known.report) for peer, known in self._known.items()})
+        backlog = backlogs({peer: (None, latest.report) for peer, latest in self._latest.items()})
         partitions = {Peer(MATCHER, slot): index for index, slots in enumerate(observed.partitions) for slot in slots}
         slices = []
         for peer in sorted(observed.slices, key=lambda peer: (LAYERS.index(peer.layer), peer.slot)):
-            known = self._known.get(peer)
-            if known is None or now_ms - known.seen_ms > STALE * self._interval_ms:
+            latest = self._latest.get(peer)
+            if latest is None or now_ms - latest.seen_ms > STALE * self._interval_ms:
                 slices.append(SliceSignals(layer=peer.layer, slot=peer.slot, partition=partitions.get(peer)))
                 continue
             messages, size = backlog.get(peer, (0, 0))
             slices.append(
                 msgspec.structs.replace(
-                    known.signals,
-                    backlog_messages=round(messages * _publications_each(peer.layer, known.report.counters)),
+                    latest.signals,
+                    backlog_messages=round(messages * _publications_per_message(peer.layer, latest.report.counters)),
                     backlog_bytes=size,
-                    rss_bytes=(known.signals.rss_bytes or 0) // observed.slices[peer].in_process or None,
+                    rss_bytes=(latest.signals.rss_bytes or 0) // observed.slices[peer].in_process or None,
                     partition=partitions.get(peer),
                 )
             )
+        return self._with_process_shares(observed, slices)
+
+    def _with_process_shares(self, observed: Observed, slices: list[SliceSignals]) -> tuple[SliceSignals, ...]:
+        """Set the `process_share` of slices that share a process. `in_process` is the number of slices in it."""
         processes: dict[str, dict[int, float]] = {}  # shared process -> index in `slices` -> busy fraction
         for index, one in enumerate(slices):
             if (placed := observed.slices[Peer(one.layer, one.slot)]).in_process > 1 and one.useful_share is not None:
@@ -153,10 +157,10 @@ class Observer:
         by_host: dict[str, list[_Load]] = {one.host: [] for one in observed.slices.values()}
         for one in slices:
             peer = Peer(one.layer, one.slot)
-            known = self._known.get(peer)
-            if known is not None and known.load is not None and one.useful_share is not None:
-                own = known.load.own / observed.slices[peer].in_process  # counts a shared process once
-                by_host[observed.slices[peer].host].append(known.load._replace(own=own))
+            latest = self._latest.get(peer)
+            if latest is not None and latest.load is not None and one.useful_share is not None:
+                own = latest.load.own / observed.slices[peer].in_process  # counts a shared process once
+                by_host[observed.slices[peer].host].append(latest.load._replace(own=own))
         nodes = []
         for host, loads in by_host.items():
             if not loads:
@@ -172,11 +176,11 @@ class Observer:
 
     def _placement_s(self, observed: Observed) -> float | None:
         """Return the duration of the cluster operation (such as a resize) finished since the last call, or None."""
-        number = None if observed.last_done is None else observed.last_done[0]
+        number, duration_ms = observed.last_done or (None, 0)
         ended = self._begun and number != self._operation
         self._begun = True
         self._operation = number
-        return observed.last_done[1] / 1000 if ended and observed.last_done is not None else None
+        return duration_ms / 1000 if ended and number is not None else None
 
 
 def _signals_of(peer: Peer, earlier: Report | None, report: Report) -> SliceSignals:
@@ -187,7 +191,7 @@ def _signals_of(peer: Peer, earlier: Report | None, report: Report) -> SliceSign
         layer=peer.layer,
         slot=peer.slot,
         useful_share=None if useful is None else min(useful / 1e6, 1.0),
-        match_ms=_spread(earlier, report) if peer.layer == MATCHER else None,
+        match_ms=_match_times(earlier, report) if peer.layer == MATCHER else None,
         publications_per_s=rate((earlier, report), *PROCESSED_COUNTERS[peer.layer]),
         notifications_per_s=rate((earlier, report), "notifications") if sends_notifications else None,
         subscriptions=counters.get("subscriptions") if peer.layer == MATCHER else None,
@@ -208,25 +212,25 @@ def _load(earlier: Report | None, report: Report) -> _Load | None:
     return _Load(cores, max(busy, 0.0), (rate((earlier, report), "cpu_us") or 0.0) / 1e6)
 
 
-def _spread(earlier: Report | None, report: Report) -> Spread | None:
+def _match_times(earlier: Report | None, report: Report) -> Spread | None:
     """Return the interval's match times per publication, or None if there is no earlier report to compare with."""
     if earlier is None:
         return None
-    count, total_us = _counted(earlier, report, "match")
+    count, total_us = _new_samples(earlier, report, "match")
     if not count or report.match_ns is None:
         return Spread(0, 0.0, 0.0, 0.0)
     least, most = report.match_ns
     return Spread(count, least / 1e6, most / 1e6, total_us / count / 1000)
 
 
-def _counted(earlier: Report, report: Report, key: str) -> tuple[int, int]:
+def _new_samples(earlier: Report, report: Report, key: str) -> tuple[int, int]:
     """Return the number of samples added to a histogram between two reports, and their sum in microseconds."""
     *now, now_us = report.histograms.get(key, [0])
     *before, before_us = earlier.histograms.get(key, [0])
     return sum(now) - sum(before), now_us - before_us
 
 
-def _difference(earlier: Report | None, report: Report, key: str) -> Histogram | None:
+def _new_bucket_counts(earlier: Report | None, report: Report, key: str) -> Histogram | None:
     now = report.histograms.get(key)  # the bucket counts, followed by the sum of the samples
     before = None if earlier is None else earlier.histograms.get(key)
     if now is None or before is None:
@@ -234,7 +238,7 @@ def _difference(earlier: Report | None, report: Report, key: str) -> Histogram |
     return tuple(max(after - former, 0) for after, former in zip(now[:-1], before[:-1], strict=True))
 
 
-def _publications_each(layer: str, counters: Mapping[str, int]) -> float:
+def _publications_per_message(layer: str, counters: Mapping[str, int]) -> float:
     """Return the average number of publications in each message that this layer receives.
 
     This converts a backlog from messages to publications. The backlog of connection points consists of notifications

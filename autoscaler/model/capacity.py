@@ -15,7 +15,7 @@ argument about observed rates).
 The ratio of a layer's busiest slice to its average slice (`skew`) is tracked separately and assumed to be independent
 of the size. That overestimates the skew when uneven shares of two slices would even out among eight.
 
-The term b*S/N and the speed-up from partitions follow Figures 7 to 12 of the E-SilboPS paper (2017).
+The cost of scanning subscriptions and the speed-up from partitions follow Figures 7 to 12 of E-SilboPS (2017).
 """
 
 from __future__ import annotations
@@ -47,8 +47,9 @@ SATURATED = 0.97
 WAITING_S = 0.05
 """A busy layer is overloaded if its backlog exceeds this many seconds of input."""
 
-SKEW_SHARE = 0.02
-"""Weight of one observation in the moving average of a layer's load imbalance (busiest process / average process)."""
+SMOOTHING = 0.02
+"""Weight of one observation in the moving averages of a layer's skew and of its prediction error."""
+SQUARED_ERROR_MAX = 100.0  # an outlier counts as at most ten standard deviations
 
 COUNT_MAX = 2047
 """Maximum number of processes per layer (`cluster.coordinator.target.MAX_SLOTS`)."""
@@ -139,8 +140,8 @@ def _overload(signals: Signals, load: Load) -> tuple[Load, float] | None:
         return None
     if max(shares) < OVERLOADED:
         return None
-    done = max(sum(rates) / len(signals.partitions), LEAST_RATE)
-    return load._replace(publications_per_s=done), sum(shares) / len(shares)
+    processed = max(sum(rates) / len(signals.partitions), LEAST_RATE)
+    return load._replace(publications_per_s=processed), sum(shares) / len(shares)
 
 
 def size_key(sizes: Sizes) -> tuple[int, ...]:
@@ -168,37 +169,41 @@ class CapacityModel:
             layer: LeastSquares(
                 [first[layer][name] for name in names],
                 [SPREADS.get(name, SPREAD) for name in names],
-                [0.0 if name == "w" else FLOOR for name in names],
+                [0.0 if name == "w" else FLOOR for name in names],  # only a wake-up may cost nothing
             )
             for layer, names in NAMES.items()
         }
         self._skews = dict.fromkeys(LAYERS, 1.0)
-        self._skewed = dict.fromkeys(LAYERS, 1)  # samples in `_skews`; the initial skew of 1 counts as one
-        self._misfits = dict.fromkeys(LAYERS, 1.0)  # moving average of (prediction error / assumed noise) squared
+        self._skew_samples = dict.fromkeys(LAYERS, 1)  # samples in `_skews`; the initial skew of 1 counts as one
+        self._fit_errors = dict.fromkeys(LAYERS, 1.0)  # moving average of (prediction error / assumed noise) squared
 
     def observe(self, seen: Observation) -> None:
-        """Update each layer's fitted costs and load imbalance (skew) with one interval's measurements."""
+        """Update each layer's fitted costs and load imbalance (skew) with one interval's measurements.
+
+        A `row` has the amount of each kind of work per second, with wake-ups last. The fit finds the seconds that each
+        kind costs, such that `row @ costs` is the measured utilisation `share`.
+        """
         self.observations += 1
         key = size_key(seen.sizes)
         rate = seen.load.publications_per_s
         if seen.overload is not None:
-            done, share = seen.overload
-            row = [done.publications_per_s * term for term in terms(MATCHER, seen.sizes, done)]
+            processed, share = seen.overload
+            row = [processed.publications_per_s * term for term in terms(MATCHER, seen.sizes, processed)]
             self._fits[MATCHER].add(key, [*row, 0.0], share, OVERLOAD_NOISE)  # an overloaded matcher has no wake-ups
         for layer, share in seen.mean.items():
             row = [rate * term for term in terms(layer, seen.sizes, seen.load)]
             noise = NOISE_FLOOR + NOISE_SHARE * share
             fit = self._fits[layer]
-            if key in fit.cells:
+            if key in fit.cells:  # these sizes were measured before
                 error = (share - self.busy(layer, seen.sizes, seen.load)) / noise
-                self._misfits[layer] += SKEW_SHARE * (min(error**2, 100.0) - self._misfits[layer])
-            asleep = 1 - share if layer == CONNECTION_POINT else 1.0
+                self._fit_errors[layer] += SMOOTHING * (min(error**2, SQUARED_ERROR_MAX) - self._fit_errors[layer])
+            asleep = 1 - share if layer == CONNECTION_POINT else 1.0  # a saturated one has no wake-ups
             fit.add(key, [*row, asleep * wakes(layer, seen.sizes, seen.load)], share, noise)
             count = seen.sizes[layer]
             if count > 1 and share > NOISE_FLOOR:
                 ratio = min(seen.busiest[layer] / share, float(count))
-                self._skewed[layer] += 1
-                self._skews[layer] += max(SKEW_SHARE, 1 / self._skewed[layer]) * (ratio - self._skews[layer])
+                self._skew_samples[layer] += 1
+                self._skews[layer] += max(SMOOTHING, 1 / self._skew_samples[layer]) * (ratio - self._skews[layer])
 
     def coefficients(self) -> Coefficients:
         return {layer: dict(zip(NAMES[layer], self._fits[layer].solve(), strict=True)) for layer in LAYERS}
@@ -236,22 +241,22 @@ class CapacityModel:
 
     def capacity(self, layer: str, sizes: Sizes, load: Load, target: float = 1.0) -> float:
         """Return the publication rate at which the layer's busiest process reaches the `target` utilisation."""
-        each = self.skew(layer, sizes[layer]) * self.seconds(layer, sizes, load)
-        return target / each if each > 0 else math.inf
+        cost_s = self.skew(layer, sizes[layer]) * self.seconds(layer, sizes, load)
+        return target / cost_s if cost_s > 0 else math.inf
 
     def machine_capacity(self, sizes: Sizes, load: Load, target: float = 1.0) -> float:
         """Return the publication rate at which all broker processes together saturate their shared cores."""
         if self.cores is None:
             return math.inf
-        each = sum(sizes[layer] * self.seconds(layer, sizes, load) for layer in LAYERS)
-        return target * self.cores / each if each > 0 else math.inf
+        cost_s = sum(sizes[layer] * self.seconds(layer, sizes, load) for layer in LAYERS)
+        return target * self.cores / cost_s if cost_s > 0 else math.inf
 
     def whole(self, sizes: Sizes, load: Load, target: float = 1.0) -> tuple[float, str]:
         """Return the cluster's capacity in publications per second, and the bottleneck (a layer or "cores")."""
-        found = {layer: self.capacity(layer, sizes, load, target) for layer in LAYERS}
-        found["cores"] = self.machine_capacity(sizes, load, target)
-        weakest = min(found, key=lambda name: found[name])
-        return found[weakest], weakest
+        capacities = {layer: self.capacity(layer, sizes, load, target) for layer in LAYERS}
+        capacities["cores"] = self.machine_capacity(sizes, load, target)
+        weakest = min(capacities, key=lambda name: capacities[name])
+        return capacities[weakest], weakest
 
     # Sizes for a load
 
@@ -269,7 +274,7 @@ class CapacityModel:
         fixed = busy_of_one - shared
         names = PLURAL[layer]
         if busy_of_one <= target:
-            return Need(1, _keep(1, busy_of_one, load, target))
+            return Need(1, _sufficient_text(1, busy_of_one, load, target))
         if skew * fixed >= target:
             return Need(
                 None,
@@ -280,7 +285,7 @@ class CapacityModel:
         count = max(2, math.ceil(skew * shared / (target - skew * fixed) - 1e-9))
         if count > count_max:
             return Need(None, f"it would take {count} {names}, {count_max} are allowed")
-        return Need(count, _keep(count, skew * (fixed + shared / count), load, target))
+        return Need(count, _sufficient_text(count, skew * (fixed + shared / count), load, target))
 
     def worker_utilisation(self, count: int, load: Load) -> float:
         """Predict the utilisation of the busiest of `count` workers, each of which holds all subscriptions."""
@@ -291,8 +296,8 @@ class CapacityModel:
         """Return the smallest allowed number of workers that stay within the `target` utilisation."""
         for count in range(least, most + 1):
             if (busy := self.worker_utilisation(count, load)) <= target:
-                return Need(count, _keep(count, busy, load, target))
-        return Need(None, f"even {most} would be {busy:.0%} busy with {_words(load)}, {target:.0%} is the target")
+                return Need(count, _sufficient_text(count, busy, load, target))
+        return Need(None, f"even {most} would be {busy:.0%} busy with {_load_text(load)}, {target:.0%} is the target")
 
     def grids(self, bounds: Bounds, load: Load) -> list[Grid]:
         """Return the most efficient combinations of matcher partitions and copies for this load, smallest first."""
@@ -303,10 +308,10 @@ class CapacityModel:
         for grid in grids:
             busy = self.utilisation(MATCHER, grid.sizes, load)
             if busy <= target + 1e-9:
-                return Need(grid.size, _keep(1 if grid.size == 1 else grid, busy, load, target), grid)
+                return Need(grid.size, _sufficient_text(1 if grid.size == 1 else grid, busy, load, target), grid)
         return Need(
             None,
-            f"the largest grid that is allowed, {grid}, would be {busy:.0%} busy with {_words(load)}, "
+            f"the largest grid that is allowed, {grid}, would be {busy:.0%} busy with {_load_text(load)}, "
             f"{target:.0%} is the target",
         )
 
@@ -361,20 +366,20 @@ class CapacityModel:
     def deviation(self, layer: str, sizes: Sizes, load: Load) -> float:
         """Return the standard deviation of the cost per publication that `seconds` predicts."""
         row = [*terms(layer, sizes, load), 0.0]
-        return self._fits[layer].deviation(row) * max(1.0, math.sqrt(self._misfits[layer]))
+        return self._fits[layer].deviation(row) * max(1.0, math.sqrt(self._fit_errors[layer]))
 
     def confidence(self, layer: str, sizes: Sizes, load: Load) -> Confidence:
         """Return the observation count and the relative error of a prediction for this layer and size."""
         fit = self._fits[layer]
         expected = self.seconds(layer, sizes, load)
-        off = self.deviation(layer, sizes, load)
-        error = off / expected if expected > 0 else math.inf
-        here = size_key(sizes) in fit.cells
+        deviation_s = self.deviation(layer, sizes, load)
+        error = deviation_s / expected if expected > 0 else math.inf
+        is_measured = size_key(sizes) in fit.cells
         words = "nothing was measured yet: using default costs from another machine"
         if self.from_interest:
             words += ", adjusted by the workload summary (the prior)"
         if fit.seen:
-            where = "this one among them" if here else "not at this one"
+            where = "this one among them" if is_measured else "not at this one"
             count = len(fit.cells)
             times = "1 observation" if fit.seen == 1 else f"{fit.seen:,} observations"
             words = f"{times} at {count} size{'' if count == 1 else 's'}, {where}; "
@@ -386,12 +391,12 @@ class CapacityModel:
         return Confidence(fit.seen, len(fit.cells), error, words)
 
 
-def _keep(slices: int | Grid, busy: float, load: Load, target: float) -> str:
+def _sufficient_text(slices: int | Grid, busy: float, load: Load, target: float) -> str:
     if slices == 1:
-        return f"one takes {busy:.0%} of its time for {_words(load)}"
-    return f"{slices} keep the busiest at {busy:.0%} for {_words(load)}, {target:.0%} is the target"
+        return f"one takes {busy:.0%} of its time for {_load_text(load)}"
+    return f"{slices} keep the busiest at {busy:.0%} for {_load_text(load)}, {target:.0%} is the target"
 
 
-def _words(load: Load) -> str:
+def _load_text(load: Load) -> str:
     changes = f" and {load.changes_per_s:,.0f} subscription changes/s" if load.changes_per_s >= LEAST_RATE else ""
     return f"{load.publications_per_s:,.0f} publications/s{changes}"

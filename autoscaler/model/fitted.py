@@ -21,8 +21,8 @@ from autoscaler.model.speedup import SizeResult, Speedups, karp_flatt
 LEAST_OBSERVATIONS: Final = 5
 """Minimum number of observed intervals before the model makes predictions for a layer."""
 
-OFF_POINTS: Final = 0.1
-OFF_SHARE: Final = 0.3
+ABSOLUTE_ERROR_MAX: Final = 0.1
+RELATIVE_ERROR_MAX: Final = 0.3
 """The largest acceptable error of a utilisation prediction, in absolute terms and relative to the prediction.
 
 A prediction is used if it is within either limit.
@@ -52,7 +52,7 @@ class FittedCapacity:
     def __init__(self, interest: Interest | None = None, *, cores: float | None = None) -> None:
         self.model = CapacityModel(prior(interest), cores=cores, from_interest=interest is not None)
         self.speedups = Speedups()
-        self._notifications: float | None = None
+        self._fan_out: float | None = None
         self._messages = self._mqtt_messages = 0.0  # decaying sums, so that quiet intervals weigh little
         self._changes: deque[float] = deque(maxlen=CHANGE_INTERVALS)
 
@@ -64,8 +64,8 @@ class FittedCapacity:
         if seen is None:
             return
         if signals.publications_per_s:
-            each, mean = seen.load.notifications_per_publication, self._notifications
-            self._notifications = each if mean is None else mean + RECENT * (each - mean)
+            each, mean = seen.load.notifications_per_publication, self._fan_out
+            self._fan_out = each if mean is None else mean + RECENT * (each - mean)
             messages = signals.publications_per_s * (1 + each)
             self._messages += messages - RECENT * self._messages
             self._mqtt_messages += messages * seen.load.mqtt_share - RECENT * self._mqtt_messages
@@ -78,18 +78,11 @@ class FittedCapacity:
         return self._mqtt_messages / self._messages if self._messages else 0.0
 
     def load(self, rate: float, subscriptions: int) -> Load:
-        """Build the capacity model's input for a given publication rate and subscription count.
-
-        The notifications per publication and the rate of subscription changes come from recent measurements.
-        """
+        """Build the capacity model's input, taking its other fields from recent measurements."""
         changes = sum(self._changes) / max(len(self._changes), 1)
-        return Load(max(rate, LEAST_RATE), subscriptions, self._notifications or 0.0, changes, self.mqtt_share)
+        return Load(max(rate, LEAST_RATE), subscriptions, self._fan_out or 0.0, changes, self.mqtt_share)
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
-        """Estimate how busy a matcher is with matching and with subscription changes.
-
-        Unlike the predictions, this estimate is available even without enough data.
-        """
         return self.model.work(partitions, self.load(rate, subscriptions))
 
     def knows(self, layer: str, sizes: Mapping[str, int], load: Load) -> bool:
@@ -101,23 +94,23 @@ class FittedCapacity:
         if self.model.seen(layer) < LEAST_OBSERVATIONS:
             return False
         rate, skew = load.publications_per_s, self.model.skew(layer, sizes[layer])
-        off = rate * skew * self.model.deviation(layer, sizes, load)
-        return off <= max(OFF_POINTS, OFF_SHARE * self.model.utilisation(layer, sizes, load))
+        error = rate * skew * self.model.deviation(layer, sizes, load)
+        return error <= max(ABSOLUTE_ERROR_MAX, RELATIVE_ERROR_MAX * self.model.utilisation(layer, sizes, load))
 
     def predict(
         self, layer: str, size: int, rate: float, subscriptions: int, sizes: Mapping[str, int]
     ) -> Prediction | None:
         """Predict the layer's performance with `size` processes. The utilisation includes waking from idle."""
-        then, load = {**sizes, layer: size}, self.load(rate, subscriptions)
-        if not self.knows(layer, then, load):
+        after, load = {**sizes, layer: size}, self.load(rate, subscriptions)
+        if not self.knows(layer, after, load):
             return None
-        capacity = self.model.capacity(layer, then, load)
+        capacity = self.model.capacity(layer, after, load)
         single = self.model.capacity(layer, {**sizes, layer: 1}, load)
         speedup = capacity / single if 0 < single < float("inf") else 1.0
-        woken = self.model.busy(layer, then, load) - self.model.seconds(layer, then, load) * load.publications_per_s
+        waking = self.model.busy(layer, after, load) - self.model.seconds(layer, after, load) * load.publications_per_s
         return Prediction(
             size=size,
-            utilization=self.model.utilisation(layer, then, load) + woken,
+            utilization=self.model.utilisation(layer, after, load) + waking,
             capacity_per_s=capacity,
             speedup=speedup,
             efficiency=speedup / size,
@@ -134,10 +127,7 @@ class FittedCapacity:
         limit: int,
         grids: Sequence[Grid] = (),
     ) -> Sizing | None:
-        """Return the fewest processes that keep the layer at or below the target utilisation.
-
-        The cost of waking from idle is ignored, because it decreases under load.
-        """
+        """See `Capacity.best_size`. The cost of waking from idle is ignored, because it decreases under load."""
         load = self.load(rate, subscriptions)
         if not self.knows(layer, sizes, load):
             return None
@@ -149,7 +139,7 @@ class FittedCapacity:
             steps = [{**sizes, layer: size} for size in range(1, limit + 1)]
         if need.count is not None:
             return Sizing(size=need.count, best=need.count, reason=need.reason)
-        return Sizing(size=None, best=self._useful(layer, steps, load), reason=need.reason)
+        return Sizing(size=None, best=self._largest_useful_size(layer, steps, load), reason=need.reason)
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:
         load = self.load(rate, subscriptions)
@@ -165,11 +155,8 @@ class FittedCapacity:
         """Return the measured speed-up, efficiency and Karp-Flatt metric of each observed cluster size."""
         return self.speedups.results(self.model)
 
-    def _useful(self, layer: str, steps: Sequence[Mapping[str, int]], load: Load) -> int:
-        """Return the layer size beyond which more processes add almost no capacity.
-
-        `steps` holds the candidate sizes in ascending order.
-        """
+    def _largest_useful_size(self, layer: str, steps: Sequence[Mapping[str, int]], load: Load) -> int:
+        """Return the size among the ascending `steps` beyond which more processes add almost no capacity."""
         for sizes, grown in itertools.pairwise(steps):
             if self.model.capacity(layer, grown, load) <= self.model.capacity(layer, sizes, load) * (1 + GAIN):
                 return sizes[layer]

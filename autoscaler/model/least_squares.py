@@ -67,10 +67,10 @@ class LeastSquares:
     """Each coefficient's lower bound, relative to its prior. Defaults to 0."""
     cells: dict[Hashable, Cell] = field(default_factory=dict)
     seen: int = 0  # the number of measurements in all cells
-    _solved: list[float] | None = None  # the cached result of `solve`
-    _inverted: NDArray[np.floating] | None = None  # the cached covariance matrix of phi
-    _kept: tuple[int, ...] = ()  # the indexes of the coefficients that were above their floors in the last solution
-    _since: int = 0  # measurements since the last solution
+    _solution: list[float] | None = None  # the cached result of `solve`
+    _covariance: NDArray[np.floating] | None = None  # the cached covariance matrix of phi
+    _free: tuple[int, ...] = ()  # the indexes of the coefficients that were above their floors in the last solution
+    _new_rows: int = 0  # measurements since the last solution
 
     def __post_init__(self) -> None:
         assert all(value > 0 for value in self.prior), "coefficients are worked with as multiples of their priors"
@@ -86,52 +86,52 @@ class LeastSquares:
         sums = self.cells.get(cell)
         if sums is None:
             if len(self.cells) >= MAX_CELLS:
-                lightest = min(self.cells, key=lambda key: self._weight(self.cells[key]) * self.cells[key].rows)
+                lightest = min(self.cells, key=lambda key: self._decay(self.cells[key]) * self.cells[key].rows)
                 del self.cells[lightest]
             sums = self.cells[cell] = Cell(np.zeros((size, size)), np.zeros(size))
-        decay = self._weight(sums) if sums.touched else 1.0
-        if sums.rows * decay + 1 > RECENT:
+        decay = self._decay(sums) if sums.touched else 1.0
+        if sums.rows * decay + 1 > RECENT:  # decay further, so that the cell has RECENT rows with the new one
             decay *= (RECENT - 1) / (sums.rows * decay)
         scaled = np.multiply(row, self.prior) / noise
-        sums.products = sums.products * decay + scaled[:, None] * scaled
+        sums.products = sums.products * decay + scaled[:, None] * scaled  # the outer product: size x size
         sums.targets = sums.targets * decay + scaled * (target / noise)
         sums.rows = sums.rows * decay + 1
         sums.touched = self.seen
-        self._since += 1
-        if self._since >= min(STALE, sums.rows / 5):  # a cell with few rows changes quickly, so fit again sooner
-            self._solved = self._inverted = None
+        self._new_rows += 1
+        if self._new_rows >= min(STALE, sums.rows / 5):  # a cell with few rows changes quickly, so fit again sooner
+            self._solution = self._covariance = None
 
-    def _weight(self, cell: Cell) -> float:
+    def _decay(self, cell: Cell) -> float:
         return math.pow(0.5, (self.seen - cell.touched) / HALF_LIFE)
 
     def solve(self) -> list[float]:
         """Return the fitted coefficients. The list is cached, so callers must not modify it."""
-        if self._solved is None:
-            products, targets = self._sums()
+        if self._solution is None:
+            products, targets = self._normal_equations()
             # Substitute phi = floor + above, which turns the bounds into above >= 0.
-            above, self._kept = _minimum(products, targets - products @ self.floor, self._kept)
-            self._solved = ((above + self.floor) * self.prior).tolist()
-            self._since = 0
-        return self._solved
+            above, self._free = _non_negative_minimum(products, targets - products @ self.floor, self._free)
+            self._solution = ((above + self.floor) * self.prior).tolist()
+            self._new_rows = 0
+        return self._solution
 
     def deviation(self, row: Sequence[float]) -> float:
         """Return the posterior standard deviation of the prediction `row @ theta`."""
-        if self._inverted is None:
-            self._inverted = np.linalg.inv(self._sums()[0])
+        if self._covariance is None:
+            self._covariance = np.linalg.inv(self._normal_equations()[0])
         scaled = np.multiply(row, self.prior)
-        return math.sqrt(max(0.0, scaled @ self._inverted @ scaled))
+        return math.sqrt(max(0.0, scaled @ self._covariance @ scaled))
 
-    def _sums(self) -> tuple[Floats, Floats]:
+    def _normal_equations(self) -> tuple[Floats, Floats]:
         targets = 1.0 / np.square(self.spread)  # the prior counts as one measurement of phi = 1 per coefficient
         products = np.diag(targets)
         for cell in self.cells.values():
-            weight = self._weight(cell)
+            weight = self._decay(cell)
             targets += weight * cell.targets
             products += weight * cell.products
         return products, targets
 
 
-def _minimum(products: Floats, targets: Floats, guess: tuple[int, ...]) -> tuple[Floats, tuple[int, ...]]:
+def _non_negative_minimum(products: Floats, targets: Floats, guess: tuple[int, ...]) -> tuple[Floats, tuple[int, ...]]:
     """Solve a non-negative least squares problem. Return the solution and the indexes of its non-zero entries.
 
     The solution `phi` minimises `phi @ products @ phi / 2 - targets @ phi` subject to phi >= 0.
@@ -141,14 +141,14 @@ def _minimum(products: Floats, targets: Floats, guess: tuple[int, ...]) -> tuple
         guess: The non-zero indexes to try first.
     """
     size = len(targets)
-    subsets = (kept for count in range(size, -1, -1) for kept in itertools.combinations(range(size), count))
-    for kept in itertools.chain([guess], subsets):
-        free = list(kept)
+    subsets = (subset for count in range(size, -1, -1) for subset in itertools.combinations(range(size), count))
+    for subset in itertools.chain([guess], subsets):
+        free = list(subset)
         phi = np.zeros(size)
         phi[free] = np.linalg.solve(products[free][:, free], targets[free])
         slopes = products @ phi - targets
         slopes[free] = 0.0
         # The Karush-Kuhn-Tucker conditions: at the unique minimum, raising a zero entry does not lower the value.
         if phi.min() >= 0 and slopes.min() >= -SLACK:
-            return phi, kept
+            return phi, subset
     raise AssertionError("a positive definite form has a minimum")

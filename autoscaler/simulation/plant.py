@@ -140,11 +140,11 @@ def delays(utilisations: Sequence[float], wait_s: tuple[float, float], count: in
     queue. The backlog adds a wait that changes linearly from `wait_s[0]` to `wait_s[1]`.
     """
     mean = sum(WORK_MS / (1 - min(use, NEARLY_ALL)) for use in utilisations)
-    late = np.maximum(BOUNDS[:, None] - _even(wait_s)[None, :], 0.0)
-    return spread_over(count, (1 - np.exp(-late / mean)).mean(axis=1).tolist())
+    remaining_ms = np.maximum(BOUNDS[:, None] - _sampled_waits_ms(wait_s)[None, :], 0.0)  # shape (bounds, waits)
+    return histogram_from(count, (1 - np.exp(-remaining_ms / mean)).mean(axis=1).tolist())
 
 
-def spread_over(count: int, below: Sequence[float]) -> Histogram:
+def histogram_from(count: int, below: Sequence[float]) -> Histogram:
     """Build a histogram of `count` samples from the cumulative fraction at each bucket bound."""
     counts, done = [], 0
     for share in below:
@@ -154,22 +154,24 @@ def spread_over(count: int, below: Sequence[float]) -> Histogram:
     return (*counts, count - done)
 
 
-def later(counts: Histogram, wait_s: tuple[float, float], extra_ms: float) -> list[float]:
+def shifted_distribution(counts: Histogram, wait_s: tuple[float, float], extra_ms: float) -> list[float]:
     """Shift a latency histogram by an extra delay, and return its cumulative distribution.
 
     The result is the fraction of samples below each bucket bound. The added latency is a wait that changes linearly
     from `wait_s[0]` to `wait_s[1]`, plus an exponentially distributed time with mean `extra_ms`. Samples are assumed to
     be uniform within a bucket.
     """
+    # The histogram is shifted by every sum of a sampled wait and a quantile of the exponential time, and the results
+    # are averaged. `below` has the shape (bounds, shifts). One quantile suffices for a negligible `extra_ms`.
     parts = 16 if extra_ms > 0.1 else 1
-    times = -extra_ms * np.log(1 - (np.arange(parts) + 0.5) / parts)
-    starts = (_even(wait_s)[:, None] + times[None, :]).ravel()
-    shares = np.concatenate(([0.0], np.cumsum(counts[:-1]) / max(sum(counts), 1)))
-    upto = np.interp(BOUNDS[:, None] - starts[None, :], np.concatenate(([0.0], BOUNDS)), shares, left=0.0)
-    return [float(share) for share in upto.mean(axis=1)]
+    quantiles_ms = -extra_ms * np.log(1 - (np.arange(parts) + 0.5) / parts)
+    shifts_ms = (_sampled_waits_ms(wait_s)[:, None] + quantiles_ms[None, :]).ravel()
+    cumulative = np.concatenate(([0.0], np.cumsum(counts[:-1]) / max(sum(counts), 1)))
+    below = np.interp(BOUNDS[:, None] - shifts_ms[None, :], np.concatenate(([0.0], BOUNDS)), cumulative, left=0.0)
+    return [float(share) for share in below.mean(axis=1)]
 
 
-def _even(wait_s: tuple[float, float]) -> Floats:
+def _sampled_waits_ms(wait_s: tuple[float, float]) -> Floats:
     """Return evenly spaced waits between `wait_s[0]` and `wait_s[1]`, in milliseconds."""
     begin, end = (1e3 * wait for wait in wait_s)
     parts = 8 if abs(end - begin) > 1 else 1

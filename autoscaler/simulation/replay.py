@@ -32,15 +32,16 @@ from autoscaler.model.costs import Load
 from autoscaler.model.fitted import FittedCapacity
 from autoscaler.policy import ScalingPolicy
 from autoscaler.simulation.plant import (
+    NEARLY_ALL,
     WORK_MS,
     Passed,
     Queues,
     Resizing,
     delays,
-    later,
+    histogram_from,
+    shifted_distribution,
     silenced,
     slice_of,
-    spread_over,
 )
 from autoscaler.simulation.scorecard import Scorecard
 from autoscaler.stages.forecast import PolicyForecast
@@ -51,11 +52,11 @@ from cluster.metrics.histogram import quantile
 OPERATION_S: Final = 5.0
 """The assumed duration of a resize if the recording contains none."""
 
-SPARE: Final = 0.75
+LIGHT_LOAD: Final = 0.75
 """Up to this utilisation of its busiest process, a cluster is lightly loaded: its latency includes no queueing."""
 
 SATURATED: Final = 0.95
-OFF: Final = (0.5, 2.0)
+CORRECTION_MIN, CORRECTION_MAX = 0.5, 2.0
 """Bounds of the factor that corrects the model's predictions towards the measurements."""
 
 WAIT_S: Final = 1.0
@@ -171,10 +172,10 @@ def recorded(intervals: Intervals, plant: Fit, yardstick: ScalingPolicy) -> Repl
     """Score the recorded cluster itself, as a baseline for the replayed policies."""
     run = ReplayResult("as recorded", Scorecard(yardstick), Trace("as recorded"))
     stride = -(-plant.intervals // POINTS)
-    for place, (at_s, signals) in enumerate(intervals):
+    for index, (at_s, signals) in enumerate(intervals):
         run.card.add(at_s, signals.interval_s, signals.shape, signals.delay, signals.subscribe_ack)
         run.measured_s += signals.interval_s
-        if place % stride == 0:
+        if index % stride == 0:
             run.trace.points.append(_point(at_s, signals, False))
     run.card.finish()
     return run
@@ -203,23 +204,23 @@ def replay(
         intervals = ((at_s, worker_signals(one)) for at_s, one in intervals)
     cluster = _Cluster(plant)
     stride = -(-plant.intervals // POINTS)
-    for place, (at_s, signals) in enumerate(intervals):
-        shown, predicted = cluster.step(at_s, signals)
+    for index, (at_s, signals) in enumerate(intervals):
+        simulated, predicted = cluster.step(at_s, signals)
         if cluster.ended:
             controller.ended("done")
-        for request in controller.tick(at_s, shown):
+        for request in controller.tick(at_s, simulated):
             if cluster.resizing.begin(at_s, request.shape, plant.operation_s):
                 controller.accepted(cluster.resizing.epoch)
             else:
                 controller.refused("another operation is in progress")
-        run.card.add(at_s, signals.interval_s, shown.shape, shown.delay, shown.subscribe_ack)
+        run.card.add(at_s, signals.interval_s, simulated.shape, simulated.delay, simulated.subscribe_ack)
         if predicted:
             run.predicted_s += signals.interval_s
             run.waited_s += signals.interval_s * (cluster.wait_s >= WAIT_S)
         else:
             run.measured_s += signals.interval_s
-        if place % stride == 0:
-            run.trace.points.append(_point(at_s, shown, predicted))
+        if index % stride == 0:
+            run.trace.points.append(_point(at_s, simulated, predicted))
         advance()
     run.card.finish()
     return run
@@ -231,7 +232,7 @@ def _point(at_s: float, signals: Signals, predicted: bool) -> Point:
 
 
 class _Cluster:
-    """Simulates the recorded load on a cluster with other sizes."""
+    """Simulates the recorded load on a cluster with other sizes. Every `signals` argument is a recorded interval."""
 
     def __init__(self, plant: Fit) -> None:
         self._model = plant.capacity.model
@@ -239,9 +240,9 @@ class _Cluster:
         self.ended = False  # whether a resize finished in the last step
         self.wait_s = 0.0  # the queueing time at the end of the last predicted step
         self._queues = Queues()
-        self._off = dict.fromkeys(LAYERS, 1.0)  # measured utilisation divided by predicted, within OFF
-        self._healthy: dict[str, Histogram] = {}  # the latencies of the last lightly loaded interval, by signal
-        self._spare_uses = dict.fromkeys(LAYERS, 0.0)  # the predicted utilisations in that interval
+        self._correction = dict.fromkeys(LAYERS, 1.0)  # measured utilisation divided by predicted
+        self._light_latencies: dict[str, Histogram] = {}  # the latencies of the last lightly loaded interval, by signal
+        self._light_busy = dict.fromkeys(LAYERS, 0.0)  # the predicted utilisations in that interval
         self._subscriptions = 0
 
     def step(self, at_s: float, signals: Signals) -> tuple[Signals, bool]:
@@ -250,7 +251,7 @@ class _Cluster:
         self.ended = self.resizing.advance(at_s)
         if signals.subscriptions is not None:
             self._subscriptions = signals.subscriptions
-        self._learn(signals)
+        self._calibrate(signals)
         idle = all(waiting < 1 for waiting in self._queues.waiting.values())
         if self.resizing.sizes == signals.shape and idle and not running and not signals.transition:
             self._queues = Queues()
@@ -259,15 +260,11 @@ class _Cluster:
 
     def _load(self, signals: Signals) -> Load:
         rate = signals.publications_per_s or 0.0
-        each = (signals.notifications_per_s or 0.0) / rate if rate else 0.0
-        return Load(rate, self._subscriptions, each, signals.changes_per_s or 0.0, signals.mqtt_share)
+        fan_out = (signals.notifications_per_s or 0.0) / rate if rate else 0.0
+        return Load(rate, self._subscriptions, fan_out, signals.changes_per_s or 0.0, signals.mqtt_share)
 
-    def _learn(self, signals: Signals) -> None:
-        """Calibrate the simulation against one interval of recorded metrics.
-
-        This updates the factors that correct the model's predictions. If the cluster was lightly loaded, its latency
-        histograms are saved too.
-        """
+    def _calibrate(self, signals: Signals) -> None:
+        """Update the factors that correct the model, and save the latencies of a lightly loaded interval."""
         if signals.transition or not signals.publications_per_s:
             return
         load = self._load(signals)
@@ -279,20 +276,20 @@ class _Cluster:
             busiest[layer] = max(known)
             mean, expected = sum(known) / len(known), self._model.busy(layer, signals.shape, load)
             if max(known) < SATURATED and expected > 0:
-                self._off[layer] = min(max(mean / expected, OFF[0]), OFF[1])
-        if len(busiest) == len(LAYERS) and max(busiest.values()) <= SPARE:
-            self._spare_uses = {layer: self._model.utilisation(layer, signals.shape, load) for layer in LAYERS}
+                self._correction[layer] = min(max(mean / expected, CORRECTION_MIN), CORRECTION_MAX)
+        if len(busiest) == len(LAYERS) and max(busiest.values()) <= LIGHT_LOAD:
+            self._light_busy = {layer: self._model.utilisation(layer, signals.shape, load) for layer in LAYERS}
             for name, counts in (("delay", signals.delay), ("subscribe_ack", signals.subscribe_ack)):
                 if counts is not None and any(counts):
-                    self._healthy[name] = counts
+                    self._light_latencies[name] = counts
 
     def _predict(self, signals: Signals, running: bool) -> Signals:
         sizes, load, seconds = dict(self.resizing.sizes), self._load(signals), signals.interval_s
-        capacities = {layer: self._model.capacity(layer, sizes, load) / self._off[layer] for layer in LAYERS}
+        capacities = {layer: self._model.capacity(layer, sizes, load) / self._correction[layer] for layer in LAYERS}
         passed = self._queues.step(seconds, load.publications_per_s, capacities)
-        self.wait_s = passed.wait_s[1]
+        _, self.wait_s = passed.wait_s
         uses = {layer: min(1.0, passed.through[layer] / capacities[layer]) for layer in LAYERS}
-        out = passed.through[EXIT_POINT] * load.notifications_per_publication
+        delivered = passed.through[EXIT_POINT] * load.notifications_per_publication
         known = signals.publications_per_s is not None
         slices = tuple(one for layer in LAYERS for one in self._slices(layer, signals, load, passed.through[layer]))
         return Signals(
@@ -304,8 +301,8 @@ class _Cluster:
             cores=signals.cores,
             nodes=_nodes(signals, slices),
             publications_per_s=passed.through[CONNECTION_POINT] if known else None,
-            notifications_per_s=out if known and signals.notifications_per_s is not None else None,
-            delay=self._delays("delay", signals.delay, uses, passed, round(out * seconds)),
+            notifications_per_s=delivered if known and signals.notifications_per_s is not None else None,
+            delay=self._delays("delay", signals.delay, uses, passed, round(delivered * seconds)),
             subscribe_ack=self._delays("subscribe_ack", signals.subscribe_ack, uses, passed, None),
             placement_s=self.resizing.placement_s,
             slices=slices,
@@ -319,15 +316,16 @@ class _Cluster:
     def _slices(self, layer: str, signals: Signals, load: Load, rate: float) -> list[SliceSignals]:
         sizes, recorded_slices = self.resizing.sizes, signals.of(layer)
         count, layer_load = sizes[layer], load.at(rate)
-        silent = sum(1 for one in recorded_slices if one.useful_share is None)  # slices that did not report stay silent
+        # As many slices are silent as in the recording, but all of them only if all were silent there.
+        silent = sum(1 for one in recorded_slices if one.useful_share is None)
         silent = count if recorded_slices and silent == len(recorded_slices) else min(silent, count - 1)
         work = self._model.seconds(layer, sizes, layer_load) * rate
-        mean = self._model.busy(layer, sizes, layer_load) * self._off[layer]
+        mean = self._model.busy(layer, sizes, layer_load) * self._correction[layer]
         # Wake-up overhead decreases under load, so it alone must not saturate a slice.
-        mean = min(mean, max(work * self._off[layer], 0.9))
+        mean = min(mean, max(work * self._correction[layer], 0.9))
         busiest = mean * self._model.skew(layer, count)
         others = mean if count == 1 else max(0.0, (mean * count - busiest) / (count - 1))
-        ratio = self._slower(signals, load)
+        ratio = self._match_time_ratio(signals, load)
         simulated = []
         for slot in range(count):
             one = slice_of(layer, slot, sizes, layer_load)
@@ -340,15 +338,15 @@ class _Cluster:
                     one,
                     useful_share=min(1.0, busiest if slot == 0 else others),
                     backlog_messages=round(waiting),
-                    backlog_bytes=round(waiting * _bytes(recorded_slices)),
-                    match_ms=_together(recorded_slices, ratio),
-                    connections=_shared(recorded_slices, "connections", count),
-                    rss_bytes=_shared(recorded_slices, "rss_bytes", len(recorded_slices) or 1),
+                    backlog_bytes=round(waiting * _bytes_per_message(recorded_slices)),
+                    match_ms=_scaled_match_times(recorded_slices, ratio),
+                    connections=_per_slice(recorded_slices, "connections", count),
+                    rss_bytes=_per_slice(recorded_slices, "rss_bytes", len(recorded_slices) or 1),
                 )
             )
         return simulated
 
-    def _slower(self, signals: Signals, load: Load) -> float:
+    def _match_time_ratio(self, signals: Signals, load: Load) -> float:
         """Return how many times longer matching takes with the simulated partition count than with the recorded one."""
         recorded, now = (
             self._model.work(grid_of(one).partitions, load) for one in (signals.shape, self.resizing.sizes)
@@ -361,14 +359,14 @@ class _Cluster:
         if counts is None:
             return None
         samples = sum(counts) if samples is None else samples
-        healthy = self._healthy.get(name)
-        if healthy is None:
+        baseline = self._light_latencies.get(name)
+        if baseline is None:
             return delays(list(uses.values()), passed.wait_s, samples)
-        extra = 0.0
+        extra_ms = 0.0
         for layer, use in uses.items():
-            added_ms = WORK_MS / (1 - min(use, 0.999)) - WORK_MS / (1 - min(self._spare_uses[layer], 0.999))
-            extra += max(0.0, added_ms)
-        return spread_over(samples, later(healthy, passed.wait_s, extra))
+            added_ms = WORK_MS / (1 - min(use, NEARLY_ALL)) - WORK_MS / (1 - min(self._light_busy[layer], NEARLY_ALL))
+            extra_ms += max(0.0, added_ms)
+        return histogram_from(samples, shifted_distribution(baseline, passed.wait_s, extra_ms))
 
 
 def _nodes(signals: Signals, slices: Iterable[SliceSignals]) -> tuple[NodeSignals, ...]:
@@ -379,17 +377,17 @@ def _nodes(signals: Signals, slices: Iterable[SliceSignals]) -> tuple[NodeSignal
     more = sum(one.useful_share or 0.0 for one in slices) - sum(one.useful_share or 0.0 for one in signals.slices)
     cores = sum(node.cores for node in signals.nodes if node.busy is not None)
 
-    def then(node: NodeSignals) -> NodeSignals:
+    def adjusted(node: NodeSignals) -> NodeSignals:
         if node.busy is None:
             return node
         share = more * node.cores / cores
         busy = min(node.cores, max(0.0, node.busy + share))
         return msgspec.structs.replace(node, busy=busy, slices=min(busy, max(0.0, (node.slices or 0.0) + share)))
 
-    return tuple(then(node) for node in signals.nodes)
+    return tuple(adjusted(node) for node in signals.nodes)
 
 
-def _together(slices: Iterable[SliceSignals], ratio: float) -> Spread | None:
+def _scaled_match_times(slices: Iterable[SliceSignals], ratio: float) -> Spread | None:
     known = [one.match_ms for one in slices if one.match_ms is not None and one.match_ms.count]
     if not known:
         return None
@@ -399,11 +397,11 @@ def _together(slices: Iterable[SliceSignals], ratio: float) -> Spread | None:
     return Spread(count // len(known), least * ratio, most * ratio, mean * ratio)
 
 
-def _bytes(slices: Iterable[SliceSignals]) -> float:
+def _bytes_per_message(slices: Iterable[SliceSignals]) -> float:
     messages = sum(one.backlog_messages or 0 for one in slices)
     return sum(one.backlog_bytes or 0 for one in slices) / messages if messages else 0.0
 
 
-def _shared(slices: Iterable[SliceSignals], name: str, count: int) -> int | None:
+def _per_slice(slices: Iterable[SliceSignals], name: str, count: int) -> int | None:
     known = [value for one in slices if (value := getattr(one, name)) is not None]
     return round(sum(known) / count) if known else None

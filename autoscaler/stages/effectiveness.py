@@ -3,6 +3,7 @@
 The gain is the measured improvement divided by the improvement that the capacity model predicted (linear scaling if
 there is no model). It is measured as the busiest slice's time per publication, because rate and latency also depend on
 the input and the backlog. For a layer that is overloaded both before and after, it is measured as throughput.
+For example, a time that falls from 100 to 90 us when 50 us was predicted is a gain of 10 / 50 = 0.2.
 
 A gain below `min_gain` blocks growth for `block_s`. The duration doubles with each consecutive ineffective scale-out,
 up to BLOCKS_MAX times. The backoff resets after an effective scale-out, when the rate, subscription count or size
@@ -27,7 +28,7 @@ from cluster.messages import CONNECTION_POINT
 
 BLOCKS_MAX = 16
 """The longest block after repeated ineffective scale-outs, as a multiple of the policy's `block_s`."""
-CHANGED = 2.0
+CHANGED = 2.0  # the factor from which a rate, subscription count or size counts as different
 
 
 class ScaleOutTrial(NamedTuple):
@@ -37,13 +38,13 @@ class ScaleOutTrial(NamedTuple):
     layer: str
     size: int
     grown: int
-    before: float
+    before_s: float
     """The measured seconds per publication of the layer's busiest process before the scale-out."""
-    promised: float
+    predicted_s: float
     """The predicted seconds per publication of the layer's busiest process after the scale-out."""
-    done: float | None
-    """Publications processed per second before the scale-out, if the layer was overloaded."""
-    times: float
+    throughput: float | None
+    """Publications processed per second before the scale-out, or None if the layer was not overloaded."""
+    speedup: float
     """The factor by which the scale-out is predicted to increase throughput."""
     rate: float
     """Incoming publications per second before the scale-out."""
@@ -86,20 +87,20 @@ class Effectiveness:
         busy, rate = scene.history.busiest(layer).value, scene.rate
         if not self._guards.min_gain or busy is None or not rate or grown <= size or layer == CONNECTION_POINT:
             return
-        done = scene.history.processed(layer) if scene.overloaded(layer) else None
-        before = busy / (done or rate)  # an overloaded layer processes less than its input rate
-        promised, times = before * size / grown, grown / size
+        throughput = scene.history.processed(layer) if scene.overloaded(layer) else None
+        before_s = busy / (throughput or rate)  # an overloaded layer processes less than its input rate
+        predicted_s, speedup = before_s * size / grown, grown / size
         subscriptions = scene.history.last.subscriptions
         if subscriptions is not None:
             now = scene.capacity.predict(layer, size, rate, subscriptions, scene.sizes)
             then = scene.capacity.predict(layer, grown, rate, subscriptions, {**scene.sizes, **targets})
             if now is not None and then is not None and now.utilization > 0:
-                promised = before * then.utilization / now.utilization
-                times = then.capacity_per_s / now.capacity_per_s
-        if times <= 1 and busy >= BUSY and targets.keys() - {PARTITIONS} == {layer}:
-            # The measurements have overruled the model. Without a promise, such growth would never be checked.
-            promised, times = before * size / grown, grown / size
-        self._trials[layer] = ScaleOutTrial(now_s, layer, size, grown, before, promised, done, times, rate)
+                predicted_s = before_s * then.utilization / now.utilization
+                speedup = then.capacity_per_s / now.capacity_per_s
+        if speedup <= 1 and busy >= BUSY and targets.keys() - {PARTITIONS} == {layer}:
+            # The measurements have overruled the model. Without a prediction, such growth would never be checked.
+            predicted_s, speedup = before_s * size / grown, grown / size
+        self._trials[layer] = ScaleOutTrial(now_s, layer, size, grown, before_s, predicted_s, throughput, speedup, rate)
 
     def evaluate(self, now_s: float, settled_s: float | None, matured: bool, scene: Scene) -> list[str]:
         """Evaluate completed scale-outs, and return a note for the operator about each finding.
@@ -108,12 +109,13 @@ class Effectiveness:
             settled_s: When the last transition ended.
             matured: Whether enough intervals have been measured since then.
         """
-        notes = self._reset(now_s, scene)
+        notes = self._reset_backoffs(now_s, scene)
         for layer, trial in list(self._trials.items()):
             if settled_s is None or settled_s < trial.begun_s:  # the scale-out has not finished yet
                 continue
-            if not matured and (trial.done is not None or not scene.overloaded(layer)):
-                continue  # a newly overloaded layer gives no usable measurement, so it does not wait
+            is_newly_overloaded = trial.throughput is None and scene.overloaded(layer)
+            if not matured and not is_newly_overloaded:  # the latter gives no usable measurement, so it does not wait
+                continue
             del self._trials[layer]
             rate = scene.rate
             gain = _gain(trial, scene)
@@ -136,17 +138,17 @@ class Effectiveness:
                 )
         return notes
 
-    def _reset(self, now_s: float, scene: Scene) -> list[str]:
+    def _reset_backoffs(self, now_s: float, scene: Scene) -> list[str]:
         """Reset the backoff of each layer whose load or size has changed, and return notes for the operator."""
         notes = []
         for layer, block in list(self.blocks.items()):
             why = self._obsolete_because(layer, block, scene)
             if not why:
                 continue
-            first = msgspec.structs.replace(block, times=1)
-            left_s = self._left_s(now_s, first)
+            shortest = msgspec.structs.replace(block, times=1)
+            left_s = self._left_s(now_s, shortest)
             if left_s > 0:
-                self.blocks[layer] = first
+                self.blocks[layer] = shortest
             else:
                 del self.blocks[layer]
             if self._left_s(now_s, block) > max(left_s, 0.0):
@@ -171,7 +173,7 @@ class Effectiveness:
     def _left_s(self, now_s: float, block: Block) -> float:
         return block.since_s + block.lasts_s(self._guards.block_s) - now_s if self._guards.min_gain else 0.0
 
-    def against(self, now_s: float, settled_s: float | None, layer: str) -> GrowthLimit | None:
+    def growth_limit(self, now_s: float, settled_s: float | None, layer: str) -> GrowthLimit | None:
         """Return the reason why the layer may not scale out now, or None if it may.
 
         A layer must wait if its last scale-out did not help, or if the effect has not been measured yet.
@@ -195,18 +197,18 @@ def _gain(trial: ScaleOutTrial, scene: Scene) -> float | None:
     """Return the fraction of the predicted gain that a scale-out achieved, or None if it cannot be measured."""
     layer = trial.layer
     busy, rate = scene.history.busiest(layer), scene.rate
-    if scene.sizes[layer] != trial.grown or busy.value is None or not busy.whole or not rate:
+    if scene.sizes[layer] != trial.grown or busy.value is None or not busy.all_reported or not rate:
         return None  # the size has changed again, or signals are missing
     if scene.overloaded(layer):
-        done = scene.history.processed(layer)
-        if not trial.done or done is None or trial.times <= 1:
+        throughput = scene.history.processed(layer)
+        if not trial.throughput or throughput is None or trial.speedup <= 1:
             return None  # no throughput from before and after to compare
-        return (done / trial.done - 1) / (trial.times - 1)
+        return (throughput / trial.throughput - 1) / (trial.speedup - 1)
     if rate * CHANGED <= trial.rate:
         return None  # at a much lower rate, wake-up overhead would hide the gain
-    if trial.promised >= trial.before:
+    if trial.predicted_s >= trial.before_s:
         return None  # no gain was expected, because the layer did not grow for load
-    return (trial.before - busy.value / rate) / (trial.before - trial.promised)
+    return (trial.before_s - busy.value / rate) / (trial.before_s - trial.predicted_s)
 
 
 def _differ(now: float, then: float) -> bool:

@@ -60,10 +60,10 @@ def free_cores(guards: Guards, cores: float | None, scene: Scene) -> GrowthLimit
     """
     if not guards.require_placeable:
         return None
-    nodes, used = scene.history.nodes(), scene.history.used()
+    nodes, used = scene.history.nodes(), scene.history.busy_cores()
     if nodes:
-        taken = sum(one.slices or 0.0 for one in nodes)
-        cores_per_slice = min(1.0, taken / used) if taken and used else 1.0
+        slice_cores = sum(one.slices or 0.0 for one in nodes)
+        cores_per_slice = min(1.0, slice_cores / used) if slice_cores and used else 1.0
         free = sum(_headroom(one.cores, one.busy or 0.0, cores_per_slice) for one in nodes)
     elif cores is not None and used is not None:
         free = _headroom(cores, used)
@@ -71,7 +71,7 @@ def free_cores(guards: Guards, cores: float | None, scene: Scene) -> GrowthLimit
         return None
     started = sum(max(0, scene.decided.get(layer, 0) - scene.sizes[layer]) for layer in LAYERS)
     headroom = max(0, free - started)
-    busy = _words(nodes) if nodes else f"slices are busy for {used:.3g} of {cores:g} cores"
+    busy = _describe_freest(nodes) if nodes else f"slices are busy for {used:.3g} of {cores:g} cores"
     return GrowthLimit("cores", "cores", f"{busy}, space for {headroom} more", headroom)
 
 
@@ -80,7 +80,7 @@ def _headroom(cores: float, busy: float, each: float = 1.0) -> int:
     return max(0, math.ceil((CORES_FULL * cores - busy) / each - EPSILON))
 
 
-def _words(nodes: Sequence[NodeSignals]) -> str:
+def _describe_freest(nodes: Sequence[NodeSignals]) -> str:
     """Describe the load of the node with the most free cores."""
     freest = max(nodes, key=lambda one: CORES_FULL * one.cores - (one.busy or 0.0))
     which = "the machine" if len(nodes) == 1 else f"of {len(nodes)} machines the least busy one, {freest.host},"
@@ -91,7 +91,7 @@ def _words(nodes: Sequence[NodeSignals]) -> str:
     )
 
 
-class Floor(NamedTuple):
+class MinRatio(NamedTuple):
     """Requires at least one process in `layer` for every `one_per` processes in the layer `of`."""
 
     layer: str
@@ -108,7 +108,7 @@ def affordable(
     placeable: int | None,
     sizes: Mapping[str, int],
     targets: Mapping[str, int],
-    floors: Sequence[Floor] = (),
+    ratios: Sequence[MinRatio] = (),
     grids: Sequence[Grid] = (),
 ) -> tuple[dict[str, int], dict[str, tuple[str, str]]]:
     """Limit the target layer sizes to what one resize may do, given the free resources and the disruption budget.
@@ -118,6 +118,7 @@ def affordable(
 
     Args:
         placeable: How many more slices can be placed, or None for no limit.
+        grids: The partitions and copies that the matchers may have. A *grid step* leads from one to the next.
 
     Returns:
         The reduced targets, and a reason code and explanation for each layer that was limited.
@@ -126,24 +127,25 @@ def affordable(
     reached = dict(sizes)
     cut: dict[str, tuple[str, str]] = {}
     for layer, target in targets.items():
-        size, before = reached[layer], headroom
+        size, available = reached[layer], headroom
         ladder = Ladder(sizes[layer], grids if layer == MATCHER else ())
         # A layer grows one allowed size at a time, together with the slices that its ratios require. Wherever a limit
         # stops the growth, those slices have been added too.
         while reached[layer] < target:
             growth = ladder.up(reached[layer] + 1) - reached[layer]
-            steps = {layer: growth} | _with(layer, growth, reached, targets, floors)
-            count = sum(steps.values())
+            added = {layer: growth} | _required_growth(layer, growth, reached, targets, ratios)
+            count = sum(added.values())
             if headroom is not None and count > headroom:
-                cut[layer] = ("placeable", f"there is room for {before} more, {target - size} are wanted")
+                cut[layer] = ("placeable", f"there is room for {available} more, {target - size} are wanted")
                 break
             # A grid step is indivisible, so allow one even if it exceeds the whole disruption budget.
-            if count > moves_left and not (growth > 1 and moves_left == disruption.max_replicas_moving):
+            is_first_grid_step = growth > 1 and moves_left == disruption.max_replicas_moving
+            if count > moves_left and not is_first_grid_step:
                 cut[layer] = ("disruption", f"max_replicas_moving {disruption.max_replicas_moving}")
                 break
             moves_left = max(0, moves_left - count)
             headroom = None if headroom is None else headroom - count
-            for one, more in steps.items():
+            for one, more in added.items():
                 reached[one] += more
         # Shrinking uses the disruption budget too. It adds no headroom for the other layers of this resize.
         if target < size:
@@ -157,26 +159,23 @@ def affordable(
             reached[layer] = least
     # A layer must not shrink below its ratio to another layer, whose own shrinking may have been cut above. This only
     # takes back a reduction, and never adds a slice.
-    for floor in floors:
-        least = min(floor.least(reached), sizes[floor.layer])
-        if reached[floor.layer] < least:
-            reached[floor.layer] = least
-            cut[floor.layer] = ("together", f"one for every {floor.one_per:g} of {reached[floor.of]} {floor.of}s")
+    for ratio in ratios:
+        least = min(ratio.least(reached), sizes[ratio.layer])
+        if reached[ratio.layer] < least:
+            reached[ratio.layer] = least
+            cut[ratio.layer] = ("together", f"one for every {ratio.one_per:g} of {reached[ratio.of]} {ratio.of}s")
     return {layer: reached[layer] for layer in targets if reached[layer] != sizes[layer]}, cut
 
 
-def _with(
-    layer: str, by: int, reached: Mapping[str, int], targets: Mapping[str, int], floors: Sequence[Floor]
+def _required_growth(
+    layer: str, by: int, reached: Mapping[str, int], targets: Mapping[str, int], ratios: Sequence[MinRatio]
 ) -> dict[str, int]:
-    """Return how many processes the other layers must add when `layer` grows by `by` processes.
-
-    They must grow if the policy requires a minimum ratio between their size and that of `layer`.
-    """
-    then = {**reached, layer: reached[layer] + by}
-    found = {}
-    for floor in floors:
-        if floor.of == layer:
-            wanted = min(floor.least(then), targets.get(floor.layer, 0))
-            if wanted > reached[floor.layer]:
-                found[floor.layer] = wanted - reached[floor.layer]
-    return found
+    """Return how many processes the other layers must add when `layer` grows by `by` processes, for their ratios."""
+    grown = {**reached, layer: reached[layer] + by}
+    required = {}
+    for ratio in ratios:
+        if ratio.of == layer:
+            wanted = min(ratio.least(grown), targets.get(ratio.layer, 0))
+            if wanted > reached[ratio.layer]:
+                required[ratio.layer] = wanted - reached[ratio.layer]
+    return required

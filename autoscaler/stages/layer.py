@@ -1,4 +1,8 @@
-"""Computes one layer's target size: the scaling triggers propose sizes, and the stages in `decider.py` adjust them."""
+"""Computes one layer's target size: the scaling triggers propose sizes, and the stages in `decider.py` adjust them.
+
+Each stage reads the proposed size from a `_Trace` and records its result there. A *ladder* rounds to the sizes that the
+layer may have. A *floor* is the size that is needed whatever the load, and `slo` the size that an objective asks for.
+"""
 
 from __future__ import annotations
 
@@ -33,15 +37,15 @@ MISSING = "no trigger has its signals; never fewer while signals are missing"
 class LayerMachine:
     """Decides one layer's process count, and keeps the history that its stabilisation, delays and rate limits need."""
 
-    def __init__(self, layer: str, policy: LayerPolicy, whole: ScalingPolicy, peaks: Peaks, rise: Rise) -> None:
+    def __init__(self, layer: str, policy: LayerPolicy, full_policy: ScalingPolicy, peaks: Peaks, rise: Rise) -> None:
         self._layer = layer
         self._policy = policy
-        self._whole = whole  # the complete policy, of which `policy` is this layer's section
+        self._full_policy = full_policy  # `policy` is this layer's section of it
         self._stabilization = Stabilization(policy, peaks, rise)
         self._delay = Delay(policy)
         self._rates = Rates(policy)
         self._misses = 0  # consecutive evaluations in which a trigger lacked its signals
-        self._least = policy.min_size
+        self._min_size = policy.min_size
         self.ratios = [trigger for trigger in policy.triggers if isinstance(trigger, Ratio)]
         self.wanted = 0
         """The last decision's size before stabilisation, delay and rate limits were applied."""
@@ -54,44 +58,40 @@ class LayerMachine:
             self._delay.reset()
 
     def decide(
-        self, now_s: float, scene: Scene, ahead: float | None, scheduled: int | None, against: GrowthLimit | None
+        self, now_s: float, scene: Scene, ahead: float | None, scheduled: int | None, limit: GrowthLimit | None
     ) -> LayerDecision:
         """Return the layer's target size, with the reasoning behind it.
 
         Args:
             ahead: The forecast publication rate.
             scheduled: The minimum size that the schedule requires.
-            against: The limit on load-driven growth, if any.
+            limit: The limit on load-driven growth, if any.
         """
         size = scene.sizes[self._layer]
         policy = self._policy
         proposals = tuple(propose(trigger, self._layer, policy, scene) for trigger in policy.triggers)
         missing = tuple(one.trigger for one in proposals if one.wanted is None)
-        held = bool(missing) or any(one.partial for one in proposals)  # if so, the layer must not shrink
+        lacks_signals = bool(missing) or any(one.partial for one in proposals)  # if so, the layer must not shrink
         floor = self._largest_of(FLOORS, proposals)  # the size that is needed whatever the load
         slo = self._largest_of((Slo,), proposals)  # the size up to which an objective may override the cost gates
         ladder = scene.ladder(self._layer)
         most = ladder.down(policy.max_replicas)
-        least = min(ladder.up(self._least), most)
+        least = min(ladder.up(self._min_size), most)
         trace = _Trace(ladder)
-        self._largest(trace, proposals, missing, held)
+        self._apply_triggers(trace, proposals, lacks_signals)
+        self._apply_fallback(trace, missing)
         if scheduled is not None:
             floor = max(floor, float(scheduled))
         self._apply_forecast(trace, scene, ahead, scheduled)
-        self._gate(trace, scene, floor, slo, against)
-        self._tolerate(trace, floor)
-        self._factor(trace)
-        self.wanted = min(max(trace.whole, least), most)
-        wanted = self._stabilization.apply(now_s, size, trace.whole)
-        trace.step("stabilisation", wanted, self._windows(now_s))
-        wanted, left_s = self._delay.apply(now_s, size, trace.whole)
-        trace.step("delay", wanted, f"{left_s:.0f} s more in this direction" if left_s else "held long enough")
-        wanted = ladder.away(self._rates.apply(now_s, size, trace.whole))
-        trace.step("rate", wanted, "changes within the periods of behavior")
-        self._together(trace, scene, against)
-        wanted = min(max(trace.whole, least), most)
+        self._apply_gates(trace, scene, floor, slo, limit)
+        self._apply_tolerance(trace, floor)
+        self._apply_factor(trace)
+        self.wanted = min(max(trace.rounded, least), most)
+        self._prevent_flapping(trace, now_s)
+        self._follow_other_layers(trace, scene, limit)
+        wanted = min(max(trace.rounded, least), most)
         reason = f"min_replicas {policy.min_replicas}, max_replicas {policy.max_replicas}"
-        if held and wanted < size:
+        if lacks_signals and wanted < size:
             wanted, reason = size, f"{reason}; never fewer while signals are missing"
         if most > policy.max_replicas:
             reason = f"{reason}; max_group_share allows no fewer than {most} at once"
@@ -99,12 +99,12 @@ class LayerMachine:
         fewest, reason = scene.history.last.floor  # the connection points that the present sessions and queues need
         if self._layer == CONNECTION_POINT and self.wanted < (fewest := min(fewest, size)):
             self.wanted = fewest
-            trace.step("budgets", max(trace.whole, fewest), reason)
-        more, less = trace.why_not(proposals, self._least)
+            trace.step("budgets", max(trace.rounded, fewest), reason)
+        more, less = trace.why_not(proposals, self._min_size)
         return LayerDecision(
             layer=self._layer,
             size=size,
-            target=trace.whole,
+            target=trace.rounded,
             busy=scene.history.busiest(self._layer).value,
             proposals=proposals,
             stages=tuple(trace.stages),
@@ -113,32 +113,42 @@ class LayerMachine:
             why_not_less=less,
         )
 
+    def _prevent_flapping(self, trace: _Trace, now_s: float) -> None:
+        wanted = self._stabilization.apply(now_s, trace.size, trace.rounded)
+        trace.step("stabilisation", wanted, self._describe_windows(now_s))
+        wanted, left_s = self._delay.apply(now_s, trace.size, trace.rounded)
+        trace.step("delay", wanted, f"{left_s:.0f} s more in this direction" if left_s else "held long enough")
+        wanted = trace.ladder.away(self._rates.apply(now_s, trace.size, trace.rounded))
+        trace.step("rate", wanted, "changes within the periods of behavior")
+
     def _largest_of(self, kinds: tuple[type, ...], proposals: tuple[Proposal, ...]) -> float:
         """Return the largest size that triggers of these kinds propose, or 0."""
         pairs = zip(self._policy.triggers, proposals, strict=True)
         sizes = [proposal.wanted for trigger, proposal in pairs if isinstance(trigger, kinds)]
         return max((size for size in sizes if size is not None), default=0.0)
 
-    def _windows(self, now_s: float) -> str:
-        one = self._stabilization
-        text = f"window {one.up_s:g} s up, {one.down_s:.4g} s down"
-        risen_s = one.risen_s(now_s)
+    def _describe_windows(self, now_s: float) -> str:
+        windows = self._stabilization
+        text = f"window {windows.up_s:g} s up, {windows.down_s:.4g} s down"
+        risen_s = windows.risen_s(now_s)
         if risen_s is not None:
             text = f"{text}, restarted because the load rose {risen_s:.0f} s ago"
-        if not one.peaks.interval_s:
+        if not windows.peaks.interval_s:
             return text
-        return f"{text}, as peaks recur: released slices were needed again {one.peaks.interval_s:.0f} s later"
+        return f"{text}, as peaks recur: released slices were needed again {windows.peaks.interval_s:.0f} s later"
 
-    def _largest(self, trace: _Trace, proposals: tuple[Proposal, ...], missing: tuple[str, ...], held: bool) -> None:
-        best = _best(proposals)
+    def _apply_triggers(self, trace: _Trace, proposals: tuple[Proposal, ...], lacks_signals: bool) -> None:
+        best = _largest(proposals)
         wanted = float(trace.size) if best is None or best.wanted is None else best.wanted
         reason = MISSING if best is None else f"{best.trigger} proposes the most"
-        if held and wanted < trace.size:
+        if lacks_signals and wanted < trace.size:
             wanted, reason = float(trace.size), f"{reason}; never fewer while signals are missing"
-        trace.step("triggers", wanted, reason, "missing" if held and wanted == trace.size else None)
-        trace.exact = best is not None and best.trigger.startswith(STEPS)
+        trace.step("triggers", wanted, reason, "missing" if lacks_signals and wanted == trace.size else None)
+        trace.is_single_step = best is not None and best.trigger.startswith(STEPS)
+
+    def _apply_fallback(self, trace: _Trace, missing: tuple[str, ...]) -> None:
         self._misses = self._misses + 1 if missing else 0
-        fallback = self._whole.fallback
+        fallback = self._full_policy.fallback
         replicas: int | None = getattr(fallback.replicas, self._layer)
         if self._misses < fallback.failure_threshold or replicas is None or fallback.behavior == "current":
             return
@@ -178,41 +188,41 @@ class LayerMachine:
             wanted, reason = float(scheduled), f"the schedule asks for {scheduled}"
         trace.step("forecast", wanted, reason)
 
-    def _gate(self, trace: _Trace, scene: Scene, floor: float, slo: float, against: GrowthLimit | None) -> None:
-        wanted, size, ladder = trace.whole, trace.size, trace.ladder
-        if wanted > size and against is not None:
-            allowed = min(wanted, max(ladder.down(size + against.headroom), ladder.up(floor)))
+    def _apply_gates(self, trace: _Trace, scene: Scene, floor: float, slo: float, limit: GrowthLimit | None) -> None:
+        wanted, size, ladder = trace.rounded, trace.size, trace.ladder
+        if wanted > size and limit is not None:
+            allowed = min(wanted, max(ladder.down(size + limit.headroom), ladder.up(floor)))
             if allowed < wanted:
-                trace.step(against.stage, float(allowed), against.reason, against.word)
+                trace.step(limit.stage, float(allowed), limit.reason, limit.word)
                 wanted = allowed
         if wanted > size:
             most = min(wanted, max(size, self._policy.max_replicas))  # the limits stage caps larger sizes anyway
-            gated = gate(self._whole.cost, self._layer, most, scene, free=ladder.up(floor))
+            gated = gate(self._full_policy.cost, self._layer, most, scene, free=ladder.up(floor))
             allowed, reason = gated.size, gated.reason
-            if self._whole.cost.on_conflict == "slo" and allowed < min(wanted, ladder.up(slo)):
+            if self._full_policy.cost.on_conflict == "slo" and allowed < min(wanted, ladder.up(slo)):
                 allowed = min(wanted, ladder.up(slo))
                 reason = f"{reason}; the SLO takes precedence (on_conflict: slo)"
             if gated.word is not None:
                 trace.step("gates", float(allowed), reason, gated.word if allowed < wanted else None)
                 return
         elif wanted < size:
-            least = max(wanted, min(ladder.up(self._least), size))  # the limits stage raises smaller sizes anyway
-            allowed, reason = caught_up(self._whole.guards, self._layer, least, scene)
+            least = max(wanted, min(ladder.up(self._min_size), size))  # the limits stage raises smaller sizes anyway
+            allowed, reason = caught_up(self._full_policy.guards, self._layer, least, scene)
             if allowed > least:
                 trace.step("gates", float(allowed), reason, "catch_up")
                 return
         trace.step("gates", trace.wanted, "passed")
 
-    def _tolerate(self, trace: _Trace, floor: float) -> None:
+    def _apply_tolerance(self, trace: _Trace, floor: float) -> None:
         tolerance = self._policy.tolerance
         ratio = trace.wanted / trace.size - 1
         reason = f"up {tolerance.up:.0%}, down {tolerance.down:.0%}"
-        if ratio and not trace.exact and -tolerance.down - EPSILON <= ratio <= tolerance.up + EPSILON:
+        if ratio and not trace.is_single_step and -tolerance.down - EPSILON <= ratio <= tolerance.up + EPSILON:
             trace.step("tolerance", float(max(trace.size, trace.ladder.up(floor))), reason)
         else:
             trace.step("tolerance", trace.wanted, reason)
 
-    def _together(self, trace: _Trace, scene: Scene, against: GrowthLimit | None) -> None:
+    def _follow_other_layers(self, trace: _Trace, scene: Scene, limit: GrowthLimit | None) -> None:
         """Adjust this layer's proposed size to suit the resizes of the other layers.
 
         The layer grows if another layer's growth requires it, and does not shrink while another still needs it. Such
@@ -220,35 +230,36 @@ class LayerMachine:
         """
         if scene.planned == scene.sizes:
             return
-        then = scene.next
+        resized = scene.as_decided
         for kinds in (DEPENDENT, (Ratio,)):  # ratios also apply while load-driven growth is blocked
-            need, reason = self._needed(kinds, then, against)
-            whole = trace.ladder.up(need)
-            if whole > max(trace.whole, trace.size) and need > self._needed(kinds, scene.alone, against)[0] + EPSILON:
-                gated = gate(self._whole.cost, self._layer, whole, then, free=whole)
+            need, reason = self._needed(kinds, resized, limit)
+            needed_size = trace.ladder.up(need)
+            grows = needed_size > max(trace.rounded, trace.size)
+            if grows and need > self._needed(kinds, scene.unresized, limit)[0] + EPSILON:  # because of the others
+                gated = gate(self._full_policy.cost, self._layer, needed_size, resized, free=needed_size)
                 trace.step(
-                    "together", float(max(gated.size, trace.whole)), gated.reason or f"with the others: {reason}"
+                    "together", float(max(gated.size, trace.rounded)), gated.reason or f"with the others: {reason}"
                 )
                 return
-        need, reason = self._needed(DEPENDENT, then, against)
+        need, reason = self._needed(DEPENDENT, resized, limit)
         least = min(trace.ladder.up(need), trace.size)
-        if trace.whole < least:
+        if trace.rounded < least:
             trace.step("together", float(least), f"not before the others: {reason}")
 
-    def _needed(self, kinds: tuple[type, ...], scene: Scene, against: GrowthLimit | None) -> tuple[float, str]:
-        found = []
+    def _needed(self, kinds: tuple[type, ...], scene: Scene, limit: GrowthLimit | None) -> tuple[float, str]:
+        proposed = []
         for trigger in self._policy.triggers:
             if isinstance(trigger, kinds):
                 one = propose(trigger, self._layer, self._policy, scene)
-                if isinstance(trigger, Utilization) and against is not None and one.wanted is not None:
-                    most = scene.ladder(self._layer).down(scene.sizes[self._layer] + against.headroom)
+                if isinstance(trigger, Utilization) and limit is not None and one.wanted is not None:
+                    most = scene.ladder(self._layer).down(scene.sizes[self._layer] + limit.headroom)
                     one = msgspec.structs.replace(one, wanted=min(one.wanted, float(most)))
-                found.append(one)
-        best = _best(tuple(found))
+                proposed.append(one)
+        best = _largest(tuple(proposed))
         return (0.0, "") if best is None or best.wanted is None else (best.wanted, f"{best.trigger}: {best.reason}")
 
-    def _factor(self, trace: _Trace) -> None:
-        goal, size = trace.whole, trace.size
+    def _apply_factor(self, trace: _Trace) -> None:
+        goal, size = trace.rounded, trace.size
         factor = self._policy.upscaling_factor if goal > size else self._policy.downscaling_factor
         wanted = trace.ladder.up(size + factor * (goal - size))
         if goal < size and wanted >= size:
@@ -267,12 +278,12 @@ class _Trace:
         self.ladder = ladder
         self.size = ladder.size
         self.wanted = float(ladder.size)
-        self.exact = False
+        self.is_single_step = False
         """Whether one of the STEPS triggers proposed the size, so that the tolerance does not apply."""
         self.stages: list[Stage] = []
 
     @property
-    def whole(self) -> int:
+    def rounded(self) -> int:
         """The proposed size, rounded up to an allowed size."""
         return self.ladder.up(self.wanted)
 
@@ -294,7 +305,7 @@ class _Trace:
                 more = f"{one.name}: {one.reason}"
             if after > before and before < final and one.name != "triggers":
                 less = f"{one.name}: {one.reason}"
-        best = _best(proposals)
+        best = _largest(proposals)
         asks = MISSING if best is None else f"{best.trigger} asks for no more: {best.reason}"
         if not less and final <= least and best is not None and (best.wanted or 0.0) < final:
             less = f"limits: min_replicas {least}"
@@ -304,7 +315,7 @@ class _Trace:
         return more or asks, less or holds
 
 
-def _best(proposals: tuple[Proposal, ...]) -> Proposal | None:
+def _largest(proposals: tuple[Proposal, ...]) -> Proposal | None:
     return max((one for one in proposals if one.wanted is not None), key=lambda one: one.wanted or 0.0, default=None)
 
 

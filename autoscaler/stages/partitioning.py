@@ -54,16 +54,16 @@ def ladder(bounds: Bounds, disruption: Disruption, scene: Scene) -> Ladder:
     A layer outside its bounds may need several transitions to reach them, so the intermediate sizes are included.
     """
     size = scene.sizes[MATCHER]
-    kept = fewest_partitions(disruption, grid_of(scene.sizes).partitions)
+    fewest = fewest_partitions(disruption, grid_of(scene.sizes).partitions)
     reach = max(REACH, 4 * max(size, bounds.least, bounds.min_partitions * bounds.min_copies))
-    parts = [bounds._replace(most=min(bounds.most, reach))]
+    ranges = [bounds._replace(most=min(bounds.most, reach))]  # the sizes within the bounds
     if size < bounds.least:
-        parts.insert(0, bounds._replace(least=size, most=bounds.least - 1))
+        ranges.insert(0, bounds._replace(least=size, most=bounds.least - 1))
     if size > bounds.most:
-        parts.append(bounds._replace(least=bounds.most + 1, most=size))
-    reachable = [part._replace(min_partitions=max(part.min_partitions, kept)) for part in parts]
+        ranges.append(bounds._replace(least=bounds.most + 1, most=size))
+    reachable = [part._replace(min_partitions=max(part.min_partitions, fewest)) for part in ranges]
     grids = [grid for part in reachable for grid in efficient_grids(part, scene.work)]
-    return Ladder(size, grids or [grid for part in parts for grid in efficient_grids(part, scene.work)])
+    return Ladder(size, grids or [grid for part in ranges for grid in efficient_grids(part, scene.work)])
 
 
 def obstacle(present: Grid, grid: Grid, disruption: Disruption, headroom: int | None) -> tuple[str, str] | None:
@@ -87,21 +87,21 @@ def substitute(wanted: Grid, bounds: Bounds, disruption: Disruption, headroom: i
     grid, and any other takes the reachable grid with the most capacity.
     """
     present, work = grid_of(scene.sizes), functools.cache(scene.work)
-    kept = max(bounds.min_partitions, fewest_partitions(disruption, present.partitions))
+    fewest = max(bounds.min_partitions, fewest_partitions(disruption, present.partitions))
     near = bounds._replace(
-        least=min(bounds.least, present.size), most=max(wanted.size, present.size - 1), min_partitions=kept
+        least=min(bounds.least, present.size), most=max(wanted.size, present.size - 1), min_partitions=fewest
     )
-    shares = {
+    busy = {  # a matcher's predicted utilisation in each grid; lower means more capacity
         grid: work(grid.partitions).share(grid.copies)
         for grid in (wanted, present, *near.grids())
         if grid in (wanted, present) or obstacle(present, grid, disruption, headroom) is None
     }
-    enough = shares.pop(wanted) * (1 + EPSILON)
-    if present.partitions < bounds.min_partitions and len(shares) > 1:
-        del shares[present]
-    if sufficient := [grid for grid, share in shares.items() if share <= enough]:
-        return min(sufficient, key=lambda grid: (grid.size, shares[grid]))
-    return present if wanted.size < present.size else min(shares, key=lambda grid: (shares[grid], grid.size))
+    busy_max = busy.pop(wanted) * (1 + EPSILON)
+    if present.partitions < bounds.min_partitions and len(busy) > 1:
+        del busy[present]  # it has too few partitions, so any reachable grid is better
+    if sufficient := [grid for grid, share in busy.items() if share <= busy_max]:
+        return min(sufficient, key=lambda grid: (grid.size, busy[grid]))
+    return present if wanted.size < present.size else min(busy, key=lambda grid: (busy[grid], grid.size))
 
 
 def steps_to(grid: Grid, scene: Scene) -> Ladder:
@@ -123,8 +123,8 @@ class Reshaping:
 
     def __init__(self, policy: MatcherPolicy) -> None:
         self._delay = Delay(policy)
-        edges = [band(one, policy)[1] for one in policy.triggers if isinstance(one, Utilization)]
-        self._busy = min([BUSY, *edges])
+        upper_edges = [band(one, policy)[1] for one in policy.triggers if isinstance(one, Utilization)]
+        self._busy_min = min([BUSY, *upper_edges])  # the utilisation from which a better grid is worth a change
 
     def changed(self) -> None:
         self._delay.reset()
@@ -141,7 +141,7 @@ class Reshaping:
         if decision.target != size:
             return best, None
         possible = best != present and best.size <= size and wanted <= size
-        reason = self._reason(scene, bounds, present, best) if possible else ""
+        reason = self._reason_to_reshape(scene, bounds, present, best) if possible else ""
         _, left_s = self._delay.apply(now_s, 0, int(bool(reason)))  # delayed like a growth from 0 to 1
         if not reason:
             return present, None
@@ -150,15 +150,15 @@ class Reshaping:
             return present, Stage(name="grid", before=size, after=size, reason=reason, blocked="delay")
         return best, Stage(name="grid", before=size, after=best.size, reason=reason)
 
-    def _reason(self, scene: Scene, bounds: Bounds, present: Grid, best: Grid) -> str:
-        busy, whole = scene.history.busiest(MATCHER)
-        if best.size < present.size and not whole:
+    def _reason_to_reshape(self, scene: Scene, bounds: Bounds, present: Grid, best: Grid) -> str:
+        busy, all_reported = scene.history.busiest(MATCHER)
+        if best.size < present.size and not all_reported:
             return ""
         if present.partitions < bounds.min_partitions:
             return f"{best} has the {bounds.min_partitions} partitions that are needed"
         if not bounds.min_copies <= present.copies <= bounds.max_copies:
             return f"{best} is within min_copies {bounds.min_copies} and max_copies {bounds.max_copies}"
-        if busy is None or busy < self._busy or not whole:
+        if busy is None or busy < self._busy_min or not all_reported:
             return ""
         gain = scene.work(present.partitions).share(present.copies) / scene.work(best.partitions).share(best.copies)
         return f"{best} is predicted to carry {gain:.2g} times as much as {present}" if gain >= GAIN else ""

@@ -13,13 +13,23 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from typing import Final
+from typing import Final, NamedTuple
 
 from autoscaler.inputs.history import FRESH, SURGE
 from autoscaler.policy import LayerPolicy, Scaling
 
 HOLD: Final = 1.5
 """The delay of a scale-in, as a multiple of the time between recurring peaks. It exceeds 1 to allow for a late peak."""
+
+
+class _Rate(NamedTuple):
+    at_s: float
+    rate: float
+
+
+class _Proposed(NamedTuple):
+    at_s: float
+    size: int
 
 
 class Peaks:
@@ -40,18 +50,15 @@ class Peaks:
         """How long to delay a scale-in so that capacity lasts until the next load peak, or 0 if peaks do not recur."""
         return min(HOLD * self.interval_s, self.hold_s)
 
-    def taken_back(self, now_s: float, interval_s: float) -> None:
+    def record_recurrence(self, now_s: float, interval_s: float) -> None:
         """Record a recurring peak: a layer has grown back to a size that it last needed `interval_s` ago."""
         if interval_s <= self.hold_s:
             self.interval_s = max(self.interval_s, interval_s)
             self._last_effect_s = now_s
 
-    def matters(self, now_s: float, layer_held: bool) -> None:
-        """Stop expecting recurring load peaks once they have not delayed any scale-in for `hold_s`.
-
-        `layer_held` says whether an expected peak is delaying a scale-in now.
-        """
-        if layer_held:
+    def expire_if_unused(self, now_s: float, delays_scale_in: bool) -> None:
+        """Stop expecting recurring load peaks once they have not delayed any scale-in for `hold_s`."""
+        if delays_scale_in:
             self._last_effect_s = max(self._last_effect_s, now_s)
         elif now_s - self._last_effect_s > self.hold_s:
             self.interval_s = 0.0
@@ -72,8 +79,8 @@ class Rise:
         """Time of the last surge."""
         self._window_s, self._look_back_s = window_s, look_back_s
         self._newest: deque[float] = deque(maxlen=FRESH)
-        self._recent_rates: deque[tuple[float, float]] = deque()
-        self._past_maxima: deque[tuple[float, float]] = deque()
+        self._recent_rates: deque[_Rate] = deque()
+        self._past_maxima: deque[_Rate] = deque()
         """A monotonic queue of (time, publication rate) from before the look-back period, highest rate first."""
 
     def add(self, now_s: float, rate: float | None) -> None:
@@ -82,15 +89,15 @@ class Rise:
             return
         self._newest.append(rate)
         sustained = min(self._newest)  # a single high rate may just be catching up after a low one
-        self._recent_rates.append((now_s, sustained))
-        while self._recent_rates[0][0] <= now_s - self._look_back_s:
+        self._recent_rates.append(_Rate(now_s, sustained))
+        while self._recent_rates[0].at_s <= now_s - self._look_back_s:
             sample = self._recent_rates.popleft()
-            while self._past_maxima and self._past_maxima[-1][1] <= sample[1]:
+            while self._past_maxima and self._past_maxima[-1].rate <= sample.rate:
                 self._past_maxima.pop()
             self._past_maxima.append(sample)
-        while self._past_maxima and self._past_maxima[0][0] <= now_s - self._window_s:
+        while self._past_maxima and self._past_maxima[0].at_s <= now_s - self._window_s:
             self._past_maxima.popleft()
-        if self._past_maxima and sustained > SURGE * self._past_maxima[0][1]:
+        if self._past_maxima and sustained > SURGE * self._past_maxima[0].rate:
             self.at_s = now_s
 
 
@@ -101,10 +108,10 @@ class Stabilization:
         self.peaks = Peaks(0.0) if peaks is None else peaks
         self.rise = Rise(0.0, 0.0) if rise is None else rise
         self.up_s = policy.behavior.scale_up.stabilization_window_s
-        self._down_s = policy.behavior.scale_down.stabilization_window_s
-        self._lows: deque[tuple[float, int]] = deque()
-        self._highs: deque[tuple[float, int]] = deque()
-        """Monotonic queues of (time, proposed size), for finding the minimum and maximum of any window."""
+        self._configured_down_s = policy.behavior.scale_down.stabilization_window_s
+        self._lows: deque[_Proposed] = deque()
+        self._highs: deque[_Proposed] = deque()
+        """The proposals that can still be a window's minimum and maximum: after 5, 2, 4, 3 these are 2 3 and 5 4 3."""
         self._needed_s: dict[int, float] = {}
         """When the layer last needed each of the sizes that it has scaled in from."""
         self._first_proposal: tuple[float, int] | None = None
@@ -113,7 +120,7 @@ class Stabilization:
     @property
     def down_s(self) -> float:
         """The current scale-down window, including any extension for recurring peaks."""
-        return max(self._down_s, self.peaks.window_s)
+        return max(self._configured_down_s, self.peaks.window_s)
 
     def apply(self, now_s: float, size: int, wanted: int) -> int:
         """Record the proposed size `wanted`, and return the size that the stabilisation windows allow."""
@@ -123,14 +130,14 @@ class Stabilization:
         lowest = min([wanted, *(old for at, old in (self._first_proposal, *self._lows) if at > now_s - self.up_s)])
         wanted = max(wanted, size) if self.risen_s(now_s) is not None else wanted
         highest = self._highest(now_s, wanted, self.down_s)
-        without_peaks = self._highest(now_s, wanted, self._down_s)
-        self.peaks.matters(now_s, min(size, highest) > min(size, without_peaks))
+        without_peaks = self._highest(now_s, wanted, self._configured_down_s)
+        self.peaks.expire_if_unused(now_s, min(size, highest) > min(size, without_peaks))
         return min(max(size, lowest), highest)
 
     def risen_s(self, now_s: float) -> float | None:
         """Return the seconds since the last load surge, or None if it was too long ago to delay a scale-in."""
         ago = now_s - self.rise.at_s
-        return ago if ago < self._down_s or not ago else None
+        return ago if ago < self._configured_down_s or not ago else None
 
     def changed(self, now_s: float, size: int, by: int) -> None:
         """Record that the layer's size changed by `by` to `size`, whether automatically or manually."""
@@ -140,18 +147,18 @@ class Stabilization:
                 self._needed_s[level] = max(times)
         for level in range(size - by + 1, size + 1):  # sizes added by a scale-out
             if level in self._needed_s:
-                self.peaks.taken_back(now_s, now_s - self._needed_s.pop(level))
+                self.peaks.record_recurrence(now_s, now_s - self._needed_s.pop(level))
 
     def _remember(self, now_s: float, wanted: int) -> None:
-        while self._lows and self._lows[-1][1] >= wanted:
+        while self._lows and self._lows[-1].size >= wanted:
             self._lows.pop()
-        while self._highs and self._highs[-1][1] <= wanted:
+        while self._highs and self._highs[-1].size <= wanted:
             self._highs.pop()
-        self._lows.append((now_s, wanted))
-        self._highs.append((now_s, wanted))
-        while self._lows[0][0] <= now_s - self.up_s and len(self._lows) > 1:
+        self._lows.append(_Proposed(now_s, wanted))
+        self._highs.append(_Proposed(now_s, wanted))
+        while self._lows[0].at_s <= now_s - self.up_s and len(self._lows) > 1:
             self._lows.popleft()
-        while self._highs[0][0] <= now_s - max(self._down_s, self.peaks.hold_s) and len(self._highs) > 1:
+        while self._highs[0].at_s <= now_s - max(self._configured_down_s, self.peaks.hold_s) and len(self._highs) > 1:
             self._highs.popleft()
 
     def _highest(self, now_s: float, wanted: int, window_s: float) -> int:
@@ -169,10 +176,7 @@ class Delay:
         self._since_s = 0.0
 
     def apply(self, now_s: float, size: int, wanted: int) -> tuple[int, float]:
-        """Return the size that the layer may have now, and the seconds of delay that remain.
-
-        The size is `size` until the delay is over, and then `wanted`.
-        """
+        """Return `size` and the remaining seconds while the delay lasts, and afterwards `wanted` and 0."""
         direction = (wanted > size) - (wanted < size)
         if direction != self._direction:
             self._direction, self._since_s = direction, now_s
@@ -194,7 +198,7 @@ class Rates:
             rate.period_s for one in (self._behavior.scale_up, self._behavior.scale_down) for rate in one.policies
         ]
         self._keep_s = max(periods, default=0.0)
-        self._changes: deque[tuple[float, int]] = deque()
+        self._changes: deque[tuple[float, int]] = deque()  # (time, change in size)
 
     def changed(self, now_s: float, by: int) -> None:
         self._changes.append((now_s, by))

@@ -52,7 +52,7 @@ class Shortage:
             scheduled: The minimum sizes that the schedule requires.
             limits: Each layer's other limit on growth, in the order in which the layers are decided.
         """
-        scene, short = scene.alone, 0
+        scene, short = scene.unresized, 0
         for layer, limit in limits.items():
             machine, actual = self._layers[layer], decisions[layer]
             target = machine.decide(now_s, scene, ahead, scheduled.get(layer), limit).target

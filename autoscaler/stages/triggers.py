@@ -59,7 +59,7 @@ class Scene:
     """The inputs for evaluating a scaling policy: metrics, the capacity model, and the layer sizes decided so far."""
 
     history: History
-    levels: Mapping[str, Level]
+    levels: Mapping[str, Level]  # how well each latency objective is met, by name
     capacity: Capacity
     sizes: Mapping[str, int]
     """The current size of every layer, plus the matcher partition count."""
@@ -104,16 +104,16 @@ class Scene:
         return planned
 
     @property
-    def next(self) -> Scene:
+    def as_decided(self) -> Scene:
         """A copy of these policy inputs that ignores the scale-ins that are still being delayed."""
         return replace(self, wanted=dict(self.decided))
 
     @property
-    def alone(self) -> Scene:
+    def unresized(self) -> Scene:
         """A copy of these policy inputs in which every layer keeps its current size."""
         return replace(self, wanted={}, decided={})
 
-    def then(self, layer: str, busy: float) -> float:
+    def busy_as_planned(self, layer: str, busy: float) -> float:
         """Predict what a layer's present utilisation `busy` becomes once the other layers are resized as planned."""
         planned, rate, subscriptions = self.planned, self.rate, self.history.last.subscriptions
         if rate is None or subscriptions is None or all(planned[one] == self.sizes[one] for one in planned):
@@ -183,10 +183,10 @@ def _in_processes(partitions: Proposal, grid: Grid) -> Proposal:
     return msgspec.structs.replace(partitions, wanted=float(more.size), reason=f"{partitions.reason}; so {more}")
 
 
-def useful_points(policy: LayerPolicy, scene: Scene, times: float = 1.0) -> tuple[int, str]:
+def useful_points(policy: LayerPolicy, scene: Scene, growth: float = 1.0) -> tuple[int, str]:
     """Return the most connection points worth running, and the reason.
 
-    The load is first multiplied by `times`. The layer at most doubles, because only the next measurement shows whether
+    The load is first multiplied by `growth`. The layer at most doubles, because only the next measurement shows whether
     its load can be divided. Conditions that are divided by key spread without moving any client.
     """
     size = scene.sizes[CONNECTION_POINT]
@@ -195,14 +195,15 @@ def useful_points(policy: LayerPolicy, scene: Scene, times: float = 1.0) -> tupl
     shares = scene.history.shares(CONNECTION_POINT) or [0.0]
     mean = sum(shares) / len(shares)
     readings = scene.history.sum_of(CONNECTION_POINT, lambda one: one.divided_per_s).value or 0.0
-    cores = READING_S * readings * times  # the CPU load of the divided conditions
-    most = size
-    while cores / most - cores / (most + 1) >= RELIEF:
+    cores = READING_S * readings * growth  # the CPU load of the divided conditions
+    most = size  # how many connection points the divided conditions alone justify
+    while cores / most - cores / (most + 1) >= RELIEF:  # what one more would take off each
         most += 1
+    # An obstacle keeps clients from spreading. Uneven load does not count if every connection point is too busy.
     obstacle = _empty_point(scene) or (_hot_point(scene) if min(shares) <= high else "")
     if trigger is not None and max(shares) >= SATURATED:  # it hides demand, so the mean is only a lower bound
         high = trigger.target
-    if scene.history.rebalancing and mean * times <= high:
+    if scene.history.rebalancing and mean * growth <= high:
         obstacle = f"clients are being rebalanced, and the mean is {_percent(mean)}"
     if most > (size if obstacle else 2 * size):
         return most, f"up to {most} connection points share the {_number(readings)} readings/s of divided conditions"
@@ -227,7 +228,7 @@ def _hot_point(scene: Scene) -> str:
     )
 
 
-def _slow_parties(level: Level, scene: Scene) -> list[str]:
+def _external_causes(level: Level, scene: Scene) -> list[str]:
     """Describe the disk and the subscribers, if an objective is missed because they are slow."""
     late = {name: one.value_ms or 0.0 for name, one in level.waits.items() if one.burning}
     if not late.keys() & {PUBACK, QUEUES}:
@@ -235,18 +236,18 @@ def _slow_parties(level: Level, scene: Scene) -> list[str]:
     shares = scene.history.busiest(CONNECTION_POINT).value, scene.history.busiest_of_late(CONNECTION_POINT)
     if any((one or 0.0) >= STRAINED for one in shares):
         return []
-    found, write_ms = [], scene.history.write_ms()
+    causes, write_ms = [], scene.history.write_ms()
     if write_ms > level.target_ms / 2:
-        found.append(f"a slow disk or store: writes take {_number(write_ms)} ms")
+        causes.append(f"a slow disk or store: writes take {_number(write_ms)} ms")
     # A queue's age includes the routing, and for a persistent session the disk.
     if late.get(QUEUES, 0.0) > 2 * (write_ms + late.get(ROUTING, 0.0)):
-        found.append(f"a slow subscriber: its queue is {_number(late[QUEUES])} ms behind; see `kittiwake clients`")
-    return found
+        causes.append(f"a slow subscriber: its queue is {_number(late[QUEUES])} ms behind; see `kittiwake clients`")
+    return causes
 
 
 def incurable_causes(scene: Scene) -> tuple[str, ...]:
     """Describe the causes of latency or overload that more slices would not remove."""
-    causes = [cause for level in scene.levels.values() for cause in _slow_parties(level, scene)]
+    causes = [cause for level in scene.levels.values() for cause in _external_causes(level, scene)]
     return tuple(dict.fromkeys(filter(None, [*causes, _hot_point(scene)])))
 
 
@@ -259,14 +260,14 @@ def _propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) ->
             return _slo(trigger, layer, size, scene)
         case Queue():
             waiting = scene.history.backlog(layer, trigger.metric)
-            return _shared("queue", waiting, trigger.target_per_replica, size, trigger.metric)
+            return _from_total("queue", waiting, trigger.target_per_replica, size, trigger.metric)
         case SplitMerge():
             raise AssertionError("split_merge is for matchers only")
         case MemoryUse():
             return _memory(trigger, layer, size, scene)
         case ConnectionCount():
-            there = scene.history.sum_of(layer, lambda one: one.connections)
-            return _shared("connections", there, trigger.target_per_replica, size, "connections")
+            connections = scene.history.sum_of(layer, lambda one: one.connections)
+            return _from_total("connections", connections, trigger.target_per_replica, size, "connections")
         case Ratio():
             others = scene.planned[trigger.of]
             wanted = others / trigger.one_per
@@ -274,9 +275,10 @@ def _propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) ->
             return Proposal(trigger="ratio", wanted=wanted, reason=reason)
 
 
-def _partial(name: str, wanted: float, size: int, reason: str, whole: bool) -> Proposal:
-    if whole or wanted >= size:
-        return Proposal(trigger=name, wanted=wanted, reason=reason, partial=not whole)
+def _guarded(name: str, wanted: float, size: int, reason: str, all_reported: bool) -> Proposal:
+    """Propose the size `wanted`, but no scale-in unless all slices have reported."""
+    if all_reported or wanted >= size:
+        return Proposal(trigger=name, wanted=wanted, reason=reason, partial=not all_reported)
     return Proposal(trigger=name, wanted=float(size), reason=f"{reason}; not all slices have reported", partial=True)
 
 
@@ -284,20 +286,20 @@ def _missing(name: str, what: str) -> Proposal:
     return Proposal(trigger=name, wanted=None, reason=f"{what} is missing")
 
 
-def _shared(name: str, seen: Seen, target: float, size: int, what: str) -> Proposal:
+def _from_total(name: str, seen: Seen, target: float, size: int, what: str) -> Proposal:
     """Propose a process count by dividing a metric's total by its target per process."""
     if seen.value is None:
         return _missing(name, what)
     reason = f"{_number(seen.value)} {what}, {_number(target)} a replica"
-    return _partial(name, seen.value / target, size, reason, seen.whole)
+    return _guarded(name, seen.value / target, size, reason, seen.all_reported)
 
 
 def _memory(trigger: MemoryUse, layer: str, size: int, scene: Scene) -> Proposal:
     if trigger.metric == "subscriptions":
-        held, what = scene.history.sum_of(layer, lambda one: one.subscriptions), "subscriptions"
+        total, what = scene.history.sum_of(layer, lambda one: one.subscriptions), "subscriptions"
     else:
-        held, what = scene.history.sum_of(layer, lambda one: one.rss_bytes), "resident bytes"
-    return _shared("memory", held, trigger.target_per_replica, size, what)
+        total, what = scene.history.sum_of(layer, lambda one: one.rss_bytes), "resident bytes"
+    return _from_total("memory", total, trigger.target_per_replica, size, what)
 
 
 def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: int, scene: Scene) -> Proposal:
@@ -317,13 +319,13 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
     reason = f"busiest {layer} {_percent(busy)}, target {_percent(target)}"
     use = busy_in(trigger, layer, policy, scene, busy)
     if _percent(use.share) != _percent(busy):
-        beside = f"{_percent(use.share)} beside {_others(scene)}"
+        beside = f"{_percent(use.share)} beside {_planned_text(scene)}"
         reason = f"busiest {layer} {_percent(busy)}, {beside}, target {_percent(target)}"
     if use.inside:
         reason = f"{reason}: within {_percent(use.low)} to {_percent(use.high)}"
         if not use.low <= use.share <= use.high:
             reason = f"{reason} in the long run, {_percent(use.long_run)}"
-        return _partial("utilization", float(size), size, reason, all_reported)
+        return _guarded("utilization", float(size), size, reason, all_reported)
     # From here on, the utilisation is the one that is expected once the other layers have their planned sizes.
     demand *= use.share / busy if busy else 1.0
     busy, high = use.share, use.high
@@ -336,10 +338,11 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
     if sizing is not None:
         reason = f"{reason}; model: {sizing.reason}"
         # The model ignores wake-ups. A scale-in that it alone justifies could be undone by the next measurement.
-        wanted = max(wanted if busy > high else size * busy / high, float(sizing.best))
+        measured = wanted if busy > high else size * busy / high  # a scale-in may fill the layer up to `high`
+        wanted = max(measured, float(sizing.best))
     # Keep the size if the model and the measurements disagree on the direction.
     wanted = max(wanted, float(size)) if busy > high else min(wanted, float(size))
-    return _partial("utilization", wanted, size, reason, all_reported)
+    return _guarded("utilization", wanted, size, reason, all_reported)
 
 
 class Use(NamedTuple):
@@ -355,16 +358,16 @@ class Use(NamedTuple):
 
 
 def busy_in(
-    trigger: Utilization, layer: str, policy: LayerPolicy, scene: Scene, busy: float, times: float = 1.0
+    trigger: Utilization, layer: str, policy: LayerPolicy, scene: Scene, busy: float, growth: float = 1.0
 ) -> Use:
     """Predict a layer's utilisation, and compare it with the trigger's target range.
 
-    The prediction assumes that the load is multiplied by `times` and that the other layers resize as planned. `busy` is
-    the layer's utilisation now. Near the edges of the target range, the less noisy long-term average decides.
+    The prediction assumes that the load is multiplied by `growth` and that the other layers resize as planned. `busy`
+    is the layer's utilisation now. Near the edges of the target range, the less noisy long-term average decides.
     """
     low, high = band(trigger, policy)
-    share = max(scene.then(layer, busy), busy if busy > high else 0.0) * times
-    steady = scene.history.steady(layer)
+    share = max(scene.busy_as_planned(layer, busy), busy if busy > high else 0.0) * growth
+    steady = scene.history.busiest_long_term(layer)
     long_run = share if steady is None or not busy else steady * share / busy
     near = low * (1 - policy.tolerance.down) <= share <= high * (1 + policy.tolerance.up)
     return Use(share, long_run, low, high, low <= share <= high or (near and low <= long_run <= high))
@@ -377,7 +380,7 @@ def band(trigger: Utilization, policy: LayerPolicy) -> tuple[float, float]:
     return low, high
 
 
-def _others(scene: Scene) -> str:
+def _planned_text(scene: Scene) -> str:
     planned = scene.planned
     changed = [f"{planned[layer]} {layer}s" for layer in LAYERS if planned[layer] != scene.sizes[layer]]
     return ", ".join(changed) or f"{partitions_of(planned)} partitions"
@@ -395,13 +398,13 @@ def _slo(trigger: Slo, layer: str, size: int, scene: Scene) -> Proposal:
         return Proposal(trigger=name, wanted=0.0, reason="no budget burns too fast")  # the other triggers decide
     rate = level.fast if level.burning == "fast" else level.slow
     reason = f"budget burns {rate:.3g} times too fast ({level.burning} window)"
-    blame, why = bottleneck(scene, level)
+    culprit, why = bottleneck(scene, level)
     busy = scene.history.busiest(layer).value
     if scene.history.rising:
-        blame, why = None, "the load is rising, so waiting for the next interval"
+        culprit, why = None, "the load is rising, so waiting for the next interval"
         busy = scene.history.busiest_of_late(layer)
     floor = size if busy is None or busy >= IDLE else 0  # only an idle layer may shrink during an alert
-    wanted = size + 1 if blame == layer else floor
+    wanted = size + 1 if culprit == layer else floor
     return Proposal(trigger=name, wanted=float(wanted), reason=f"{reason}; {why}")
 
 
@@ -411,7 +414,7 @@ def bottleneck(scene: Scene, level: Level) -> tuple[str | None, str]:
     This is the busiest layer if its busy fraction is at least BUSY. Otherwise it is the layer with the largest backlog,
     if that layer is not idle and the backlog exceeds WAITING_S of input.
     """
-    if (causes := _slow_parties(level, scene)) and not level.waits[ROUTING].burning:
+    if (causes := _external_causes(level, scene)) and not level.waits[ROUTING].burning:
         return None, causes[0]
     shares = {layer: scene.history.busiest(layer).value for layer in LAYERS}
     busiest = max(LAYERS, key=lambda layer: shares[layer] or 0.0)
@@ -429,8 +432,10 @@ def bottleneck(scene: Scene, level: Level) -> tuple[str | None, str]:
 
 def _split_merge(trigger: SplitMerge, size: int, scene: Scene) -> Proposal:
     """Propose one matcher partition more if matching is slow, one fewer if it is fast, and otherwise no change."""
-    windows, heard = scene.history.match_windows(MATCHER, trigger.window_n, trigger.min_window_s, trigger.max_window_s)
-    if not heard and not windows:
+    windows, reported = scene.history.match_windows(
+        MATCHER, trigger.window_n, trigger.min_window_s, trigger.max_window_s
+    )
+    if not reported and not windows:
         return _missing("split_merge", "match_ms")
     split = [(one.min, slot) for slot, one in windows.items() if one.count and one.min > trigger.split_above_ms]
     if split:
@@ -440,11 +445,11 @@ def _split_merge(trigger: SplitMerge, size: int, scene: Scene) -> Proposal:
         return Proposal(trigger="split_merge", wanted=float(size + 1), reason=reason)
     if len(windows) < scene.sizes[MATCHER]:
         reason = f"windows of {trigger.window_n} publications are not complete yet"
-        return Proposal(trigger="split_merge", wanted=float(size), reason=reason, partial=not heard)
+        return Proposal(trigger="split_merge", wanted=float(size), reason=reason, partial=not reported)
     most = max(one.max for one in windows.values())
     if most < trigger.merge_below_ms:
         reason = f"the last publications took at most {most:.3g} ms, merge below {trigger.merge_below_ms:g} ms"
-        return _partial("split_merge", float(size - 1), size, reason, heard)
+        return _guarded("split_merge", float(size - 1), size, reason, reported)
     reason = (
         f"match time {min(one.min for one in windows.values()):.3g} to {most:.3g} ms, "
         f"split above {trigger.split_above_ms:g} ms (least), merge below {trigger.merge_below_ms:g} ms (most)"

@@ -14,6 +14,9 @@
 
 So MQTT and SDK clients share the same limits, permissions, scheduling, queues and recovery. A persistent MQTT session
 is a durable session: unacknowledged messages are redelivered under the same packet identifiers.
+
+`received` and `handle_frame` handle everything, and buffer their output in `link` until `take`. The other `take_*`
+methods, `encode_*` and `acknowledge_directly` are fast paths that return it at once. `login.is_in` means logged in.
 """
 
 from __future__ import annotations
@@ -82,9 +85,9 @@ from cluster.wire.frames import (
 )
 from cluster.wire.mqtt_state import SentMessage
 
-BEHIND: Final = 100
+BACKLOG_PACKETS_MAX: Final = 100
 """Reading from the socket pauses when more packets than this wait. Until then, PINGREQ is still answered."""
-BEHIND_BYTES: Final = 1 << 20
+BACKLOG_BYTES_MAX: Final = 1 << 20
 """Reading also pauses when more bytes than this have arrived since a packet began to wait."""
 BEFORE_LOGIN_BYTES: Final = 1 << 18
 """Reading pauses when more bytes than this have arrived while the login is pending."""
@@ -95,7 +98,7 @@ _SILENCE_MS_PER_KEEP_ALIVE_S: Final = 1500  # MQTT allows silence for 1.5 times 
 # reply from the broker is pending, the connection reports Suspended (_SUSPENDED). The new connection point's Welcome,
 # or a Suspend that cancels the move, returns it to _RUNNING, which is the only falsy state.
 _RUNNING, _SUSPENDING, _SUSPENDED = range(3)
-_ANSWERS: Final = (PubackPacket, PubrecPacket, PubcompPacket)
+_ACKS: Final = (PubackPacket, PubrecPacket, PubcompPacket)
 
 
 class TickTime(msgspec.Struct, gc=False):
@@ -112,9 +115,9 @@ class MqttConnection:
     """Translates between one client's MQTT packets and native protocol frames, and enforces its keep-alive."""
 
     __slots__ = (
-        "_backlog_bytes", "_deferred", "_delivering", "_direct", "_exchanges", "_has_answers", "_heard", "_is_idle",
-        "_plain", "_publishing", "_reader", "_settings", "_subscribing", "_suspension", "_waiting", "link", "login",
-        "payloads",
+        "_backlog_bytes", "_deferred_frames", "_delivering", "_direct_encoder", "_exchanges", "_has_waiting_acks",
+        "_is_idle", "_plain", "_publishing", "_reader", "_settings", "_silent_since", "_subscribing", "_suspension",
+        "_waiting", "link", "login", "payloads",
     )  # fmt: skip
 
     def __init__(
@@ -151,9 +154,9 @@ class MqttConnection:
             has_users=has_users,
         )
         self._is_idle = False  # logged in and running, with no waiting or partial packet: the fast paths may be used
-        self._has_answers = False  # whether `_waiting` may hold a PUBACK, PUBREC or PUBCOMP
+        self._has_waiting_acks = False  # whether `_waiting` may hold a PUBACK, PUBREC or PUBCOMP
         self._suspension = _RUNNING
-        self._direct: DirectEncoder | None = None
+        self._direct_encoder: DirectEncoder | None = None
         """The encoder for the subscription that matched last. Any packet or frame that is handled discards it."""
         self._waiting: deque[Packet | BrokenStream] = NO_DEQUE
         """Received packets that wait for the login to complete or for flow control credit."""
@@ -162,9 +165,9 @@ class MqttConnection:
 
         A pending login counts as a backlog, as does any waiting packet.
         """
-        self._deferred: list[ServerFrame] | None = None
+        self._deferred_frames: list[ServerFrame] | None = None
         """Frames from the broker that wait until a resumed session's subscriptions are parsed; otherwise None."""
-        self._heard: TickTime | None = None
+        self._silent_since: TickTime | None = None
         """The time from which the keep-alive is measured: the first timer tick after the client last sent data."""
 
     @property
@@ -191,8 +194,8 @@ class MqttConnection:
     @property
     def is_behind(self) -> bool:
         """Whether so many packets or bytes wait that reading from the socket should pause."""
-        limit = BEHIND_BYTES if self.login.is_in else BEFORE_LOGIN_BYTES
-        return (len(self._waiting) > BEHIND or self._backlog_bytes > limit) and not self.link.is_over
+        limit = BACKLOG_BYTES_MAX if self.login.is_in else BEFORE_LOGIN_BYTES
+        return (len(self._waiting) > BACKLOG_PACKETS_MAX or self._backlog_bytes > limit) and not self.link.is_over
 
     # From the client ----------------------------------------------------------------------------------------------
 
@@ -206,12 +209,12 @@ class MqttConnection:
         """
         link = self.link
         link.now_us = now_us
-        self._heard = next_tick
+        self._silent_since = next_tick
         if link.is_over:
             return True
         was_idle = self._is_idle
         plain = was_idle and self._plain.read(data, link.version)
-        if plain and self._publishing.publish(plain[0], plain[1]):
+        if plain and self._publishing.publish(plain[0], plain[1]):  # the packet and its publication
             return False
         self._backlog_bytes += len(data)
         for packet in (was_idle and plain_pubacks(data)) or self._reader.feed(data):
@@ -220,8 +223,8 @@ class MqttConnection:
             else:
                 self._waiting = self._waiting or deque()
                 self._waiting.append(packet)
-                self._has_answers |= type(packet) in _ANSWERS
-        self._work()
+                self._has_waiting_acks |= type(packet) in _ACKS
+        self._handle_waiting()
         return not (was_idle and self._is_idle) or link.is_over or bool(link.to_client or link.to_log)
 
     def take_reading(self, data: bytes, now_us: int, next_tick: TickTime) -> Reading | None:
@@ -233,32 +236,32 @@ class MqttConnection:
         if not self._is_idle or link.is_over or link.to_broker:
             return None
         link.now_us = now_us
-        self._heard = next_tick
+        self._silent_since = next_tick
         return self._publishing.take_reading(self._plain, data)
 
     def take_puback(self, packet_id: int, next_tick: TickTime) -> int:
         """Handle a persistent session's read that is one successful PUBACK; see `Exchanges.end_single`."""
         if not self._is_idle or self.link.is_over or self.link.to_broker:
             return 0
-        self._heard = next_tick
+        self._silent_since = next_tick
         return self._exchanges.end_single(packet_id)
 
-    def _work(self) -> None:
+    def _handle_waiting(self) -> None:
         """Handle the received packets in order, until one has to wait for the login or for flow control."""
         waiting, link = self._waiting, self.link
-        self._direct = None
+        self._direct_encoder = None
         first_new = len(link.to_broker)
         try:
             while waiting and not link.is_over and not self._suspension:
                 packet = waiting[0]
                 if isinstance(packet, BrokenStream):
-                    self._break(packet)
+                    self._close_for_violation(packet)
                     break
                 if self.login.connect is not None and not self.login.is_in:
                     break  # packets after CONNECT wait for CONNACK
                 if isinstance(packet, PublishPacket):
                     if not self._publishing.publish(packet):
-                        self._take_answers()
+                        self._handle_acks_first()
                         break
                 elif isinstance(packet, SubscribePacket):
                     if not self._subscribing.subscribe(packet):
@@ -269,7 +272,7 @@ class MqttConnection:
                     self._handle(packet)
                 waiting.popleft()
         except ViolationError as violation:
-            self._break(BrokenStream(violation.reason, violation.text))
+            self._close_for_violation(BrokenStream(violation.reason, violation.text))
         if len(link.to_broker) > first_new + 1:
             link.to_broker[first_new:] = self._publishing.merge(link.to_broker[first_new:])
         self._waiting = self._waiting or NO_DEQUE
@@ -283,19 +286,19 @@ class MqttConnection:
             self._suspension = _SUSPENDED
             link.to_broker.append(Suspended())
 
-    def _take_answers(self) -> None:
+    def _handle_acks_first(self) -> None:
         """Handle the client's acknowledgements ahead of its other waiting packets.
 
         Otherwise a client whose PUBLISH is blocked by flow control would stop receiving messages.
         """
-        if self._has_answers:
-            self._has_answers = False
-            answers = [packet for packet in self._waiting if isinstance(packet, _ANSWERS)]
-            self._waiting = deque(packet for packet in self._waiting if not isinstance(packet, _ANSWERS))
-            for packet in answers:
+        if self._has_waiting_acks:
+            self._has_waiting_acks = False
+            acks = [packet for packet in self._waiting if isinstance(packet, _ACKS)]
+            self._waiting = deque(packet for packet in self._waiting if not isinstance(packet, _ACKS))
+            for packet in acks:
                 self._handle(packet)
 
-    def _break(self, broken: BrokenStream) -> None:
+    def _close_for_violation(self, broken: BrokenStream) -> None:
         """Close the connection after a protocol violation."""
         link = self.link
         link.log("connection closed" if self.login.is_in else "connection refused", broken.text)
@@ -338,12 +341,12 @@ class MqttConnection:
         link = self.link
         if link.is_over or link.to_client:
             return b""
-        if (direct := self._direct) is not None and direct.numbers == numbers:
+        if (direct := self._direct_encoder) is not None and direct.numbers == numbers:
             return direct.encode(payload)
         if self.login.is_persistent or not self._exchanges.takes_plain:
             return b""
         if len(numbers) == 4:  # one uint32, so a single match
-            self._direct = DirectEncoder(numbers, self._subscribing, link)
+            self._direct_encoder = DirectEncoder(numbers, self._subscribing, link)
         return plain_packets(payload, matches, numbers, self._subscribing, link).joined
 
     def encode_single(self, position: int, payload: bytes, numbers: bytes) -> tuple[bytes, int, SentMessage] | None:
@@ -358,7 +361,8 @@ class MqttConnection:
         (packet,) = plain_packets(payload, b"\1\0\0\0", numbers, self._subscribing, link).packets
         if type(packet) is not PlainQos1 or not (begun := self._exchanges.begin_single(position, packet.copy)):
             return None
-        return packet.head + begun[0].to_bytes(2) + packet.tail, *begun
+        packet_id, sent = begun
+        return packet.head + packet_id.to_bytes(2) + packet.tail, packet_id, sent
 
     def acknowledge_directly(self, frame: Acknowledged) -> bytes | None:
         """Handle an Acknowledged frame, and return the replies for the caller to write directly to the socket.
@@ -376,11 +380,11 @@ class MqttConnection:
         """Handle a frame from the connection point."""
         if self.link.is_over:
             return
-        self._direct = None
+        self._direct_encoder = None
         # While a resumed session's subscriptions are being parsed, the client has no CONNACK yet, and its notifications
-        # cannot be translated. `_see_welcomed` handles the deferred frames afterwards.
-        if self._deferred is not None and not isinstance(frame, (Done, Ping, Move, Bye)):
-            self._deferred.append(frame)
+        # cannot be translated. `_complete_login_if_ready` handles the deferred frames afterwards.
+        if self._deferred_frames is not None and not isinstance(frame, (Done, Ping, Move, Bye)):
+            self._deferred_frames.append(frame)
         elif type(frame) is Notify:  # hot, and a failing `isinstance` is slow for frames
             self._delivering.notify(frame)
         elif type(frame) is Acknowledged:
@@ -392,7 +396,7 @@ class MqttConnection:
             self._publishing.done(frame.request, has_deleted=frame.has_deleted)
             self._subscribing.done(frame.request, frame.warning)
             self._exchanges.stored(frame.request)
-            self._see_welcomed()
+            self._complete_login_if_ready()
         elif isinstance(frame, Refused):
             self._publishing.done(frame.request, frame.reason)
             self._subscribing.refused(frame)
@@ -412,7 +416,7 @@ class MqttConnection:
             self._is_idle = False
         elif self.login.is_in and isinstance(frame, KeptIdentifiers | Welcome):
             if isinstance(frame, Welcome):  # from the connection point to which the connection has moved
-                self._suspension, self._heard = _RUNNING, None
+                self._suspension, self._silent_since = _RUNNING, None
                 self._publishing.relocated(frame.publish_window, frame.publish_window_bytes)
                 self._exchanges.relocated()
                 self._subscribing.flags.relocated()
@@ -420,7 +424,7 @@ class MqttConnection:
             self.login.take_identifiers(frame)
         elif isinstance(frame, Welcome | Held):
             self.login.accepted(frame)
-            self._see_welcomed()
+            self._complete_login_if_ready()
         elif isinstance(frame, Move):
             self.link.disconnect(Reason.USE_ANOTHER_SERVER, "the client moves to another connection point")
         elif isinstance(frame, Bye):
@@ -428,16 +432,16 @@ class MqttConnection:
         if self._is_idle or type(frame) is NotifyValid:  # retained messages unblock no waiting packet
             self._exchanges.flush()
         else:
-            self._work()
+            self._handle_waiting()
 
-    def _see_welcomed(self) -> None:
+    def _complete_login_if_ready(self) -> None:
         """Send CONNACK once the broker has accepted the login and all resumed subscriptions are parsed."""
         if not self.login.is_accepted:
             return
         if not self.login.resume_some():
-            self._deferred = self._deferred or []
+            self._deferred_frames = self._deferred_frames or []
             return
-        deferred, self._deferred = self._deferred or [], None
+        deferred, self._deferred_frames = self._deferred_frames or [], None
         self.login.complete()
         for frame in deferred:
             self.handle_frame(frame)
@@ -450,13 +454,13 @@ class MqttConnection:
         """Send changed `$SYS` metrics, unless the socket's write buffer is full. See `system_messages`."""
         subscriptions = self._subscribing.below_system_topics()
         self.link.wants_metrics = bool(subscriptions)
-        if not self._exchanges.is_held and not self.link.is_over:
+        if not self._exchanges.is_socket_full and not self.link.is_over:
             for packet in system_messages(subscriptions, values, admits, self.link.separate_copies):
                 self._exchanges.write(packet)
 
     def hold(self, full: bool) -> None:
         """Withhold receive credit while the socket's write buffer is full, so that no more notifications are sent."""
-        self._exchanges.is_held = full
+        self._exchanges.is_socket_full = full
         self._flush()
 
     def _flush(self) -> None:
@@ -474,9 +478,9 @@ class MqttConnection:
             is_read: The socket is open and not paused. Otherwise both timeouts restart, since the client cannot meet
                 them.
         """
-        if self._heard is None or not is_read or self._suspension:
-            self._heard = TickTime(now_ms)
-        silent_ms = now_ms - self._heard.now_ms
+        if self._silent_since is None or not is_read or self._suspension:
+            self._silent_since = TickTime(now_ms)
+        silent_ms = now_ms - self._silent_since.now_ms
         keep_alive = self.login.connect.keep_alive if self.login.connect is not None and self.login.is_in else 0
         if keep_alive and silent_ms > _SILENCE_MS_PER_KEEP_ALIVE_S * keep_alive:
             self.link.end(Reason.KEEP_ALIVE_TIMEOUT, f"silent for 1.5 times its keep-alive of {keep_alive} s")
@@ -486,19 +490,19 @@ class MqttConnection:
 
     def restart_timeouts(self, next_tick: TickTime) -> None:
         """Restart both timeouts in another process, where the copy of the former next tick is never filled in."""
-        self._heard = next_tick
+        self._silent_since = next_tick
 
     def stalled(self, stalled_ms: int) -> None:
         """Extend both timeouts by the time for which this process did not run."""
-        if self._heard is not None and self._heard.now_ms:
-            self._heard = TickTime(self._heard.now_ms + stalled_ms)
+        if self._silent_since is not None and self._silent_since.now_ms:
+            self._silent_since = TickTime(self._silent_since.now_ms + stalled_ms)
 
     def has_no_deadline(self, until_ms: int) -> bool:
         """Return whether the connection is idle and its keep-alive cannot expire before `until_ms`."""
-        if not self._is_idle or self.login.connect is None or self._heard is None:
+        if not self._is_idle or self.login.connect is None or self._silent_since is None:
             return False
         keep_alive = self.login.connect.keep_alive
-        return not keep_alive or until_ms - self._heard.now_ms < _SILENCE_MS_PER_KEEP_ALIVE_S * keep_alive
+        return not keep_alive or until_ms - self._silent_since.now_ms < _SILENCE_MS_PER_KEEP_ALIVE_S * keep_alive
 
     def take(self) -> tuple[list[ClientFrame], bytes]:
         """Remove and return the buffered frames for the connection point and bytes for the client."""

@@ -57,7 +57,11 @@ class Delivering:
         self._exchanges = exchanges
 
     def notify(self, frame: Notify) -> None:
-        """Deliver the notifications in a frame."""
+        """Deliver the notifications in a frame, which has a column for each field.
+
+        Notification i has the next `lengths[i]` bytes of the payload, the next `matches[i]` subscription numbers, and
+        the publisher and time of `frame.runs[runs[i]]`.
+        """
         count = len(frame.matches) // 4
         positions = struct.unpack(f"<{len(frame.positions) // 8}Q", frame.positions) or (1,) * count
         if frame.facts or any(frame.redelivered) or not self._exchanges.takes_plain:
@@ -72,13 +76,13 @@ class Delivering:
         payload_at = numbers_at = 0
         lengths = struct.unpack(f"<{len(frame.lengths) // 4}I", frame.lengths)
         runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
-        marks = frame.redelivered or bytes(len(lengths))
+        all_flags = frame.redelivered or bytes(len(lengths))
         all_facts: Sequence[Facts | None] = frame.facts or (None,) * len(lengths)
-        for place, (length, match_count, run, position, mark, facts) in enumerate(
-            zip(lengths, matches, runs, positions, marks, all_facts, strict=True)
+        for index, (length, match_count, run, position, flags, facts) in enumerate(
+            zip(lengths, matches, runs, positions, all_flags, all_facts, strict=True)
         ):
-            packet = plain.packets[place]
-            if mark and position in self._exchanges.continued:
+            packet = plain.packets[index]
+            if flags and position in self._exchanges.continued:
                 self._exchanges.continued.remove(position)  # this connection took it before the session moved
             elif type(packet) is PlainQos1 and self._exchanges.has_capacity:
                 self._exchanges.send_plain_qos_1(position, packet)
@@ -87,11 +91,11 @@ class Delivering:
             else:
                 attributes = _attributes_of(frame.payload[payload_at : payload_at + length])
                 if SHARED_ATTRIBUTE in attributes:
-                    facts = facts or _shared_facts(frame, place, run, attributes)
+                    facts = facts or _shared_facts(frame, index, run, attributes)
                 publisher, _, time_us = frame.runs[run]
                 matched = numbers[numbers_at : numbers_at + match_count]
                 self._exchanges.send(
-                    position, self._packets(publisher, time_us, attributes, matched, mark, facts, position)
+                    position, self._build_packets(publisher, time_us, attributes, matched, flags, facts, position)
                 )
             payload_at += length
             numbers_at += match_count
@@ -104,42 +108,42 @@ class Delivering:
         else:
             self._send_retained(frame)
         if frame.last:
-            self._subscribing.given(frame.number)
+            self._subscribing.close_fetcher(frame.number)
 
     def _send_retained(self, frame: NotifyValid) -> None:
         at = 0
         lengths = struct.unpack(f"<{len(frame.lengths) // 4}I", frame.lengths)
         runs = struct.unpack(f"<{len(frame.run) // 4}I", frame.run)
-        for place, (length, run) in enumerate(zip(lengths, runs, strict=True)):
+        for index, (length, run) in enumerate(zip(lengths, runs, strict=True)):
             publisher, _, time_us = frame.runs[run]
             attributes = _attributes_of(frame.payload[at : at + length])
-            facts = _shared_facts(frame, place, run, attributes) if SHARED_ATTRIBUTE in attributes else None
-            packets = self._packets(publisher, time_us, attributes, (frame.number,), GIVEN, facts)
+            facts = _shared_facts(frame, index, run, attributes) if SHARED_ATTRIBUTE in attributes else None
+            packets = self._build_packets(publisher, time_us, attributes, (frame.number,), GIVEN, facts)
             self._exchanges.send(1, packets)
             at += length
 
     def skipped(self, frame: Skipped) -> None:
         """Deliver a notice about the readings that a subscription's rule has skipped, with QoS 0."""
-        held = self._subscribing.by_number.get(frame.number)
-        notice = None if held is None else skip_notice(frame, held.asked.topic_filter)
-        if held is not None and notice is not None:
+        subscription = self._subscribing.by_number.get(frame.number)
+        notice = None if subscription is None else skip_notice(frame, subscription.parsed.topic_filter)
+        if subscription is not None and notice is not None:
             topic, payload = notice
-            properties = self._properties(Content(content_type="application/json"), None, [held])
-            self._exchanges.write(PublishPacket(held.asked.echo + topic, payload, 0, properties=properties))
+            properties = self._properties(Content(content_type="application/json"), None, [subscription])
+            self._exchanges.write(PublishPacket(subscription.parsed.echo + topic, payload, 0, properties=properties))
 
-    def _packets(
+    def _build_packets(
         self,
         publisher: str,
         time_us: int,
         attributes: dict[str, Any],
         numbers: tuple[int, ...],
-        mark: int,
+        flags: int,
         facts: Facts | None,
         position: int = 0,
     ) -> dict[str, PublishPacket]:
         """Return the PUBLISH packets that deliver one notification to the client.
 
-        There is one packet per group of subscriptions that can share it. `mark` holds the flags GIVEN (a retained
+        There is one packet per group of subscriptions that can share it. `flags` holds the flags GIVEN (a retained
         message for a new subscription) and REDELIVERED. `facts` is the metadata of a rule's result.
         """
         topic, content = _message(attributes, publisher)
@@ -147,15 +151,15 @@ class Delivering:
             return {}  # an SDK client must not impersonate the broker
         find = self._subscribing.find
         if READINGS in attributes and (not content.payload or self._exchanges.resumes(position)):
-            packets_of = partial(self._packets_of, publisher, time_us, topic, mark=mark, position=position)
+            packets_of = partial(self._message_packets, publisher, time_us, topic, flags=flags, position=position)
             return self._split_packets(attributes[READINGS], topic, content, numbers, position, packets_of)
         if facts is not None and (first := find(numbers[0])) is not None:
             # A shared rule publishes its results under its own name, which is not the topic of any reading.
             is_unknown = publisher.startswith(_SHARED_RULE) and not is_topic(attributes.get("topic"))
-            of_reading = "" if not publisher or is_unknown or facts.what == "report" else topic
-            topic = result_topic(facts, first.asked.topic_filter, of_reading)
+            reading_topic = "" if not publisher or is_unknown or facts.what == "report" else topic
+            topic = result_topic(facts, first.parsed.topic_filter, reading_topic)
             content = result_content(facts, attributes, content)
-        return self._packets_of(publisher, time_us, topic, content, numbers, mark, position)
+        return self._message_packets(publisher, time_us, topic, content, numbers, flags, position)
 
     def _split_packets(
         self,
@@ -169,12 +173,13 @@ class Delivering:
         """Return the packets of a split message that has lost its original, or whose delivery has begun."""
         find, has_begun = self._subscribing.find, partial(self._exchanges.has_begun, position)
         singles: dict[str, dict[str, PublishPacket]] = {}  # the packets of the single readings, by `copy_name`
-        for place, line in enumerate(lines.split("\n")):
+        for index, line in enumerate(lines.split("\n")):
             if line:
                 reading = msgspec.json.decode(line) | {"topic": topic}
-                matched = tuple(one for one in numbers if (held := find(one)) and evaluate(held.asked.filter, reading))
+                subscriptions = filter(None, map(find, numbers))
+                matched = tuple(one.number for one in subscriptions if evaluate(one.parsed.filter, reading))
                 for name, packet in packets_of(reading_content(original, line.encode()), matched).items():
-                    singles.setdefault(name, {})[f"{name}\0{place}"] = packet
+                    singles.setdefault(name, {})[f"{name}\0{index}"] = packet
         packets = packets_of(original, numbers) if original.payload else {}
         for name, readings in singles.items():
             if not has_begun(name) and (not original.payload or any(map(has_begun, readings))):
@@ -187,20 +192,20 @@ class Delivering:
                 packets[name] = msgspec.structs.replace(next(iter(readings.values())), payload=payload)
         return packets
 
-    def _packets_of(
+    def _message_packets(
         self,
         publisher: str,
         time_us: int,
         topic: str,
         content: Content,
         numbers: tuple[int, ...],
-        mark: int,
+        flags: int,
         position: int,
     ) -> dict[str, PublishPacket]:
         find = self._subscribing.find
         # The initial messages may include some published after subscribing. Only earlier ones get the retain flag.
-        retained = mark & GIVEN > 0 and any(
-            not held.since_us or time_us <= held.since_us for held in map(find, numbers) if held is not None
+        retained = flags & GIVEN > 0 and any(
+            not one.since_us or time_us <= one.since_us for one in map(find, numbers) if one is not None
         )
         expires_s = content.expires_s
         if expires_s is not None:
@@ -210,37 +215,37 @@ class Delivering:
             if expires_s <= 0 and (waited_s or retained):
                 return {}
         packets = {}
-        for name, matching in self._copies(publisher, topic, numbers, position).items():
-            qos = min(content.qos, max(held.options.qos for held in matching))
-            if mark & REDELIVERED and not qos and not self._exchanges.has_begun(position, name):
+        for name, matching in self._group_receivers(publisher, topic, numbers, position).items():
+            qos = min(content.qos, max(one.options.qos for one in matching))
+            if flags & REDELIVERED and not qos and not self._exchanges.has_begun(position, name):
                 if _SKIPPED not in self._link.to_log:
                     self._link.log(*_SKIPPED)
                 continue
             packets[name] = PublishPacket(
-                matching[0].asked.echo + topic,
+                matching[0].parsed.echo + topic,
                 content.payload,
                 qos,
-                retained or (content.retain and any(held.options.retain_as_published for held in matching)),
-                bool(mark & REDELIVERED and qos),
+                retained or (content.retain and any(one.options.retain_as_published for one in matching)),
+                bool(flags & REDELIVERED and qos),
                 properties=self._properties(content, expires_s, matching),
             )
         return packets
 
-    def _copies(
+    def _group_receivers(
         self, publisher: str, topic: str, numbers: tuple[int, ...], position: int
     ) -> dict[str, list[MqttSubscription]]:
         """Group the subscriptions that receive a publication, so that each group can share one PUBLISH."""
         copies: dict[str, list[MqttSubscription]] = {}
         for number in numbers:
-            held = self._receiver(number, position)
-            if held is None or (held.options.no_local and publisher == self._link.client_id):
+            subscription = self._receiver(number, position)
+            if subscription is None or (subscription.options.no_local and publisher == self._link.client_id):
                 continue
-            topics = held.asked.topic_filter
+            topics = subscription.parsed.topic_filter
             if topics != topic and not topic_matches(topics, topic):
                 continue
-            matching = copies.setdefault(held.copy_name(self._link.separate_copies), [])
-            if all(one.asked.text != held.asked.text for one in matching):
-                matching.append(held)
+            matching = copies.setdefault(subscription.copy_name(self._link.separate_copies), [])
+            if all(one.parsed.text != subscription.parsed.text for one in matching):
+                matching.append(subscription)
         return copies
 
     def _receiver(self, number: int, position: int) -> MqttSubscription | None:
@@ -253,12 +258,12 @@ class Delivering:
         if closed is not None and self._exchanges.has_begun(position, closed.copy_name(self._link.separate_copies)):
             return closed
         named = subscribing.by_number.get(number)
-        return None if named is None else subscribing.by_text.get(named.asked.text)
+        return None if named is None else subscribing.by_text.get(named.parsed.text)
 
     def _properties(self, content: Content, expires_s: int | None, matching: list[MqttSubscription]) -> Properties:
         if self._link.version < 5:
             return NO_PROPERTIES
-        identifiers = tuple(held.identifier for held in matching if held.identifier)
+        identifiers = tuple(one.identifier for one in matching if one.identifier)
         if not identifiers and not content.has_properties:
             return NO_PROPERTIES
         return Properties(
@@ -272,9 +277,9 @@ class Delivering:
         )
 
 
-def _shared_facts(frame: Notify | NotifyValid, place: int, run: int, attributes: dict[str, Any]) -> Facts | None:
-    """Extract the metadata (event kind, key, times) of a shared rule's result, at index `place` in the frame."""
-    return take_facts(frame.runs[run][0], struct.unpack_from("<Q", frame.sequence, 8 * place)[0], attributes)
+def _shared_facts(frame: Notify | NotifyValid, index: int, run: int, attributes: dict[str, Any]) -> Facts | None:
+    """Extract the metadata (event kind, key, times) of a shared rule's result, at `index` in the frame."""
+    return take_facts(frame.runs[run][0], struct.unpack_from("<Q", frame.sequence, 8 * index)[0], attributes)
 
 
 def _attributes_of(publication: bytes) -> dict[str, Any]:

@@ -31,7 +31,7 @@ from cluster.wire.mqtt_state import SentMessage
 IN_FLIGHT_MAX = 100
 """Maximum unacknowledged QoS 1 and 2 messages sent to a client that sets no Receive Maximum."""
 IDENTIFIERS = 65_535
-STORED = 4096
+RESERVED_IDS_MAX = 4096
 """The number of packet identifiers in use above which a persistent session frees them early.
 
 Normally the identifier of a completed delivery is kept, to detect a redelivery. Above this number, it is freed as soon
@@ -43,7 +43,7 @@ ALIAS_BYTES = 1 << 20
 
 _ALIAS_OVERHEAD_BYTES = 100
 _COMPLETE = 0  # the `SentMessage.due` of an exchange that expects no further packet
-_UNREQUESTED = 0  # the key in `_blocked` for a disk write that `flush` has yet to request
+_UNREQUESTED = 0  # the key in `_awaiting_disk` for a disk write that `flush` has yet to request
 _PUBACK = PacketType.PUBACK  # looking up an enum member is slow
 _QOS_2_ANSWERS = PacketType.PUBREC, PacketType.PUBCOMP
 _FIRST_ANSWER = {1: PacketType.PUBACK, 2: PacketType.PUBREC}
@@ -53,11 +53,11 @@ class _OpenNotification(msgspec.Struct):
     """A notification whose delivery to the MQTT client is not yet complete."""
 
     position: int
-    """The notification's position in a persistent session; 0 if the session no longer has it."""
+    """The notification's position in a persistent session, or 1 in a clean one; 0 if the session no longer has it."""
     unfinished: int = 1
     """How many of the notification's PUBLISH packets are waiting to be sent or acknowledged.
 
-    While `send` adds packets, the initial 1 keeps the notification open. `_end_earlier` then subtracts it.
+    While `send` adds packets, the initial 1 keeps the notification open. `_finish_resumed` then subtracts it.
     """
     packet_ids: list[int] = []
     """The packet identifiers of its completed deliveries, which stay reserved until the whole notification is done."""
@@ -67,9 +67,9 @@ class Exchanges:
     """Sends PUBLISH packets to one client, and tracks their QoS 1 and 2 handshakes (exchanges)."""
 
     __slots__ = (
-        "_alias_bytes", "_aliases", "_blocked", "_consumed", "_done", "_earlier", "_freed", "_in_flight", "_last_id",
-        "_link", "_sent", "_unstored", "_waiting", "aliases_max", "continued", "in_flight_max", "is_held",
-        "is_persistent",
+        "_alias_bytes", "_aliases", "_awaiting_disk", "_consumed", "_delivered", "_ids_to_free", "_in_flight",
+        "_last_id", "_link", "_queued", "_resumed_ids", "_sent", "_unstored", "aliases_max", "continued",
+        "in_flight_max", "is_persistent", "is_socket_full",
     )  # fmt: skip
 
     def __init__(self, link: MqttLink) -> None:
@@ -77,29 +77,26 @@ class Exchanges:
         self.in_flight_max = IN_FLIGHT_MAX
         self.aliases_max = 0
         self.is_persistent = False
-        self.is_held = False  # the socket's write buffer is full, so completed deliveries are not reported
+        self.is_socket_full = False  # if so, completed deliveries are not reported
         self._aliases: dict[str, int] = NO_DICT
         self._alias_bytes = 0
         self._sent: dict[int, SentMessage] = NO_DICT
         """The state of every packet identifier in use."""
         self._in_flight: dict[int, _OpenNotification] = NO_DICT
         """The notification behind each unfinished QoS 1 or 2 delivery on this connection, by packet identifier."""
-        self._earlier: dict[int, dict[int, int]] = NO_DICT
-        """The packet identifiers that earlier connections used for each notification, by queue position.
-
-        A notification can be sent as several PUBLISH packets. The inner key distinguishes these copies.
-        """
-        self._waiting: deque[tuple[PublishPacket, int, _OpenNotification, int]] = NO_DEQUE
+        self._resumed_ids: dict[int, dict[int, int]] = NO_DICT
+        """The packet identifiers that earlier connections used for each notification, by position and copy."""
+        self._queued: deque[tuple[PublishPacket, int, _OpenNotification, int]] = NO_DEQUE
         """PUBLISH packets that are held back because the client's Receive Maximum is reached.
 
         Each entry is (packet, id of this copy of the notification, notification, time of queueing in µs).
         """
-        self._done: list[int] = NO_LIST
+        self._delivered: list[int] = NO_LIST
         """The session positions of fully delivered notifications, not yet reported to the connection point."""
-        self._freed: list[int] = NO_LIST  # the packet identifiers to free when `_done` is reported
+        self._ids_to_free: list[int] = NO_LIST  # the packet identifiers to free when `_delivered` is reported
         self._unstored: dict[int, SentMessage | None] = NO_DICT
         """Changes to the packet identifiers' state that have not yet been sent to the connection point for storage."""
-        self._blocked: dict[int, list[bytes]] = NO_DICT
+        self._awaiting_disk: dict[int, list[bytes]] = NO_DICT
         """Outgoing packets that wait for a disk write, by the number of the write request."""
         self._consumed = 0  # the total of a clean session's notifications that were reported as delivered
         self._last_id = 0
@@ -108,15 +105,15 @@ class Exchanges:
 
     @property
     def awaits_broker(self) -> bool:
-        return bool(self._blocked)
+        return bool(self._awaiting_disk)
 
     def relocated(self) -> None:
         """Continue the open exchanges with another connection point, which has not sent their notifications."""
-        unfinished = [*self._in_flight.values(), *(notification for _, _, notification, _ in self._waiting)]
+        unfinished = [*self._in_flight.values(), *(notification for _, _, notification, _ in self._queued)]
         if self.is_persistent:
-            self.continued = {*self._done, *(one.position for one in unfinished)} or NO_SET
+            self.continued = {*self._delivered, *(one.position for one in unfinished)} or NO_SET
             return
-        self._consumed, self._done = 0, NO_LIST
+        self._consumed, self._delivered = 0, NO_LIST
         for one in unfinished:
             one.position = 0
 
@@ -126,11 +123,11 @@ class Exchanges:
         `gone` has the queue positions of the notifications that will not be redelivered.
         """
         if sent:
-            self._sent, self._earlier = self._sent | dict(sent), self._earlier or {}
+            self._sent, self._resumed_ids = self._sent | dict(sent), self._resumed_ids or {}
         for packet_id, one in sent.items():
-            self._earlier.setdefault(one.position, {})[one.copy] = packet_id
+            self._resumed_ids.setdefault(one.position, {})[one.copy] = packet_id
         for position in gone:
-            self._end_earlier(self._earlier.pop(position), _OpenNotification(0))
+            self._finish_resumed(self._resumed_ids.pop(position), _OpenNotification(0))
 
     # Sending ------------------------------------------------------------------------------------------------------
 
@@ -140,7 +137,7 @@ class Exchanges:
         Each packet's key in `packets` identifies it if the notification is redelivered.
         """
         notification = _OpenNotification(position)
-        earlier = self._earlier.pop(position, {})
+        earlier = self._resumed_ids.pop(position, {})
         for name, packet in packets.items():
             if not packet.qos and not earlier:
                 self.write(packet)
@@ -154,53 +151,50 @@ class Exchanges:
                 packet = msgspec.structs.replace(packet, qos=qos, duplicate=True, packet_id=earlier.pop(copy))
             if packet.qos:
                 notification.unfinished += 1
-                self._waiting = self._waiting or deque()
-                self._waiting.append((packet, copy, notification, self._link.now_us))
+                self._queued = self._queued or deque()
+                self._queued.append((packet, copy, notification, self._link.now_us))
             else:
                 self.write(packet)
-        self._end_earlier(earlier, notification)
-        self._send_waiting()
+        self._finish_resumed(earlier, notification)
+        self._send_queued()
 
     def resumes(self, position: int) -> bool:
         """Return whether any PUBLISH of a notification was already sent on an earlier connection."""
-        return position in self._earlier
+        return position in self._resumed_ids
 
     def has_begun(self, position: int, name: str) -> bool:
-        """Return whether a PUBLISH was already sent on an earlier connection.
-
-        The packet is identified as in `send`, by its notification's position and its key `name`.
-        """
-        return crc32(name.encode()) in self._earlier.get(position, ())
+        """Return whether the packet with the key `name` (see `send`) was already sent on an earlier connection."""
+        return crc32(name.encode()) in self._resumed_ids.get(position, ())
 
     @property
     def takes_plain(self) -> bool:
         """Whether the fast encoder may be used: there are no topic aliases and no handshakes left to resume."""
-        return not self.aliases_max and not self._earlier
+        return not self.aliases_max and not self._resumed_ids
 
     def send_plain(self, positions: Iterable[int], packets: bytes) -> None:
         """Send already encoded QoS 0 packets, one for each notification."""
         self._write_in_order(packets)
-        self._done = self._done or []
-        self._done += positions
+        self._delivered = self._delivered or []
+        self._delivered += positions
 
     @property
     def has_capacity(self) -> bool:
         """Whether a new QoS 1 message can be written at once, within the client's Receive Maximum."""
-        return not self._waiting and len(self._in_flight) < self.in_flight_max and len(self._sent) < IDENTIFIERS
+        return not self._queued and len(self._in_flight) < self.in_flight_max and len(self._sent) < IDENTIFIERS
 
     def send_plain_qos_1(self, position: int, packet: PlainQos1) -> None:
         """Send a notification's only packet, which is already encoded. `has_capacity` must be true."""
         packet_id = self._new_identifier(position)
-        self._begin(packet_id, _OpenNotification(position))
+        self._add_in_flight(packet_id, _OpenNotification(position))
         self._record(packet_id, SentMessage(position, packet.copy, _PUBACK))
         self._write_in_order(packet.head + packet_id.to_bytes(2) + packet.tail)
 
     def begin_single(self, position: int, copy: int) -> tuple[int, SentMessage] | None:
         """Begin a QoS 1 exchange that the caller writes and stores itself. Return None if it would overtake others."""
-        if self._blocked or self._unstored or not self.takes_plain or not self.has_capacity:
+        if self._awaiting_disk or self._unstored or not self.takes_plain or not self.has_capacity:
             return None
         packet_id = self._new_identifier(position)
-        self._begin(packet_id, _OpenNotification(position))
+        self._add_in_flight(packet_id, _OpenNotification(position))
         self._sent = self._sent or {}
         sent = self._sent[packet_id] = SentMessage(position, copy, _PUBACK)
         return packet_id, sent
@@ -213,17 +207,17 @@ class Exchanges:
         one = self._in_flight.get(packet_id)
         if one is None or one.unfinished > 1 or one.packet_ids or self._sent[packet_id].due != _PUBACK:
             return 0
-        if self._waiting or self._unstored or self.is_held or not one.position or one.position in self.continued:
+        if self._queued or self._unstored or self.is_socket_full or not one.position or one.position in self.continued:
             return 0
         del self._in_flight[packet_id], self._sent[packet_id]
         self._in_flight, self._sent = self._in_flight or NO_DICT, self._sent or NO_DICT
         return one.position
 
-    def _begin(self, packet_id: int, notification: _OpenNotification) -> None:
+    def _add_in_flight(self, packet_id: int, notification: _OpenNotification) -> None:
         self._in_flight = self._in_flight or {}
         self._in_flight[packet_id] = notification
 
-    def _end_earlier(self, earlier: Mapping[int, int], notification: _OpenNotification) -> None:
+    def _finish_resumed(self, earlier: Mapping[int, int], notification: _OpenNotification) -> None:
         """Finish the QoS handshakes that an earlier connection left open, without resending their PUBLISH.
 
         A QoS 2 handshake still needs a PUBREL.
@@ -231,15 +225,15 @@ class Exchanges:
         for packet_id in earlier.values():
             if self._sent[packet_id].due in _QOS_2_ANSWERS:
                 notification.unfinished += 1
-                self._begin(packet_id, notification)
-                self._release(packet_id)
+                self._add_in_flight(packet_id, notification)
+                self._send_pubrel(packet_id)
             else:
                 notification.packet_ids.append(packet_id)
         self._count_down(notification)
 
-    def _send_waiting(self) -> None:
-        while self._waiting and len(self._in_flight) < self.in_flight_max and len(self._sent) < IDENTIFIERS:
-            packet, copy, notification, since_us = self._waiting.popleft()
+    def _send_queued(self) -> None:
+        while self._queued and len(self._in_flight) < self.in_flight_max and len(self._sent) < IDENTIFIERS:
+            packet, copy, notification, since_us = self._queued.popleft()
             expires_s = packet.properties.message_expiry_interval
             if expires_s is not None and (waited_s := (self._link.now_us - since_us) // 1_000_000) > 0:
                 if waited_s >= expires_s and not packet.packet_id:  # a started delivery is completed [3.3.2-5]
@@ -248,11 +242,11 @@ class Exchanges:
                 left = msgspec.structs.replace(packet.properties, message_expiry_interval=max(expires_s - waited_s, 0))
                 packet = msgspec.structs.replace(packet, properties=left)
             packet_id = packet.packet_id or self._new_identifier(notification.position)
-            self._begin(packet_id, notification)
+            self._add_in_flight(packet_id, notification)
             self._record(packet_id, SentMessage(notification.position, copy, _FIRST_ANSWER[packet.qos]))
             if not self.write(msgspec.structs.replace(packet, packet_id=packet_id)):
                 self._complete(packet_id)
-        self._waiting = self._waiting or NO_DEQUE
+        self._queued = self._queued or NO_DEQUE
 
     def _new_identifier(self, position: int) -> int:
         """Return a free packet identifier. In a persistent session, the search starts from the queue position.
@@ -268,12 +262,12 @@ class Exchanges:
         """Write a PUBLISH. Return False if it is skipped because it is too large for the client [3.1.2-25]."""
         link, topic = self._link, packet.topic
         alias = self._aliases.get(topic)
-        known = alias is not None
+        is_known = alias is not None
         if alias is None and len(self._aliases) < self.aliases_max and self._alias_bytes < ALIAS_BYTES:
             alias = len(self._aliases) + 1
         if alias is not None:
             properties = msgspec.structs.replace(packet.properties, topic_alias=alias)
-            packet = msgspec.structs.replace(packet, topic="" if known else packet.topic, properties=properties)
+            packet = msgspec.structs.replace(packet, topic="" if is_known else packet.topic, properties=properties)
         try:
             data = encode_publish(packet, link.version)
         except ViolationError:
@@ -283,7 +277,7 @@ class Exchanges:
             text = f"topic {topic[:100]!r}: {len(data)} bytes exceed the client's Maximum Packet Size of {link.limit}"
             link.log("message not delivered", text)
             return False
-        if alias is not None and not known:
+        if alias is not None and not is_known:
             self._aliases = self._aliases or {}
             self._aliases[packet.topic] = alias
             self._alias_bytes += len(packet.topic.encode()) + _ALIAS_OVERHEAD_BYTES
@@ -292,28 +286,29 @@ class Exchanges:
 
     def _write_in_order(self, data: bytes) -> None:
         """Write a packet, after any packets that wait for a disk write."""
-        (next(reversed(self._blocked.values())) if self._blocked else self._link.to_client).append(data)
+        output = next(reversed(self._awaiting_disk.values())) if self._awaiting_disk else self._link.to_client
+        output.append(data)
 
     # Acknowledgements from the client -----------------------------------------------------------------------------
 
-    def answered(self, came: PacketType, packet_id: int, reason: Reason) -> None:
+    def answered(self, kind: PacketType, packet_id: int, reason: Reason) -> None:
         """Handle a PUBACK, PUBREC or PUBCOMP. Raises ViolationError if the exchange expects a different packet."""
-        needs_pubrel = came == PacketType.PUBREC and reason < Reason.UNSPECIFIED_ERROR
+        needs_pubrel = kind == PacketType.PUBREC and reason < Reason.UNSPECIFIED_ERROR
         if packet_id not in self._in_flight:
             # An exchange from an earlier connection resumes only when its notification is redelivered.
             if needs_pubrel and packet_id not in self._sent:
                 self._link.write(PubrelPacket(packet_id))
             return
         due = self._sent[packet_id].due
-        if due != came and not (due == PacketType.PUBCOMP and came == PacketType.PUBREC):  # PUBREC may repeat
-            raise protocol_error(f"{came.name} where {PacketType(due).name} is due")
+        if due != kind and not (due == PacketType.PUBCOMP and kind == PacketType.PUBREC):  # PUBREC may repeat
+            raise protocol_error(f"{kind.name} where {PacketType(due).name} is due")
         if needs_pubrel:
-            self._release(packet_id)
+            self._send_pubrel(packet_id)
         else:
             self._complete(packet_id)
-            self._send_waiting()
+            self._send_queued()
 
-    def _release(self, packet_id: int) -> None:
+    def _send_pubrel(self, packet_id: int) -> None:
         if self._sent[packet_id].due != PacketType.PUBCOMP:
             self._record(packet_id, msgspec.structs.replace(self._sent[packet_id], due=PacketType.PUBCOMP))
         self._write_in_order(encode(PubrelPacket(packet_id), self._link.version))
@@ -321,7 +316,7 @@ class Exchanges:
     def _complete(self, packet_id: int) -> None:
         notification = self._in_flight.pop(packet_id)
         self._in_flight = self._in_flight or NO_DICT
-        if self.is_persistent and len(self._sent) <= STORED:
+        if self.is_persistent and len(self._sent) <= RESERVED_IDS_MAX:
             # The notification can be redelivered until it is settled, and this copy must be skipped then.
             sent = self._sent[packet_id]
             self._record(packet_id, SentMessage(sent.position, sent.copy, _COMPLETE))
@@ -333,9 +328,9 @@ class Exchanges:
     def _count_down(self, notification: _OpenNotification) -> None:
         notification.unfinished -= 1
         if not notification.unfinished:
-            self._done, self._freed = self._done or [], self._freed or []
-            self._done.append(notification.position)
-            self._freed += notification.packet_ids
+            self._delivered, self._ids_to_free = self._delivered or [], self._ids_to_free or []
+            self._delivered.append(notification.position)
+            self._ids_to_free += notification.packet_ids
 
     # The connection point -----------------------------------------------------------------------------------------
 
@@ -351,24 +346,24 @@ class Exchanges:
             self._unstored = self._unstored or {}
             self._unstored[packet_id] = sent
             if sent is not None and sent.due in _QOS_2_ANSWERS:
-                self._blocked = self._blocked or {}
-                self._blocked.setdefault(_UNREQUESTED, [])
+                self._awaiting_disk = self._awaiting_disk or {}
+                self._awaiting_disk.setdefault(_UNREQUESTED, [])
 
     def flush(self) -> None:
         """Report completed deliveries to the connection point, then ask it to store changed packet identifiers."""
-        if self._done and not self.is_held:
-            self._settle()
+        if self._delivered and not self.is_socket_full:
+            self._report_delivered()
         if self._unstored:
             changes, self._unstored = list(self._unstored.items()), NO_DICT
             for first in range(0, len(changes), CHANGES_PER_FRAME):
                 request = 0  # asks for no reply; only the last frame needs one, and only if packets wait for it
-                if first + CHANGES_PER_FRAME >= len(changes) and _UNREQUESTED in self._blocked:
+                if first + CHANGES_PER_FRAME >= len(changes) and _UNREQUESTED in self._awaiting_disk:
                     request = self._link.new_request()
-                    self._blocked[request] = self._blocked.pop(_UNREQUESTED)
+                    self._awaiting_disk[request] = self._awaiting_disk.pop(_UNREQUESTED)
                 self._link.to_broker.append(KeepIdentifiers(request, dict(changes[first : first + CHANGES_PER_FRAME])))
 
-    def _settle(self) -> None:
-        done, self._done = list(filter(None, self._done)), NO_LIST
+    def _report_delivered(self) -> None:
+        done, self._delivered = list(filter(None, self._delivered)), NO_LIST  # position 0 is not reported
         if self.is_persistent and done:
             self._link.to_broker.append(Settle(struct.pack(f"<{len(done)}Q", *done), b""))
         elif done:
@@ -377,10 +372,10 @@ class Exchanges:
             if frames and type(frames[-1]) is Consumed:
                 frames.pop()  # the count is cumulative
             frames.append(Consumed(self._consumed))
-        while self._freed:
-            self._record(self._freed.pop(), None)
-        self._freed = NO_LIST
+        while self._ids_to_free:
+            self._record(self._ids_to_free.pop(), None)
+        self._ids_to_free = NO_LIST
 
     def stored(self, request: int) -> None:
         """Write any packets that were waiting for this storage request."""
-        self._link.to_client += self._blocked.pop(request, ())
+        self._link.to_client += self._awaiting_disk.pop(request, ())

@@ -1,7 +1,8 @@
 """Reads and writes the data types of MQTT packets (section 1.5 of the standard).
 
 Each read function takes the bytes, the field's offset and the end of the enclosing packet or block. It returns the
-value and the next offset, and raises ViolationError if the field is malformed or truncated.
+value and the next offset, and raises ViolationError if the field is malformed or truncated. Strings (UTF-8) and binary
+data start with their length in two bytes.
 """
 
 from __future__ import annotations
@@ -52,7 +53,6 @@ def read_variable(data: bytes, at: int, stop: int) -> tuple[int, int]:
 
 
 def read_binary(data: bytes, at: int, stop: int) -> tuple[bytes, int]:
-    """Read length-prefixed bytes."""
     size, at = read_two(data, at, stop)
     if at + size > stop:
         raise malformed("a packet ends within a field")
@@ -60,7 +60,6 @@ def read_binary(data: bytes, at: int, stop: int) -> tuple[bytes, int]:
 
 
 def read_string(data: bytes, at: int, stop: int) -> tuple[str, int]:
-    """Read a length-prefixed UTF-8 string."""
     begin = at + 2  # `read_binary` inlined, since a SUBSCRIBE may have 100,000 strings
     if begin > stop or (end := begin + (data[at] << 8 | data[at + 1])) > stop:
         raise malformed("a packet ends within a field")
@@ -110,17 +109,14 @@ def write_variable(value: int) -> bytes:
 
 
 def write_binary(value: bytes) -> bytes:
-    """Encode bytes with a length prefix."""
     if len(value) > LENGTH_MAX:
         raise ViolationError(Reason.PACKET_TOO_LARGE, f"a field of {len(value)} bytes; MQTT carries {LENGTH_MAX}")
     return len(value).to_bytes(2, "big") + value
 
 
 def write_string(value: str) -> bytes:
-    """Encode a string with a length prefix."""
     return write_binary(value.encode())
 
 
 def write_pair(value: tuple[str, str]) -> bytes:
-    """Encode a pair of strings: a name and a value."""
     return write_string(value[0]) + write_string(value[1])

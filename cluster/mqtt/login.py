@@ -66,9 +66,9 @@ class MqttLogin:
     """Translates a client's login and departure, and holds the session settings that they negotiate."""
 
     __slots__ = (
-        "_asked_expiry_s", "_assigned", "_exchanges", "_expiry_s", "_has_users", "_identifiers", "_instance", "_link",
-        "_listed", "_number", "_payloads", "_publishing", "_resumed", "_settings", "_subscribing", "_welcomed",
-        "connect", "hello", "is_in", "is_persistent",
+        "_asked_expiry_s", "_assigned_id", "_exchanges", "_expiry_s", "_has_users", "_identifiers", "_instance",
+        "_link", "_number", "_payloads", "_publishing", "_settings", "_subscribing", "_subscriptions_awaited",
+        "_unparsed", "_welcome", "connect", "hello", "is_in", "is_persistent",
     )  # fmt: skip
 
     def __init__(
@@ -92,22 +92,22 @@ class MqttLogin:
         self._exchanges = exchanges
         self._has_users = has_users
         self.connect: ConnectPacket | None = None
-        self._assigned = ""  # the client id that the broker chose, if CONNECT had none
+        self._assigned_id = ""  # the client id that the broker chose, if CONNECT had none
         self.hello: Hello | None = None
         """The login frame, from CONNECT until the login is complete."""
-        self._instance: int | None = None
+        self._instance: int | None = None  # identifies this connection's publications; None before CONNECT
         self._asked_expiry_s = 0  # the session expiry interval in CONNECT, before the broker's limit
         self.is_persistent = False
         """The client uses a persistent session."""
         self.is_in = False
         """The broker has accepted the login, and CONNACK is written."""
-        self._welcomed: Welcome | None = None
+        self._welcome: Welcome | None = None
         """The broker's reply, until CONNACK is sent."""
-        self._listed = 0
+        self._subscriptions_awaited = 0
         """How many subscriptions of a resumed session have yet to arrive in Held frames."""
         self._identifiers = _NO_IDENTIFIERS
         """A persistent session's stored packet identifiers, until CONNACK is sent."""
-        self._resumed: list[tuple[int, str]] = NO_LIST
+        self._unparsed: list[tuple[int, str]] = NO_LIST
         """A resumed session's subscriptions that are not parsed yet."""
         self._expiry_s = 0
         """The session expiry interval; 0 ends the session with the connection."""
@@ -135,7 +135,7 @@ class MqttLogin:
         instance = self._instance = (link.now_us << 12 | self._number & 0xFFF) & (1 << 64) - 1
         client_id = packet.client_id
         if not client_id:
-            client_id = self._assigned = f"mqtt-{instance:x}"
+            client_id = self._assigned_id = f"mqtt-{instance:x}"
         user = packet.username or ""  # the broker puts this name before a client id that starts with "/"
         link.client_id = f"/{shortened(client_id, CLIENT_ID_BYTES - 1)}" if self._has_users else shortened(client_id)
         link.separate_copies = any(fnmatchcase(client_id, pattern) for pattern in self._settings.separate_copies)
@@ -184,38 +184,38 @@ class MqttLogin:
     def take_identifiers(self, frame: KeptIdentifiers) -> None:
         self._identifiers = frame
         self._subscribing.closed = dict.fromkeys(frame.closed) or NO_DICT
-        self._resumed = [*self._resumed, *frame.closed.items()]
+        self._unparsed = [*self._unparsed, *frame.closed.items()]
 
     def accepted(self, frame: Welcome | Held) -> None:
         """Collect the broker's reply to Hello. A resumed session's subscriptions follow Welcome in Held frames."""
         if isinstance(frame, Welcome):
-            self._welcomed, self._listed = frame, frame.listed
+            self._welcome, self._subscriptions_awaited = frame, frame.listed
             return
         for number, text, _ in frame.subscriptions:
-            self._resumed = self._resumed or []
-            self._resumed.append((number, text))
-        self._listed -= len(frame.subscriptions)
+            self._unparsed = self._unparsed or []
+            self._unparsed.append((number, text))
+        self._subscriptions_awaited -= len(frame.subscriptions)
 
     @property
     def is_accepted(self) -> bool:
         """Whether the broker's whole reply has arrived, and CONNACK is still to be sent."""
-        return self._welcomed is not None and self._listed <= 0
+        return self._welcome is not None and self._subscriptions_awaited <= 0
 
     def resume_some(self) -> bool:
         """Parse some of a resumed session's subscriptions, and return whether none are left."""
-        if not self._resumes:
+        if not self._continues_session:
             return True
-        self._subscribing.resume_some(self._resumed)
-        return not self._resumed
+        self._subscribing.resume_some(self._unparsed)
+        return not self._unparsed
 
     @property
-    def _resumes(self) -> bool:
+    def _continues_session(self) -> bool:
         """Whether the client continues its stored session, if there is one."""
         return self.connect is not None and not self.connect.clean_start and not self._identifiers.has_expired
 
     def complete(self) -> None:
         """Send CONNACK. Call this once the login is accepted and `resume_some` has returned True."""
-        frame, self._welcomed = self._welcomed, None
+        frame, self._welcome = self._welcome, None
         assert frame is not None, "CONNACK before Welcome"
         assert self.connect is not None, "Welcome before Hello"
         assert self._instance is not None, "Welcome before Hello"
@@ -223,10 +223,10 @@ class MqttLogin:
         # Keep neither the password nor what is no longer needed in memory while the connection lasts.
         will, self.hello = self.connect.will, None
         self.connect = msgspec.structs.replace(self.connect, password=None, will=None, properties=NO_PROPERTIES)
-        present = frame.resumed and self._resumes
+        present = frame.resumed and self._continues_session
         if not present:
-            self._subscribing.clear(number for number, _ in self._resumed)
-        self._resumed = NO_LIST
+            self._subscribing.clear(number for number, _ in self._unparsed)
+        self._unparsed = NO_LIST
         self._link.client_id = frame.client_id or self._link.client_id
         self._payloads.client_id = self._link.client_id
         self._payloads.user = self._link.client_id.partition("/")[0] if self._has_users else ""
@@ -236,16 +236,16 @@ class MqttLogin:
             topic_alias_maximum=link_limits.TOPIC_ALIASES,
             server_keep_alive=self._limit_keep_alive(self.connect),
             maximum_packet_size=self._settings.packet_bytes,
-            assigned_client_identifier=self._assigned or None,
+            assigned_client_identifier=self._assigned_id or None,
             session_expiry_interval=self._expiry_s if self._expiry_s != self._asked_expiry_s else None,
         )
         # Session Present is MQTT's only way to report a gap. What is left of the queue is still delivered.
-        is_whole = present and not self._identifiers.has_gap
-        if not self._link.write(ConnackPacket(is_whole, Reason.SUCCESS, properties)):
+        session_present = present and not self._identifiers.has_gap
+        if not self._link.write(ConnackPacket(session_present, Reason.SUCCESS, properties)):
             self._link.log("connection refused", "CONNACK exceeds the client's Maximum Packet Size")
             self._link.is_over = True
         elif self.is_persistent:
-            self._keep(self._instance, will, present=present)
+            self._attach_session(self._instance, will, present=present)
 
     def _limit_keep_alive(self, connect: ConnectPacket) -> int | None:
         """Cap an MQTT 5 client's keep-alive at the configured maximum. Return the new value, or None if unchanged."""
@@ -255,7 +255,7 @@ class MqttLogin:
         self.connect = msgspec.structs.replace(connect, keep_alive=longest_s)
         return longest_s
 
-    def _keep(self, instance: int, will: Will | None, *, present: bool) -> None:
+    def _attach_session(self, instance: int, will: Will | None, *, present: bool) -> None:
         """Restore a persistent session's packet identifiers, and store the will in the session."""
         kept = self._identifiers if present else _NO_IDENTIFIERS
         self._identifiers = _NO_IDENTIFIERS

@@ -120,11 +120,11 @@ class DirectEncoder:
 
 def retained_packets(frame: NotifyValid, subscribing: Subscribing, link: MqttLink) -> list[bytes]:
     """Encode a new subscription's retained messages, or return [] unless all are plain and have QoS 0."""
-    held = subscribing.by_number.get(frame.number)
-    if held is None or not frame.runs:
+    subscription = subscribing.by_number.get(frame.number)
+    if subscription is None or not frame.runs:
         return []
     for _, _, time_us in frame.runs:
-        if time_us > held.since_us > 0:
+        if time_us > subscription.since_us > 0:
             return []  # published after subscribing, so the message does not get the retain flag
     numbers = frame.number.to_bytes(4, "little") * (len(frame.lengths) // 4)
     plain = _packets(frame.payload, numbers, link.limit, _form(frame.number, subscribing, link))
@@ -146,7 +146,7 @@ def _packets(payload: bytes, numbers: bytes, limit: int, *forms: _PacketForm) ->
     longest = min(limit or PLAIN_BYTES, PLAIN_BYTES) - 3  # the fixed header takes up to three bytes
     packets: list[bytes | PlainQos1] = [b""] * len(publications)
     of_qos_0 = []
-    for place, (parts, number) in enumerate(zip(publications, unpack(UINT32, numbers), strict=True)):
+    for index, (parts, number) in enumerate(zip(publications, unpack(UINT32, numbers), strict=True)):
         if len(parts) != 2 or number not in by_number:  # a plain one has only its content and topic
             continue
         (form, first_bytes), text, topic = by_number[number], parts.get(CONTENT), parts.get("topic")
@@ -167,26 +167,29 @@ def _packets(payload: bytes, numbers: bytes, limit: int, *forms: _PacketForm) ->
             else:
                 head = _long_head(first, size & 127 | 128, size >> 7, len(name)) + name
             if id_bytes:
-                packets[place] = PlainQos1(head, rest, form.copy)
+                packets[index] = PlainQos1(head, rest, form.copy)
             else:
-                packets[place] = packet = head + rest
+                packets[index] = packet = head + rest
                 of_qos_0.append(packet)
     return PlainPackets(packets, b"".join(of_qos_0) if len(of_qos_0) == len(packets) else b"")
 
 
 def _form(number: int, subscribing: Subscribing, link: MqttLink) -> _PacketForm:
-    held = subscribing.by_number.get(number)
-    if held is None or held.options.no_local or subscribing.by_text.get(held.asked.text) is not held:
+    subscription = subscribing.by_number.get(number)
+    if subscription is None or subscription.options.no_local:
         return _NO_FORM
-    form: _PacketForm | None = held.plain_form
+    if subscribing.by_text.get(subscription.parsed.text) is not subscription:  # closing, or a temporary one
+        return _NO_FORM
+    form: _PacketForm | None = subscription.plain_form
     if form is not None:
         return form
     properties = b"\0" if link.version == 5 else b""
-    if properties and held.identifier:
-        properties = write_properties(Properties(subscription_identifier=(held.identifier,)), PacketType.PUBLISH)
-    topics = held.asked.topic_filter
+    if properties and (identifier := subscription.identifier):
+        properties = write_properties(Properties(subscription_identifier=(identifier,)), PacketType.PUBLISH)
+    topics = subscription.parsed.topic_filter
     prefix = topics[:-1] if topics[-1] == "#" else "#"  # "#" is a prefix of no topic
-    options = held.options.qos, held.options.retain_as_published
-    copy = crc32(held.copy_name(link.separate_copies).encode())
-    form = held.plain_form = _shared_form(number, options, topics, prefix, held.asked.echo.encode(), properties, copy)
+    options = subscription.options.qos, subscription.options.retain_as_published
+    copy = crc32(subscription.copy_name(link.separate_copies).encode())
+    echo = subscription.parsed.echo.encode()
+    form = subscription.plain_form = _shared_form(number, options, topics, prefix, echo, properties, copy)
     return form

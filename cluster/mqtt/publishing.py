@@ -96,7 +96,7 @@ class _Unanswered(msgspec.Struct, gc=False):
     """
     packet_id: int
     qos: int
-    clearing: int = 0
+    unpublish: int = 0
     """The number of a request to delete a retained message, which must complete before the reply; 0 for none."""
     refusal: tuple[Reason, str] | None = None
     """The reply to a message that is refused without being published."""
@@ -104,57 +104,59 @@ class _Unanswered(msgspec.Struct, gc=False):
     """Whether the message has deleted a retained message. The reply is then a success, even if it is not delivered."""
 
 
+class _Retransmission(msgspec.Struct, gc=False):
+    request: int
+    packet_id: int
+
+
 class MqttPublishing:
     """Converts one client's incoming PUBLISH packets to publications, and acknowledges them."""
 
     __slots__ = (
-        "_acknowledged", "_clearing", "_deletions", "_in_flight_bytes", "_link", "_next", "_outcomes", "_packed",
-        "_payloads", "_repeating", "_settings", "_sizes", "_to_be_released", "_topics", "_unanswered", "_will",
-        "_window_bytes", "_window_upto", "receipts",
+        "_acknowledged", "_awaiting_credit", "_awaiting_pubrel", "_empty_retained", "_errors", "_in_flight_bytes",
+        "_link", "_next_sequence", "_payloads", "_repeating", "_settings", "_sizes", "_topics", "_unanswered",
+        "_unpublishing", "_will", "_window_bytes", "_window_upto", "receipts",
     )  # fmt: skip
 
     def __init__(self, link: MqttLink, settings: MqttSettings, payloads: PayloadReader) -> None:
         self._link = link
         self._settings = settings
         self._payloads = payloads
-        self._next = 1  # the next publication's sequence number
+        self._next_sequence = 1  # the next publication's sequence number
         self._window_upto = 0  # the highest sequence number for which the client has credit
         self._window_bytes = 0  # the limit on `_in_flight_bytes`
         self._acknowledged = 0  # the last sequence number that the broker has acknowledged
         self._unanswered: list[_Unanswered] = []
-        self._outcomes: dict[int, tuple[Reason, str]] = NO_DICT
+        self._errors: dict[int, tuple[Reason, str]] = NO_DICT
         """Error codes and texts, by sequence, for replies that wait for earlier ones."""
-        self._clearing: dict[int, str] = NO_DICT
+        self._unpublishing: dict[int, str] = NO_DICT
         """The topic of each pending Unpublish request that removes a retained message."""
-        self._deletions: set[int] = NO_SET
+        self._empty_retained: set[int] = NO_SET
         """The sequence numbers of the unacknowledged publications that are empty retained messages."""
         self._in_flight_bytes = 0
         self._sizes: list[int] = []
         """The size of each unacknowledged publication, in order. Only a split message's last reading has one."""
         self._topics: list[str] = []
         """The topic of each unacknowledged publication, in order, for the log. Empty where the size is 0."""
-        self._to_be_released: dict[int, bool] = NO_DICT
+        self._awaiting_pubrel: dict[int, bool] = NO_DICT
         """QoS 2 packet identifiers that await PUBREL, and whether PUBREC has been sent for each."""
         self.receipts: Receipts | None = None  # only a persistent session has them
-        self._repeating: tuple[int, int] | None = None
-        """The retransmitted QoS 2 message that is being published again, as (request number, packet identifier).
-
-        Later packets wait until it is done.
-        """
-        self._packed: tuple[PublishPacket, bytes] | None = None
+        self._repeating: _Retransmission | None = None
+        """The retransmitted QoS 2 message that is being published again. Later packets wait until it is done."""
+        self._awaiting_credit: tuple[PublishPacket, bytes] | None = None
         """The packet that waits for credit, with its encoded publication."""
         self._will: tuple[PublishPacket, bytes] | None = None  # with its encoded publication
 
     @property
     def has_qos_2(self) -> bool:
         """Whether a QoS 2 message awaits its PUBREC or PUBREL."""
-        return bool(self._to_be_released)
+        return bool(self._awaiting_pubrel)
 
     @property
     def awaits_broker(self) -> bool:
         """Whether a reply to the client waits for the connection point."""
         is_releasing = self.receipts is not None and self.receipts.awaits_broker
-        return is_releasing or bool(self._unanswered or self._clearing or self._repeating)
+        return is_releasing or bool(self._unanswered or self._unpublishing or self._repeating)
 
     def relocated(self, window: int, window_bytes: int) -> None:
         """Continue with the credit of another connection point."""
@@ -179,16 +181,16 @@ class MqttPublishing:
             return False
         # Until PUBREL, a packet with this id is a duplicate. It gets PUBREC again if the first one was sent. Otherwise,
         # the pending PUBREC answers both.
-        if qos == 2 and packet.packet_id in self._to_be_released:
-            if self._to_be_released[packet.packet_id]:
+        if qos == 2 and packet.packet_id in self._awaiting_pubrel:
+            if self._awaiting_pubrel[packet.packet_id]:
                 self._link.write(PubrecPacket(packet.packet_id))
             return True
         if packet.topic[0] == "$" and is_reserved(packet.topic):
             self._refuse(packet, _RESERVED, _REFUSED)
             return True
         # The packet has waited for credit. Reuse the publication instead of decoding the payload again.
-        if self._packed is not None and self._packed[0] is packet:
-            data, self._packed = self._packed[1], None
+        if self._awaiting_credit is not None and self._awaiting_credit[0] is packet:
+            data, self._awaiting_credit = self._awaiting_credit[1], None
         count = 1
         if not data or is_split(data):
             try:
@@ -202,23 +204,26 @@ class MqttPublishing:
             if count > earlier.readings:  # the further readings would take the next message's sequence numbers
                 self._log("retransmission not split", packet.topic, "it was accepted under an earlier payload rule")
                 data = publication_of(packet, self._settings, self._payloads, may_split=False)
-            self._repeat(packet, data, earlier, receipts)
+            self._publish_again(packet, data, earlier, receipts)
             return True
         # The last publication may overshoot the byte window. So the connection point can see when the client is out of
         # credit without knowing the size of its next publication.
-        sequence, in_flight_bytes = self._next, self._in_flight_bytes
+        sequence, in_flight_bytes = self._next_sequence, self._in_flight_bytes
         if sequence > self._window_upto or (in_flight_bytes and in_flight_bytes >= self._window_bytes):
-            self._packed = packet, data
+            self._awaiting_credit = packet, data
             return False
         if qos == 2 and self.receipts is not None:
             self.receipts.add(packet, sequence, count)
             self.receipts.await_acknowledgement(packet)
-        valid_ms, keys, clearing = 0, _NO_KEYS, 0
+        valid_ms, keys, unpublish = 0, _NO_KEYS, 0
         if packet.retain:
             # An empty retained message has no validity, and deletes the topic's retained message. It is still delivered
             # to the current subscribers.
-            valid_ms, key = _validity(packet)
-            keys, clearing = ([key], 0) if valid_ms else (keys, self._clear(key, packet.topic, sequence))
+            valid_ms, key = _retention(packet)
+            if valid_ms:
+                keys = [key]
+            else:
+                unpublish = self._request_unpublish(key, packet.topic, sequence)
         level, size = ACKNOWLEDGE_MATCHED if qos else ACKNOWLEDGE_NONE, len(data)
         self._link.to_broker.append(Publish(sequence, level, _pack_length(size), data, valid_ms, 0, keys))
         if count > 1:
@@ -227,8 +232,8 @@ class MqttPublishing:
             self._sizes += [0] * (count - 1)
             self._topics += [""] * (count - 1)
         if qos:
-            self._await_answer(packet, sequence, clearing)
-        self._next = sequence + 1
+            self._queue_reply(packet, sequence, unpublish)
+        self._next_sequence = sequence + 1
         self._sizes.append(size)
         self._topics.append(packet.topic)
         self._in_flight_bytes = in_flight_bytes + size
@@ -239,7 +244,7 @@ class MqttPublishing:
 
         Returns None, having changed nothing, for any other read and if the client has no credit.
         """
-        sequence = self._next
+        sequence = self._next_sequence
         if sequence > self._window_upto or self._in_flight_bytes >= self._window_bytes or self._repeating is not None:
             return None
         found = None if not data or data[0] & RETAIN else plain.read(data, self._link.version)
@@ -249,7 +254,7 @@ class MqttPublishing:
         if packet.qos:
             self._unanswered.append(_Unanswered(sequence, packet.packet_id, 1))
         size = len(publication)
-        self._next = sequence + 1
+        self._next_sequence = sequence + 1
         self._sizes.append(size)
         self._topics.append(packet.topic)
         self._in_flight_bytes += size
@@ -260,42 +265,43 @@ class MqttPublishing:
 
     def _refuse(self, packet: PublishPacket, reason: str, reply: tuple[Reason, str]) -> None:
         self._log("publication refused", packet.topic, reason)
-        self._await_answer(packet, 0, refusal=reply)
-        self._answer()
+        self._queue_reply(packet, 0, refusal=reply)
+        self._write_ready_replies()
 
-    def _clear(self, key: str, topic: str, sequence: int) -> int:
+    def _request_unpublish(self, key: str, topic: str, sequence: int) -> int:
         """Request the removal of a retained message, and return the request's number."""
         request = self._link.new_request()
-        self._clearing, self._deletions = self._clearing or {}, self._deletions or set()
-        self._clearing[request] = topic
-        self._deletions.add(sequence)
+        self._unpublishing, self._empty_retained = self._unpublishing or {}, self._empty_retained or set()
+        self._unpublishing[request] = topic
+        self._empty_retained.add(sequence)
         self._link.to_broker.append(Unpublish(request, None, 0, key))
         return request
 
-    def _await_answer(
-        self, packet: PublishPacket, sequence: int, clearing: int = 0, *, refusal: tuple[Reason, str] | None = None
+    def _queue_reply(
+        self, packet: PublishPacket, sequence: int, unpublish: int = 0, *, refusal: tuple[Reason, str] | None = None
     ) -> None:
         if packet.qos:
-            self._unanswered.append(_Unanswered(sequence, packet.packet_id, packet.qos, clearing, refusal))
+            self._unanswered.append(_Unanswered(sequence, packet.packet_id, packet.qos, unpublish, refusal))
         if packet.qos == 2:
-            self._to_be_released = self._to_be_released or {}
-            self._to_be_released[packet.packet_id] = False
+            self._awaiting_pubrel = self._awaiting_pubrel or {}
+            self._awaiting_pubrel[packet.packet_id] = False
 
-    def _repeat(self, packet: PublishPacket, data: bytes, earlier: ReceivedMessage, receipts: Receipts) -> None:
+    def _publish_again(self, packet: PublishPacket, data: bytes, earlier: ReceivedMessage, receipts: Receipts) -> None:
         """Handle a QoS 2 message that the client has retransmitted after a reconnect.
 
         It is published again, unless the broker is known to have acknowledged it. In that case the client only gets the
         reply.
         """
         if earlier.is_acknowledged:
-            self._await_answer(packet, 0)
-            self._answer()
+            self._queue_reply(packet, 0)
+            self._write_ready_replies()
             return
-        self._to_be_released = self._to_be_released or {}
-        self._to_be_released[packet.packet_id] = False
-        self._repeating = self._link.new_request(), packet.packet_id
-        again = DetachedPublication(earlier.instance, earlier.sequence, data, *_validity(packet), earlier.home)
-        self._link.to_broker.append(PublishAgain(self._repeating[0], again))
+        self._awaiting_pubrel = self._awaiting_pubrel or {}
+        self._awaiting_pubrel[packet.packet_id] = False
+        request = self._link.new_request()
+        self._repeating = _Retransmission(request, packet.packet_id)
+        again = DetachedPublication(earlier.instance, earlier.sequence, data, *_retention(packet), earlier.home)
+        self._link.to_broker.append(PublishAgain(request, again))
         receipts.await_acknowledgement(packet)
 
     def merge(self, frames: list[ClientFrame]) -> Iterator[ClientFrame]:
@@ -338,19 +344,19 @@ class MqttPublishing:
             self._record_failures(frame)
         if (count := upto - self._acknowledged) > 0:
             self._acknowledged = upto
-            if upto + 1 == self._next:
+            if upto + 1 == self._next_sequence:  # everything is acknowledged
                 self._in_flight_bytes = 0
                 self._sizes.clear()
                 self._topics.clear()
             else:
                 self._in_flight_bytes -= sum(self._sizes[:count])
                 del self._sizes[:count], self._topics[:count]
-            if self._deletions:
-                self._deletions = {sequence for sequence in self._deletions if sequence > upto}
-        self._answer()
-        if self._outcomes:  # QoS 0 messages get no reply, so discard their errors
+            if self._empty_retained:
+                self._empty_retained = {sequence for sequence in self._empty_retained if sequence > upto}
+        self._write_ready_replies()
+        if self._errors:  # QoS 0 messages get no reply, so discard their errors
             listed = {one.sequence for one in self._unanswered}
-            self._outcomes = {sequence: outcome for sequence, outcome in self._outcomes.items() if sequence in listed}
+            self._errors = {sequence: outcome for sequence, outcome in self._errors.items() if sequence in listed}
 
     def _record_failures(self, frame: Acknowledged) -> None:
         """Log the publications that were rejected or not retained, and keep the errors for their replies."""
@@ -362,14 +368,14 @@ class MqttPublishing:
                 while topics.get(sequence) == "":  # a split message is reported once, under its last reading
                     sequence += 1
                 refused = text.startswith("permission")
-                self._outcomes = self._outcomes or {}
-                self._outcomes[sequence] = Reason.NOT_AUTHORIZED if refused else Reason.UNSPECIFIED_ERROR, text
-                outcome = "empty message not delivered" if sequence in self._deletions else "publication refused"
+                self._errors = self._errors or {}
+                self._errors[sequence] = Reason.NOT_AUTHORIZED if refused else Reason.UNSPECIFIED_ERROR, text
+                outcome = "empty message not delivered" if sequence in self._empty_retained else "publication refused"
                 self._log(outcome, topics.get(sequence, ""), text)
         for sequence, text in frame.not_kept:
-            if sequence not in self._outcomes:
-                self._outcomes = self._outcomes or {}
-                self._outcomes[sequence] = Reason.QUOTA_EXCEEDED, f"delivered, and not retained: {text}"
+            if sequence not in self._errors:
+                self._errors = self._errors or {}
+                self._errors[sequence] = Reason.QUOTA_EXCEEDED, f"delivered, and not retained: {text}"
                 self._log("publication not retained", topics.get(sequence, ""), text)
 
     def done(self, request: int, refusal: str = "", *, has_deleted: bool = False) -> None:
@@ -377,36 +383,37 @@ class MqttPublishing:
 
         Replies to requests that have nothing to do with publishing are ignored.
         """
-        if self._repeating is not None and request == self._repeating[0]:
-            self._write_pubrec(self._repeating[1], Reason.NOT_AUTHORIZED if refusal else Reason.SUCCESS, refusal)
+        if self._repeating is not None and request == self._repeating.request:
+            reason = Reason.NOT_AUTHORIZED if refusal else Reason.SUCCESS
+            self._write_pubrec(self._repeating.packet_id, reason, refusal)
             self._repeating = None
             if refusal:
                 self._link.log("publication refused", refusal)
-        elif request in self._clearing:
-            self._cleared(request, refusal, has_deleted=has_deleted)
+        elif request in self._unpublishing:
+            self._finish_unpublish(request, refusal, has_deleted=has_deleted)
         elif self.receipts is not None:
             self.receipts.stored(request)
 
-    def _cleared(self, request: int, refusal: str, *, has_deleted: bool) -> None:
-        topic = self._clearing.pop(request)
+    def _finish_unpublish(self, request: int, refusal: str, *, has_deleted: bool) -> None:
+        topic = self._unpublishing.pop(request)
         if refusal:
             self._log("retained message not deleted", topic, refusal)
         for message in self._unanswered:
-            if message.clearing == request:
+            if message.unpublish == request:
                 message.has_deleted = has_deleted
                 if refusal:
                     outcome = Reason.NOT_AUTHORIZED, f"delivered, and what was retained stays: {refusal}"
-                    self._outcomes = self._outcomes or {}
-                    self._outcomes.setdefault(message.sequence, outcome)
-        self._answer()
+                    self._errors = self._errors or {}
+                    self._errors.setdefault(message.sequence, outcome)
+        self._write_ready_replies()
 
-    def _answer(self) -> None:
+    def _write_ready_replies(self) -> None:
         answered = 0
         for message in self._unanswered:
-            if message.sequence > self._acknowledged or message.clearing in self._clearing:
+            if message.sequence > self._acknowledged or message.unpublish in self._unpublishing:
                 break
             answered += 1
-            reason, text = message.refusal or self._outcomes.pop(message.sequence, _ACCEPTED)
+            reason, text = message.refusal or self._errors.pop(message.sequence, _ACCEPTED)
             if message.has_deleted:
                 reason, text = _ACCEPTED
             if message.qos == 1:
@@ -420,20 +427,20 @@ class MqttPublishing:
 
     def _write_pubrec(self, packet_id: int, reason: Reason, text: str) -> None:
         self._link.write(PubrecPacket(packet_id, reason, self._link.explained(text)))
-        if packet_id not in self._to_be_released:
+        if packet_id not in self._awaiting_pubrel:
             return  # the client sent PUBREL without waiting for PUBREC
         if self.receipts is not None and reason == Reason.SUCCESS:
             self.receipts.acknowledged(packet_id)
         if reason < Reason.UNSPECIFIED_ERROR or self._link.version < 5:
-            self._to_be_released[packet_id] = True
+            self._awaiting_pubrel[packet_id] = True
             return
-        del self._to_be_released[packet_id]  # in MQTT 5, a PUBREC with an error ends the exchange
+        del self._awaiting_pubrel[packet_id]  # in MQTT 5, a PUBREC with an error ends the exchange
         if self.receipts is not None:
             self.receipts.remove(packet_id)
 
     def release(self, packet_id: int) -> None:
         """Handle a PUBREL, after which the client will not retransmit the message."""
-        self._to_be_released.pop(packet_id, None)
+        self._awaiting_pubrel.pop(packet_id, None)
         if self.receipts is None:
             self._link.write(PubcompPacket(packet_id))
         else:
@@ -470,7 +477,6 @@ class MqttPublishing:
         return b"" if self._will is None else digest_of_will(user, self._will[1])
 
     def drop_will(self) -> None:
-        """Discard the will after a clean DISCONNECT."""
         self._will = None
 
     def detach_will(self, instance: int) -> DetachedPublication | None:
@@ -479,14 +485,14 @@ class MqttPublishing:
             return None
         (packet, data), self._will = self._will, None
         # Use a separate instance. A later sequence would make a retransmitted QoS 2 message look like a duplicate.
-        return DetachedPublication(instance ^ 1 << 63, 1, data, *_validity(packet))
+        return DetachedPublication(instance ^ 1 << 63, 1, data, *_retention(packet))
 
     def take_will(self, instance: int) -> list[ClientFrame]:
         """Remove the will, and return the frame that publishes it as this connection's last publication."""
         if self._will is None:
             return []
         (packet, data), self._will = self._will, None
-        return [PublishAgain(0, DetachedPublication(instance, self._next, data, *_validity(packet)))]
+        return [PublishAgain(0, DetachedPublication(instance, self._next_sequence, data, *_retention(packet)))]
 
 
 def publication_of(
@@ -565,7 +571,7 @@ def _content(packet: PublishPacket, about: About | None) -> Content:
     )
 
 
-def _validity(packet: PublishPacket) -> tuple[int, str]:
+def _retention(packet: PublishPacket) -> tuple[int, str]:
     """Return for how many ms a message is retained, and its replacing key. 0 with a key deletes that key's message."""
     if not packet.retain:
         return 0, ""

@@ -84,7 +84,7 @@ class PacketReader:
     """
 
     __slots__ = (
-        "_aliases", "_allowed", "_broken", "_filters_max", "_needed", "_rest", "_topics", "connect_bytes",
+        "_aliases", "_allowed", "_broken", "_filters_max", "_needed", "_partial", "_topics", "connect_bytes",
         "packet_bytes", "topic_aliases", "version",
     )  # fmt: skip
 
@@ -106,14 +106,14 @@ class PacketReader:
         self._allowed = _TO_CLIENT if version else _TO_SERVER
         self._topics = topics if topics is not None else KnownTopics()
         self._aliases: dict[int, str] = NO_DICT
-        self._rest = bytearray()  # the incomplete packet; always shorter than _needed
-        self._needed = 0  # the size that `_rest` must reach before it is parsed again
+        self._partial = bytearray()  # the incomplete packet; always shorter than _needed
+        self._needed = 0  # the size that `_partial` must reach before it is parsed again
         self._broken = False
 
     @property
     def pending(self) -> int:
         """The number of buffered bytes of an incomplete packet."""
-        return len(self._rest)
+        return len(self._partial)
 
     def feed(self, data: bytes) -> list[Packet | BrokenStream]:
         """Add bytes from the socket, and return the complete packets.
@@ -122,7 +122,7 @@ class PacketReader:
         """
         if self._broken:
             return []
-        rest = self._rest
+        rest = self._partial
         if rest:
             rest += data
             if len(rest) < self._needed:
@@ -143,7 +143,7 @@ class PacketReader:
                     break
                 at = after
         except ViolationError as violation:
-            silent = self.version == 0 and data[:1] != b"\x10"
+            silent = self.version == 0 and data[0] != _CONNECT
             packets.append(BrokenStream(violation.reason, violation.text, silent))
             self._broken = True
             return packets
@@ -165,7 +165,7 @@ class PacketReader:
             size = data[at + 1]
             begin = at + 2
             if size > 127:  # the Remaining Length has several bytes
-                size, begin = self._length(data, at)
+                size, begin = self._remaining_length(data, at)
                 if begin == 0:  # the length is incomplete
                     break
             stop = begin + size
@@ -198,14 +198,14 @@ class PacketReader:
                     field_at += 1
                 else:
                     properties, field_at = read_properties(data, field_at, stop, PacketType.PUBLISH)
-                    topic = self._checked(properties, topic)
+                    topic = self._resolve_topic(properties, topic)
             if not topic:
                 raise protocol_error("a PUBLISH has neither a topic nor an alias for one")
             append(PublishPacket(topic, data[field_at:stop], qos, retain, duplicate, packet_id, properties))
             at = stop
         return at
 
-    def _checked(self, properties: Properties, topic: str) -> str:
+    def _resolve_topic(self, properties: Properties, topic: str) -> str:
         """Validate a PUBLISH's properties, and return its topic with any alias resolved."""
         if properties.subscription_identifier and self._allowed == _TO_SERVER:
             raise protocol_error("a client's PUBLISH has a subscription identifier")  # [3.3.4-6]
@@ -228,7 +228,7 @@ class PacketReader:
             raise protocol_error("the client uses TLS, and this port does not")
         if data[0] != _CONNECT:
             raise protocol_error("the first packet is no CONNECT: wrong port? This one is for MQTT")  # [3.1.0-1]
-        begin, stop = self._body(data, 0, self.connect_bytes)
+        begin, stop = self._body_bounds(data, 0, self.connect_bytes)
         if stop == 0:
             return 0
         body = data[begin:stop]
@@ -249,7 +249,7 @@ class PacketReader:
             raise protocol_error("a second CONNECT")  # [3.1.0-2]
         if first == _AUTH and self.version < 5:
             raise protocol_error("AUTH does not exist before MQTT 5")
-        begin, stop = self._body(data, at, self.packet_bytes)
+        begin, stop = self._body_bounds(data, at, self.packet_bytes)
         if stop == 0:
             return at
         packets.append(decode(first, data[begin:stop], self.version, self._filters_max))
@@ -264,9 +264,9 @@ class PacketReader:
             return malformed(f"{PacketType(kind).name} has flags that are reserved")
         return protocol_error(f"{PacketType(kind).name if kind else 'a packet of type 0'} must not come from this side")
 
-    def _body(self, data: bytes, at: int, limit: int) -> tuple[int, int]:
+    def _body_bounds(self, data: bytes, at: int, limit: int) -> tuple[int, int]:
         """Return the start and end offsets of a packet's body, or (0, 0) if the packet is incomplete."""
-        size, begin = self._length(data, at)
+        size, begin = self._remaining_length(data, at)
         if begin == 0:
             return 0, 0
         stop = begin + size
@@ -277,7 +277,7 @@ class PacketReader:
             return 0, 0
         return begin, stop
 
-    def _length(self, data: bytes, at: int) -> tuple[int, int]:
+    def _remaining_length(self, data: bytes, at: int) -> tuple[int, int]:
         """Return a packet's remaining length and the offset of its body, or (0, 0) if the length is incomplete."""
         size = 0
         for place in range(4):

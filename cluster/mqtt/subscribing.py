@@ -3,8 +3,8 @@
 MQTT identifies a subscription by its text, and the connection point by a number. Subscribing to the same text again
 updates the subscription under its number, so its queued messages are kept [3.8.4-4]. The client must also get the
 retained messages again, but the connection point sends those only to new subscriptions. So a temporary *second
-subscription* with the same filter fetches them. This causes no duplicates, since one notification lists all matching
-subscriptions.
+subscription*, or *fetcher*, with the same filter gets them. This causes no duplicates, since one notification lists all
+matching subscriptions.
 
 A durable session stores only filters. To restore a persistent session, the client's text and options are therefore
 embedded in the filter, in an `or` branch that is never true.
@@ -65,6 +65,8 @@ It is a clause that is never true. The subscription follows it, in base64.
 """
 
 
+RETAINED_ALWAYS, RETAINED_NEVER = 0, 2  # values of the option Retain Handling; 1 means only for a new subscription
+
 UNANSWERED = 100
 """Maximum number of pending requests to the connection point before the client's next packet must wait."""
 
@@ -74,14 +76,14 @@ class MqttSubscription(msgspec.Struct, eq=False):
 
     number: int
     """The number by which the connection point identifies it."""
-    asked: TopicSubscription  # the parsed text
+    parsed: TopicSubscription
     options: TopicRequest
     identifier: int = 0
     """The MQTT 5 Subscription Identifier; 0 for none."""
     former: MqttSubscription | None = None
     """The subscription with the same text that this one replaces, until the connection point replies."""
     since_us: int = 0
-    """When it was opened, in microseconds since 1970; 0 before that."""
+    """When it was opened, in microseconds since 1970; 0 before that, or if an earlier connection opened it."""
     is_open: bool | None = None
     """None until the connection point replies; False if it was refused."""
     metrics: Mapping[str, int | str] | None = None
@@ -97,7 +99,7 @@ class MqttSubscription(msgspec.Struct, eq=False):
         Args:
             separate: The client cannot handle several subscription identifiers in one PUBLISH.
         """
-        return self.asked.text if self.asked.group or (separate and self.identifier) else self.asked.echo
+        return self.parsed.text if self.parsed.group or (separate and self.identifier) else self.parsed.echo
 
 
 class _Carried(msgspec.Struct, array_like=True):
@@ -109,14 +111,14 @@ class _Carried(msgspec.Struct, array_like=True):
     is_second: bool = False  # whether this is a temporary subscription that fetches retained messages
 
 
-class _Answer(msgspec.Struct, eq=False):
+class _PendingAck(msgspec.Struct, eq=False):
     """A pending SUBACK or UNSUBACK."""
 
     packet_id: int
     reasons: list[Reason]
-    missing: int = 0
+    awaited: int = 0
     """The number of replies still needed from the connection point."""
-    is_closing: bool = False  # true for an UNSUBACK
+    is_unsuback: bool = False
     explanation: str = ""
     is_at_limit: bool = False
     """The subscription limit was reached, so the packet's remaining new topic filters are refused unparsed."""
@@ -126,16 +128,16 @@ class Subscribing:
     """The subscriptions of one MQTT client."""
 
     __slots__ = (
-        "_asked", "_budget", "_closing", "_link", "_next", "_seconds", "_settings", "_unfinished", "by_number",
-        "by_text", "closed", "flags", "is_persistent",
+        "_budget", "_closing", "_fetchers", "_link", "_next_number", "_partial_suback", "_pending", "_settings",
+        "by_number", "by_text", "closed", "flags", "is_persistent",
     )  # fmt: skip
 
     def __init__(self, link: MqttLink, settings: MqttSettings) -> None:
         self._link = link
         self._settings = settings
         self._budget = ParseBudget(link)
-        self.flags = WantedFlags(link)
-        self._next = 0  # the next subscription number to try
+        self.flags = WantedFlags(link)  # subscriptions that only report whether a topic has subscribers
+        self._next_number = 0  # the next subscription number to try
         self.is_persistent = False
         self.by_number: dict[int, MqttSubscription] = {}
         """Every subscription that a notification may refer to, including those being closed."""
@@ -143,29 +145,26 @@ class Subscribing:
         """The current subscriptions, by the topic filter text that the client sent."""
         self.closed: dict[int, MqttSubscription | None] = NO_DICT
         """Closed subscriptions of a resumed session, for which only retransmissions are sent; None until parsed."""
-        self._asked: dict[int, tuple[_Answer, int, MqttSubscription | None]] = NO_DICT
+        self._pending: dict[int, tuple[_PendingAck, int, MqttSubscription | None]] = NO_DICT
         """For each pending request: its SUBACK or UNSUBACK, its index there, and the subscription being opened."""
-        self._seconds: dict[str, int] = NO_DICT
-        """The numbers of the temporary subscriptions that fetch retained messages, by topic filter text.
-
-        One is opened when the client subscribes again to a topic filter that it already has.
-        """
+        self._fetchers: dict[str, int] = NO_DICT
+        """The numbers of the temporary subscriptions that fetch retained messages, by topic filter text."""
         self._closing: dict[int, int] = NO_DICT  # the subscription number of each pending Unsubscribe request
-        self._unfinished: _Answer | None = None
+        self._partial_suback: _PendingAck | None = None
         """The pending SUBACK of a SUBSCRIBE whose topic filters are only partly parsed."""
 
     @property
     def is_full(self) -> bool:
         """Whether the next packet must wait, because too many requests are pending or other clients go first."""
-        return len(self._asked) + len(self._closing) > UNANSWERED or self._budget.must_wait
+        return len(self._pending) + len(self._closing) > UNANSWERED or self._budget.must_wait
 
     @property
     def awaits_broker(self) -> bool:
-        return bool(self._asked or self._closing) or self._budget.must_wait
+        return bool(self._pending or self._closing) or self._budget.must_wait
 
     def below_system_topics(self) -> list[MqttSubscription]:
         """Return the subscriptions to `$SYS` topics."""
-        return [held for held in self.by_text.values() if held.asked.topic_filter.startswith(SYSTEM_TOPICS)]
+        return [one for one in self.by_text.values() if one.parsed.topic_filter.startswith(SYSTEM_TOPICS)]
 
     def subscribe(self, packet: SubscribePacket) -> bool:
         """Open a packet's subscriptions. Return False if some must wait; then call again with the same packet.
@@ -181,59 +180,59 @@ class Subscribing:
             explanation = f"{WHERE_PROPERTY}, counted for each of {count} topic filters, has more than {limit} bytes"
             self._link.log("subscription refused", explanation)
             reasons = [Reason.QUOTA_EXCEEDED] * (count + packet.excess)
-            self._write(_Answer(packet.packet_id, reasons, explanation=explanation))
+            self._write_if_complete(_PendingAck(packet.packet_id, reasons, explanation=explanation))
             return True
-        # `missing` starts at 1, which holds the SUBACK back until all topic filters are parsed.
-        answer = self._unfinished = self._unfinished or _Answer(packet.packet_id, [], missing=1)
-        self._open_chunk(answer, packet, where)
-        if len(answer.reasons) < count:
+        # `awaited` starts at 1, which holds the SUBACK back until all topic filters are parsed.
+        ack = self._partial_suback = self._partial_suback or _PendingAck(packet.packet_id, [], awaited=1)
+        self._open_chunk(ack, packet, where)
+        if len(ack.reasons) < count:
             return False
         if packet.excess:
-            answer.reasons += [Reason.QUOTA_EXCEEDED] * packet.excess
+            ack.reasons += [Reason.QUOTA_EXCEEDED] * packet.excess
             reason = f"one packet may have {count:,} topic filters"
-            self._explain(answer, "subscription refused", f"the last {packet.excess:,} topic filters", reason)
-        self._unfinished = None
-        answer.missing -= 1
-        self._write(answer)
+            self._explain(ack, "subscription refused", f"the last {packet.excess:,} topic filters", reason)
+        self._partial_suback = None
+        ack.awaited -= 1
+        self._write_if_complete(ack)
         return True
 
-    def _open_chunk(self, answer: _Answer, packet: SubscribePacket, where: tuple[tuple[str, str], ...]) -> None:
+    def _open_chunk(self, ack: _PendingAck, packet: SubscribePacket, where: tuple[tuple[str, str], ...]) -> None:
         """Open as many of a SUBSCRIBE's subscriptions as may be parsed at once, or none if one is malformed."""
-        requests, first = packet.requests, len(answer.reasons)
+        requests, first = packet.requests, len(ack.reasons)
         where_length = sum(len(value) for _, value in where)
-        size = chunk_size(len(requests[place].topic_filter) + where_length for place in range(first, len(requests)))
+        size = chunk_size(len(requests[index].topic_filter) + where_length for index in range(first, len(requests)))
         chunk = requests[first : first + size]
         properties = Properties(user_property=where)
         read: list[TopicSubscription | FilterError | None] = []  # None: skipped at the subscription limit
         for one in chunk:
             try:
                 text = one.topic_filter
-                is_allowed = not answer.is_at_limit or text in self.by_text
-                read.append(self._read(text, properties) if is_allowed else None)
+                is_allowed = not ack.is_at_limit or text in self.by_text
+                read.append(self._parse(text, properties) if is_allowed else None)
             except FilterError as error:
                 read.append(error)
         identifiers = packet.properties.subscription_identifier
-        for options, asked in zip(chunk, read, strict=True):
-            if asked is None:
-                answer.reasons.append(Reason.QUOTA_EXCEEDED)
+        for options, parsed in zip(chunk, read, strict=True):
+            if parsed is None:
+                ack.reasons.append(Reason.QUOTA_EXCEEDED)
                 continue
-            answer.reasons.append(Reason(options.qos))
-            if isinstance(asked, FilterError):
-                answer.reasons[-1] = Reason.TOPIC_FILTER_INVALID
-                self._explain(answer, "subscription refused", options.topic_filter, str(asked))
+            ack.reasons.append(Reason(options.qos))
+            if isinstance(parsed, FilterError):
+                ack.reasons[-1] = Reason.TOPIC_FILTER_INVALID
+                self._explain(ack, "subscription refused", options.topic_filter, str(parsed))
                 continue
-            if asked.warning:
-                self._explain(answer, "subscription accepted", asked.text, asked.warning)
-            used = _for_bridge(options, asked) if self._link.is_bridge else options
-            self._open(answer, asked, _Carried(used, identifiers[0] if identifiers else 0, where))
+            if parsed.warning:
+                self._explain(ack, "subscription accepted", parsed.text, parsed.warning)
+            used = _for_bridge(options, parsed) if self._link.is_bridge else options
+            self._open(ack, parsed, _Carried(used, identifiers[0] if identifiers else 0, where))
         self._budget.count(len(one.topic_filter) + where_length for one in chunk)
 
-    def _explain(self, answer: _Answer, outcome: str, text: str, reason: str) -> None:
+    def _explain(self, ack: _PendingAck, outcome: str, text: str, reason: str) -> None:
         """Log a refusal or warning about one topic filter. The first one also becomes the SUBACK's reason string."""
         self._link.log(outcome, f"{text[:100]!r}: {reason}")
-        answer.explanation = answer.explanation or f"{text[:200]}: {reason}"
+        ack.explanation = ack.explanation or f"{text[:200]}: {reason}"
 
-    def _read(self, text: str, properties: Properties, limits: FilterLimits | None = None) -> TopicSubscription:
+    def _parse(self, text: str, properties: Properties, limits: FilterLimits | None = None) -> TopicSubscription:
         settings = self._settings
         return read_subscription(
             text,
@@ -243,29 +242,30 @@ class Subscribing:
             limits=limits or settings.filters,
         )
 
-    def _open(self, answer: _Answer, asked: TopicSubscription, carried: _Carried) -> None:
+    def _open(self, ack: _PendingAck, parsed: TopicSubscription, carried: _Carried) -> None:
         """Open a subscription, or update the one with this text."""
         options, identifier = carried.options, carried.identifier
-        former = self.by_text.get(asked.text)
+        former = self.by_text.get(parsed.text)
         if former is None:
-            held = self.by_text[asked.text] = MqttSubscription(
-                self._new_number(is_second=False), asked, options, identifier
-            )
-            self._request(answer, held, carried, retained=options.retain_handling < 2 and asked.takes_retained)
+            number = self._new_number(is_second=False)
+            subscription = self.by_text[parsed.text] = MqttSubscription(number, parsed, options, identifier)
+            retained = options.retain_handling < RETAINED_NEVER and parsed.takes_retained
+            self._send_subscribe(ack, subscription, carried, retained=retained)
             return
-        is_same = (former.asked, former.options, former.identifier) == (asked, options, identifier)
-        if not is_same or not former.is_open or asked.rule or asked.is_flag:  # restart a rule, or resend a flag
-            held = self.by_text[asked.text] = MqttSubscription(former.number, asked, options, identifier, former)
-            self._request(answer, held, carried, retained=False)
-        retained = options.retain_handling == 0 and asked.takes_retained and not asked.rule
-        if retained or former.asked != asked:
-            self._close(self._seconds.pop(asked.text, None))
+        is_same = (former.parsed, former.options, former.identifier) == (parsed, options, identifier)
+        if not is_same or not former.is_open or parsed.rule or parsed.is_flag:  # restart a rule, or resend a flag
+            subscription = MqttSubscription(former.number, parsed, options, identifier, former)
+            self.by_text[parsed.text] = subscription
+            self._send_subscribe(ack, subscription, carried, retained=False)
+        retained = options.retain_handling == RETAINED_ALWAYS and parsed.takes_retained and not parsed.rule
+        if retained or former.parsed != parsed:
+            self._close(self._fetchers.pop(parsed.text, None))
         if retained:
-            self._seconds = self._seconds or {}
-            number = self._seconds[asked.text] = self._new_number(is_second=True)
+            self._fetchers = self._fetchers or {}
+            number = self._fetchers[parsed.text] = self._new_number(is_second=True)
             former.metrics = None
             carried.is_second = True
-            self._request(answer, MqttSubscription(number, asked, options, identifier), carried, retained=True)
+            self._send_subscribe(ack, MqttSubscription(number, parsed, options, identifier), carried, retained=True)
 
     def _new_number(self, *, is_second: bool) -> int:
         """Allocate a subscription number. It is odd for a temporary subscription that only fetches retained messages.
@@ -273,75 +273,78 @@ class Subscribing:
         The numbers wrap around, because a persistent session may see millions of SUBSCRIBE packets.
         """
         while (
-            self._next % 2 != is_second
-            or self._next & SUBSCRIPTION_MASK in self.by_number
-            or self._next & SUBSCRIPTION_MASK in self.closed
+            self._next_number % 2 != is_second
+            or self._next_number & SUBSCRIPTION_MASK in self.by_number
+            or self._next_number & SUBSCRIPTION_MASK in self.closed
         ):
-            self._next += 1
-        self._next += 1
-        return self._next - 1 & SUBSCRIPTION_MASK
+            self._next_number += 1
+        self._next_number += 1
+        return self._next_number - 1 & SUBSCRIPTION_MASK
 
-    def _request(self, answer: _Answer, held: MqttSubscription, carried: _Carried, *, retained: bool) -> None:
+    def _send_subscribe(
+        self, ack: _PendingAck, opening: MqttSubscription, carried: _Carried, *, retained: bool
+    ) -> None:
         """Send a Subscribe frame. With `retained`, the subscription first receives the retained messages."""
-        asked = held.asked
-        self.by_number[held.number] = held
-        self._link.wants_metrics |= asked.topic_filter.startswith(SYSTEM_TOPICS)
+        parsed = opening.parsed
+        self.by_number[opening.number] = opening
+        self._link.wants_metrics |= parsed.topic_filter.startswith(SYSTEM_TOPICS)
         request = self._link.new_request()
-        answer.missing += 1
-        self._asked = self._asked or {}
-        self._asked[request] = answer, len(answer.reasons) - 1, held
-        frame = subscribe_frame(held, carried if self.is_persistent else None)
-        initial, text = INITIAL_VALID if retained else INITIAL_NONE, with_past(frame.filter, asked.past)
+        ack.awaited += 1
+        self._pending = self._pending or {}
+        self._pending[request] = ack, len(ack.reasons) - 1, opening
+        frame = subscribe_frame(opening, carried if self.is_persistent else None)
+        initial, text = INITIAL_VALID if retained else INITIAL_NONE, with_past(frame.filter, parsed.past)
         self._link.to_broker.append(msgspec.structs.replace(frame, request=request, filter=text, initial=initial))
 
     def find(self, number: int) -> MqttSubscription | None:
         """Return the open or closed subscription that a notification refers to."""
         return self.by_number.get(number) or self.closed.get(number)
 
-    def given(self, number: int) -> None:
+    def close_fetcher(self, number: int) -> None:
         """Close a temporary subscription that only fetches retained messages, once it has received them all."""
-        held = self.by_number.get(number)
-        if held is not None and self._seconds.get(held.asked.text) == number:
-            self._close(self._seconds.pop(held.asked.text))
+        subscription = self.by_number.get(number)
+        if subscription is not None and self._fetchers.get(subscription.parsed.text) == number:
+            self._close(self._fetchers.pop(subscription.parsed.text))
 
     def unsubscribe(self, packet: UnsubscribePacket) -> None:
         """Handle an UNSUBSCRIBE. Raises ViolationError for a malformed topic filter.
 
         In a long list, only the first topic filters are validated.
         """
-        answer = _Answer(packet.packet_id, [], is_closing=True)
+        ack = _PendingAck(packet.packet_id, [], is_unsuback=True)
         named: dict[str, list[MqttSubscription]] = {text: [] for text in packet.topic_filters}
-        for held in self.by_text.values():
-            for text in held.asked.ended_by:
+        for subscription in self.by_text.values():
+            for text in subscription.parsed.ended_by:
                 if text in named:
-                    named[text].append(held)
+                    named[text].append(subscription)
         checked = chunk_size(map(len, packet.topic_filters))
         for text in packet.topic_filters:
-            ended = [held for held in named.pop(text, ()) if held.asked.text in self.by_text]
-            answer.reasons.append(Reason.SUCCESS if ended else Reason.NO_SUBSCRIPTION_EXISTED)
-            if not ended and len(answer.reasons) <= checked:
+            ended = [one for one in named.pop(text, ()) if one.parsed.text in self.by_text]
+            ack.reasons.append(Reason.SUCCESS if ended else Reason.NO_SUBSCRIPTION_EXISTED)
+            if not ended and len(ack.reasons) <= checked:
                 with suppress(FilterError):
-                    self._read(text, NO_PROPERTIES)  # only to raise ViolationError if it is malformed
-            for held in ended:
-                del self.by_text[held.asked.text]
-                self._close(held.number, answer)
-                self._close(self._seconds.pop(held.asked.text, None), answer)
+                    self._parse(text, NO_PROPERTIES)  # only to raise ViolationError if it is malformed
+            for subscription in ended:
+                del self.by_text[subscription.parsed.text]
+                self._close(subscription.number, ack)
+                self._close(self._fetchers.pop(subscription.parsed.text, None), ack)
         self._budget.count(map(len, packet.topic_filters[:checked]))
-        self._write(answer)
+        self._write_if_complete(ack)
 
-    def _close(self, number: int | None, answer: _Answer | None = None) -> None:
+    def _close(self, number: int | None, ack: _PendingAck | None = None) -> None:
         if number is None:
             return
         request = self._link.new_request()
         self._closing = self._closing or {}
         self._closing[request] = number
-        if (held := self.by_number.get(number)) is not None and held.is_open and not held.since_us:
+        subscription = self.by_number.get(number)
+        if subscription is not None and subscription.is_open and not subscription.since_us:
             self.closed = self.closed or {}
-            self.closed[number] = held  # an earlier connection opened it, so retransmissions may still be due
-        if answer is not None:
-            answer.missing += 1
-            self._asked = self._asked or {}
-            self._asked[request] = answer, 0, None
+            self.closed[number] = subscription  # an earlier connection opened it, so retransmissions may still be due
+        if ack is not None:
+            ack.awaited += 1
+            self._pending = self._pending or {}
+            self._pending[request] = ack, 0, None
         self._link.to_broker.append(Unsubscribe(request, number))
 
     def done(self, request: int, warning: str = "") -> None:
@@ -351,46 +354,46 @@ class Subscribing:
         if closed is not None:
             self.by_number.pop(closed, None)
             self.flags.close(closed)
-        answer, _, held = self._asked.pop(request, (None, 0, None))
-        self._asked, self._closing = self._asked or NO_DICT, self._closing or NO_DICT
-        if held is not None:
-            held.since_us, held.is_open, held.former = self._link.now_us, True, None
-            self._announce(held)
-        if answer is not None:
-            answer.explanation = answer.explanation or warning
-            answer.missing -= 1
-            self._write(answer)
+        ack, _, subscription = self._pending.pop(request, (None, 0, None))
+        self._pending, self._closing = self._pending or NO_DICT, self._closing or NO_DICT
+        if subscription is not None:
+            subscription.since_us, subscription.is_open, subscription.former = self._link.now_us, True, None
+            self._open_wanted_flag(subscription)
+        if ack is not None:
+            ack.explanation = ack.explanation or warning
+            ack.awaited -= 1
+            self._write_if_complete(ack)
 
-    def _announce(self, held: MqttSubscription) -> None:
-        if held.asked.is_flag:
-            as_published = held.options.retain_as_published
-            self.flags.open(held.number, held.asked.topic_filter, held.identifier, retain_as_published=as_published)
+    def _open_wanted_flag(self, opened: MqttSubscription) -> None:
+        if opened.parsed.is_flag:
+            topic, as_published = opened.parsed.topic_filter, opened.options.retain_as_published
+            self.flags.open(opened.number, topic, opened.identifier, retain_as_published=as_published)
 
     def refused(self, frame: Refused) -> None:
         """Handle a refused Subscribe. An earlier subscription with the same text stays in effect."""
-        answer, place, held = self._asked.pop(frame.request, (None, 0, None))
-        if answer is None or held is None:
+        ack, index, subscription = self._pending.pop(frame.request, (None, 0, None))
+        if ack is None or subscription is None:
             return
-        held.is_open = False
-        former, text = held.former, held.asked.text
+        subscription.is_open = False
+        former, text = subscription.former, subscription.parsed.text
         while former is not None and former.is_open is False:  # skip predecessors that were refused too
             former = former.former
-        if self._seconds.get(text) == held.number:
-            del self._seconds[text], self.by_number[held.number]
-        elif self.by_text.get(text) is held:
+        if self._fetchers.get(text) == subscription.number:
+            del self._fetchers[text], self.by_number[subscription.number]
+        elif self.by_text.get(text) is subscription:
             if former is None:
-                del self.by_text[text], self.by_number[held.number]
+                del self.by_text[text], self.by_number[subscription.number]
             else:
-                self.by_text[text] = self.by_number[held.number] = former
-        answer.reasons[place] = _REASONS.get(frame.code, Reason.UNSPECIFIED_ERROR)
-        is_second = held.number % 2 == 1
+                self.by_text[text] = self.by_number[subscription.number] = former
+        ack.reasons[index] = _REASONS.get(frame.code, Reason.UNSPECIFIED_ERROR)
+        is_second = subscription.number % 2 == 1
         if frame.reason.endswith(_AT_LIMIT) and frame.code == "too_many" and not is_second:
-            answer.is_at_limit = True
+            ack.is_at_limit = True
         if frame.reason.startswith(FilterNotPermittedError.PREFIX):
-            answer.reasons[place] = Reason.NOT_AUTHORIZED
-        self._explain(answer, "subscription refused", text, frame.reason)
-        answer.missing -= 1
-        self._write(answer)
+            ack.reasons[index] = Reason.NOT_AUTHORIZED
+        self._explain(ack, "subscription refused", text, frame.reason)
+        ack.awaited -= 1
+        self._write_if_complete(ack)
 
     def resume_some(self, stored: list[tuple[int, str]]) -> None:
         """Restore as many stored subscriptions as may be parsed at once, and remove them from `stored`."""
@@ -404,56 +407,56 @@ class Subscribing:
 
     def resume(self, number: int, text: str) -> None:
         """Restore one subscription of a persistent session from its stored filter text."""
-        self._next = max(self._next, number + 1)
+        self._next_number = max(self._next_number, number + 1)
         carried = _carried_in(text)
         if carried is None:
             return  # an SDK client with the same client id opened it
         with suppress(FilterError, ViolationError, ValueError):
             properties = Properties(user_property=carried.where)
-            asked = self._read(carried.options.topic_filter, properties, WIDEST_LIMITS)
-            held = MqttSubscription(number, asked, carried.options, carried.identifier, is_open=True)
+            parsed = self._parse(carried.options.topic_filter, properties, WIDEST_LIMITS)
+            subscription = MqttSubscription(number, parsed, carried.options, carried.identifier, is_open=True)
             if number in self.closed:
-                self.closed[number] = held
+                self.closed[number] = subscription
                 return
-            self.by_number[number] = held
-            self._link.wants_metrics |= asked.topic_filter.startswith(SYSTEM_TOPICS)
-            if carried.is_second or asked.text in self.by_text:
-                self._close(self._seconds.get(asked.text))
-                self._seconds = self._seconds or {}
-                self._seconds[asked.text] = number
+            self.by_number[number] = subscription
+            self._link.wants_metrics |= parsed.topic_filter.startswith(SYSTEM_TOPICS)
+            if carried.is_second or parsed.text in self.by_text:
+                self._close(self._fetchers.get(parsed.text))
+                self._fetchers = self._fetchers or {}
+                self._fetchers[parsed.text] = number
             else:
-                self.by_text[asked.text] = held
-                self._announce(held)
+                self.by_text[parsed.text] = subscription
+                self._open_wanted_flag(subscription)
 
     def clear(self, numbers: Iterable[int]) -> None:
         """Close a persistent session's subscriptions after a clean start."""
         for number in numbers:
-            self._next = max(self._next, number + 1)
+            self._next_number = max(self._next_number, number + 1)
             self._close(number)
 
-    def _write(self, answer: _Answer) -> None:
+    def _write_if_complete(self, ack: _PendingAck) -> None:
         """Send the SUBACK or UNSUBACK if all its reason codes are known."""
-        if answer.missing:
+        if ack.awaited:
             return
-        packet = UnsubackPacket if answer.is_closing else SubackPacket
-        self._link.write(packet(answer.packet_id, tuple(answer.reasons), self._link.explained(answer.explanation)))
+        packet = UnsubackPacket if ack.is_unsuback else SubackPacket
+        self._link.write(packet(ack.packet_id, tuple(ack.reasons), self._link.explained(ack.explanation)))
 
 
-def subscribe_frame(held: MqttSubscription, carried: _Carried | None = None) -> Subscribe:
+def subscribe_frame(subscription: MqttSubscription, carried: _Carried | None = None) -> Subscribe:
     """Return the frame that opens a subscription for live messages."""
-    asked = held.asked
-    text = "not true and " * asked.is_flag + text_of(asked.filter)  # a wanted flag must match nothing
+    parsed = subscription.parsed
+    text = "not true and " * parsed.is_flag + text_of(parsed.filter)  # a wanted flag must match nothing
     if carried is not None:
         text = f'({text}){_CARRIED}"{b64encode(_encode(carried)).decode()}"'
-    if asked.rule:
-        text += f" then {asked.rule}"
-    policy = f"{SHARED_POLICY}{asked.text})" if asked.group else POLICY
-    return Subscribe(0, held.number, text, policy, wakes=not asked.is_flag)
+    if parsed.rule:
+        text += f" then {parsed.rule}"
+    policy = f"{SHARED_POLICY}{parsed.text})" if parsed.group else POLICY
+    return Subscribe(0, subscription.number, text, policy, wakes=not parsed.is_flag)
 
 
-def _for_bridge(options: TopicRequest, asked: TopicSubscription) -> TopicRequest:
+def _for_bridge(options: TopicRequest, parsed: TopicSubscription) -> TopicRequest:
     """Return the options that keep a bridge from receiving its own messages, and that preserve the retain flag."""
-    return msgspec.structs.replace(options, no_local=not asked.group, retain_as_published=True)
+    return msgspec.structs.replace(options, no_local=not parsed.group, retain_as_published=True)
 
 
 def carried_text(filter: str) -> str:

@@ -13,7 +13,7 @@ import msgspec
 
 from cluster.language.evaluate import evaluate
 from cluster.mqtt.packets import Properties, PublishPacket
-from cluster.mqtt.subscribing import MqttSubscription
+from cluster.mqtt.subscribing import RETAINED_NEVER, MqttSubscription
 from cluster.mqtt.topics import topic_matches
 
 SUBSCRIPTIONS_AT_ONCE = 32
@@ -32,24 +32,26 @@ def system_messages(
         admits: Returns whether the user may receive an encoded publication.
         separate: See `MqttSubscription.copy_name`.
     """
-    waiting = [held for held in subscriptions if held.is_open and held.metrics is not values]  # not yet served these
+    waiting = [one for one in subscriptions if one.is_open and one.metrics is not values]  # not yet served these
     # Serve the longest-waiting subscriptions first, since new values may arrive before all have been served.
-    due = sorted(waiting, key=attrgetter("metrics_turn"))[:SUBSCRIPTIONS_AT_ONCE]
-    for topic, value in values.items() if due else ():
+    served = sorted(waiting, key=attrgetter("metrics_turn"))[:SUBSCRIPTIONS_AT_ONCE]
+    for topic, value in values.items() if served else ():
         attributes = {"topic": topic, "value": value}
         if not admits(msgspec.msgpack.encode(attributes)):
             continue
         copies: dict[str, list[MqttSubscription]] = {}
-        for held in due:
-            # `metrics` is None for a new subscription. Retain Handling 2 declines the initial values.
-            is_new = held.options.retain_handling < 2 if held.metrics is None else held.metrics.get(topic) != value
-            if is_new and topic_matches(held.asked.topic_filter, topic) and evaluate(held.asked.filter, attributes):
-                copies.setdefault(held.copy_name(separate), []).append(held)
+        for one in served:
+            if one.metrics is None:  # a new subscription, which has received no values
+                is_new = one.options.retain_handling < RETAINED_NEVER
+            else:
+                is_new = one.metrics.get(topic) != value
+            if is_new and topic_matches(one.parsed.topic_filter, topic) and evaluate(one.parsed.filter, attributes):
+                copies.setdefault(one.copy_name(separate), []).append(one)
         for matching in copies.values():
-            retained = any(held.metrics is None or held.options.retain_as_published for held in matching)
-            identifiers = tuple(held.identifier for held in matching if held.identifier)
+            retain = any(one.metrics is None or one.options.retain_as_published for one in matching)
+            identifiers = tuple(one.identifier for one in matching if one.identifier)
             properties = Properties(subscription_identifier=identifiers)
-            yield PublishPacket(matching[0].asked.echo + topic, str(value).encode(), 0, retained, properties=properties)
-    turn = 1 + max(held.metrics_turn for held in subscriptions) if due else 0
-    for held in due:
-        held.metrics, held.metrics_turn = values, turn
+            yield PublishPacket(matching[0].parsed.echo + topic, str(value).encode(), 0, retain, properties=properties)
+    turn = 1 + max(one.metrics_turn for one in subscriptions) if served else 0
+    for one in served:
+        one.metrics, one.metrics_turn = values, turn

@@ -22,7 +22,7 @@ class WantedFlags:
 
     def __init__(self, link: MqttLink) -> None:
         self._link = link
-        self._version = 0
+        self._version = 0  # counts announcements
         self._flags: dict[int, tuple[int, PublishPacket, bool]] = NO_DICT
         """For each source: its version, its last packet (at first without a payload), and Retain As Published."""
 
@@ -51,10 +51,12 @@ class WantedFlags:
 
     def changed(self, frame: InterestChanged) -> PublishPacket | None:
         """Return the packet that reports a change of interest, or None if the flag stays as it is."""
-        if frame.number not in self._flags or self._flags[frame.number][0] != frame.version:
+        if frame.number not in self._flags:
             return None
-        _, last, retain_as_published = self._flags[frame.number]
-        if frame.round:
+        version, last, retain_as_published = self._flags[frame.number]
+        if version != frame.version:  # the frame is about an announcement that has been replaced
+            return None
+        if frame.round:  # the broker asks for a confirmation
             self._link.to_broker.append(InterestHeard(frame.number, frame.round))
         payload = b"1" if frame.wanted else b"0"
         if payload == last.payload:

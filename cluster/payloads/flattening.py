@@ -68,8 +68,8 @@ class Collector:
     """
 
     __slots__ = (
-        "_queued", "_string_bytes", "capacity", "copies", "cut", "found", "is_blind", "lists", "skipped", "skips",
-        "whole",
+        "_lists_queued", "_string_bytes", "capacity", "copies", "cut", "found", "is_blind", "lists", "raw_text_name",
+        "skipped", "skips",
     )  # fmt: skip
 
     def __init__(self, capacity: int, string_bytes: int, *, traces: bool = False) -> None:
@@ -85,11 +85,11 @@ class Collector:
         """Whether something was skipped that may contain names, which `skips` therefore lacks."""
         self.copies: list[tuple[str, str]] | None = [] if traces else None
         """With `traces`, the pairs of paths under which the same value, object or list was added."""
-        self.whole = ""
+        self.raw_text_name = ""
         """The attribute, if any, that repeats the whole payload as text."""
         self.lists: list[tuple[int, int, str, list[Any], int]] = []
         """A heap of the lists that `expand_lists` has yet to add: (length, arrival order, prefix, list, depth)."""
-        self._queued = 0  # the number of lists queued so far
+        self._lists_queued = 0
 
     def add_members(self, members: Iterable[tuple[Any, Any]], prefix: str = "", depth: int = 0) -> None:
         """Add the scalars and nested objects among these names and values, and queue the lists.
@@ -148,7 +148,7 @@ class Collector:
 
     def put_first(self, attributes: dict[str, Value]) -> None:
         """Add attributes that take precedence. If there are then too many, the last ones are dropped."""
-        self.found = attributes | self.found | attributes
+        self.found = attributes | self.found | attributes  # the first operand sets the order, the last the values
         while len(self.found) > max(self.capacity, 0):
             self.skip(self.found.popitem()[0])
 
@@ -160,21 +160,21 @@ class Collector:
         return self.found
 
     def queue_list(self, elements: list[Any], prefix: str = "", depth: int = 0) -> None:
-        if self._queued >= _STEPS_PER_ATTRIBUTE * self.capacity:
+        if self._lists_queued >= _STEPS_PER_ATTRIBUTE * self.capacity:
             self.skip(prefix, count=len(elements), has_names=True)
         elif elements:
-            self._queued += 1
-            heapq.heappush(self.lists, (len(elements), self._queued, prefix, elements, depth))
+            self._lists_queued += 1
+            heapq.heappush(self.lists, (len(elements), self._lists_queued, prefix, elements, depth))
 
     def expand_lists(self, space_bytes: int) -> None:
         """Add the elements of the queued lists, while the attributes stay within `capacity` and `space_bytes`."""
-        found, steps = self.found, _STEPS_PER_ATTRIBUTE * self.capacity
-        scalars = len(found)
+        found, steps_left = self.found, _STEPS_PER_ATTRIBUTE * self.capacity
+        scalar_count = len(found)
         space_bytes = min(space_bytes - encoded_bytes(found), LIST_BYTES)
         while self.lists:
             length, _, prefix, elements, depth = heapq.heappop(self.lists)
-            taken = elements[: max(min(steps, self.capacity - len(found)), 0)]
-            steps -= len(taken)
+            taken = elements[: max(min(steps_left, self.capacity - len(found)), 0)]
+            steps_left -= len(taken)
             if length > len(taken):
                 has_names = self.copies is not None and not {dict, list}.isdisjoint(map(type, elements[len(taken) :]))
                 self.skip(prefix, count=length - len(taken), has_names=has_names)
@@ -185,9 +185,9 @@ class Collector:
                     named = ((at, name) for at, one in enumerate(taken) for name, _ in named_values([one]))
                     self.copies += ((name_prefix + name, f"{prefix}{at}.value") for at, name in named)
             self.add_members(zip(map(str, range(length)), taken, strict=False), prefix, depth)
-        listed = dict(list(found.items())[scalars:])  # the attributes that came from lists
-        if encoded_bytes(listed) > space_bytes:
-            for name, value in listed.items():
+        from_lists = dict(list(found.items())[scalar_count:])
+        if encoded_bytes(from_lists) > space_bytes:
+            for name, value in from_lists.items():
                 if (size_bytes := encoded_bytes({name: value})) <= space_bytes:
                     space_bytes -= size_bytes
                 else:

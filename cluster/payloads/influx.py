@@ -19,13 +19,14 @@ _WRITTEN = re.compile(rf'^(?:[ \t]*(?!#)(?:[^\s"\\]|\\.)+ +{_FIELD}(?:,{_FIELD})
 """A line, which continues after a line break in a string only if it is well formed. A truncated line therefore does not
 swallow the next ones, and the search takes linear time."""
 _LINE = re.compile(rf'((?:[^ ,\\]|\\.)+)((?:,(?:[^ \\]|\\.)*)?) +((?:[^ "\\]|\\.|{_STRING})+)(?: +(\S+))?')
+"""Captures a line's measurement, tags, fields and timestamp."""
 _PAIR = re.compile(rf"((?:[^,=\\]|\\.)*)(?:=({_STRING}(?=,|$)|(?:[^,\\]|\\.)*))?,?")
 _START = re.compile(r"(?:#.*\n\s*)*(?:[^\s,=\\]|\\.)+(?:,(?:[^\s\\]|\\.)+)? (?:[^\s=\\]|\\.)+=")
 _ESCAPED_IN_NAME = re.compile(r"\\([ ,=\\])")
 _ESCAPED_IN_STRING = re.compile(r'\\(["\\])')
-_BOOLEANS: Final = {word: word[0] in "tT" for word in ("t", "T", "true", "True", "TRUE")} | dict.fromkeys(
-    ("f", "F", "false", "False", "FALSE"), False
-)
+_BOOLEANS: Final = {
+    word: word[0] in "tT" for word in ("t", "T", "true", "True", "TRUE", "f", "F", "false", "False", "FALSE")
+}
 
 
 def looks_like_lines(text: str) -> bool:
@@ -37,7 +38,8 @@ def decode_lines(text: str) -> DecodedReadings:
     """Decode each line into a reading. The tags are its source. Raises TooLargeError."""
     check_count(text.count("\n") + text.count(","))
     readings, skipped, copies = [], 0, set()
-    for written in _WRITTEN.findall(text) if '"' in text and "\n" in text.rstrip() else text.split("\n"):
+    may_break_in_string = '"' in text and "\n" in text.rstrip()
+    for written in _WRITTEN.findall(text) if may_break_in_string else text.split("\n"):
         if not (line := written.strip()) or line[0] == "#":
             continue
         found = _LINE.fullmatch(line)

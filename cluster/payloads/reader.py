@@ -59,6 +59,7 @@ PUBLICATION_BYTES: Final = 1 << 20
 
 _KNOWN_TOPICS = 200_000
 _KNOWN_TOPIC_LENGTH: Final = 256
+_OVERHEAD_BYTES: Final = 256  # a margin for the encoding of a publication
 _WORD_BYTES: Final = 16  # the longest payload that `_read_word` takes
 _LITERALS: Final = (b"true", b"false", b"null")
 _BACKSLASH: Final = ord("\\")
@@ -196,12 +197,12 @@ class PayloadReader:
         meaning = self.meaning(topic)
         if not meaning.split:
             return [self.attributes(topic, payload, taken, content_type)]
-        capacity = self.attributes_max - taken - 1 - len(meaning.attributes)
+        capacity = self.attributes_max - taken - 1 - len(meaning.attributes)  # 1 is for `topic`
         try:
             readings = self._read_flat_list(topic, payload, capacity) if meaning.is_plain else None
             if readings is None:
                 message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
-                collectors, problem = self._split(message, capacity)
+                collectors, problem = self._collect_split(message, capacity)
                 readings = [one.finish() for one in collectors]
                 if problem:
                     self.losses.record(topic, payload, self.client_id, meaning, problem)
@@ -231,20 +232,20 @@ class PayloadReader:
         if self._rules:
             meaning = self._known.get(topic) or self.meaning(topic)
             capacity -= len(meaning.attributes)
-        found = None
+        values = None
         if meaning.is_plain:
             last_object = payload.rfind(b"{")
             if last_object == 0:  # the only brace is the first byte, so nothing is nested
-                found = self._read_flat(payload, capacity)
+                values = self._read_flat(payload, capacity)
             elif last_object > 0 and len(payload) < DECODED_BYTES:
-                found = self._read_nested(topic, payload, capacity, meaning)
+                values = self._read_nested(topic, payload, capacity, meaning)
             elif len(payload) <= _WORD_BYTES <= self.string_bytes and capacity > 0 and not content_type:
-                found = _read_word(payload, meaning)
-        if not found:
+                values = _read_word(payload, meaning)
+        if not values:
             collector = Collector(capacity, self.string_bytes)
             message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
-            problem, count = self._collect(collector, message)
-            found = collector.finish()
+            problem, count = self._collect_message(collector, message)
+            values = collector.finish()
             if problem:
                 self.losses.record(topic, payload, self.client_id, meaning, problem)
             if count > 1 and not (meaning.split or meaning.about(payload)):
@@ -253,9 +254,9 @@ class PayloadReader:
                 self.losses.record_skipped(topic, self.client_id, collector.skipped, collector.skips)
         # Set these last, so that a payload cannot spoof its topic.
         if meaning.attributes:
-            found |= meaning.attributes
-        found["topic"] = topic
-        return found
+            values |= meaning.attributes
+        values["topic"] = topic
+        return values
 
     def attributes_again(
         self, topic: str, payload: bytes, content_type: str | None, user: str, fixed: Mapping[str, Value]
@@ -269,7 +270,7 @@ class PayloadReader:
         """
         meaning = self.meaning(topic)
         collector = Collector(self.attributes_max - len(meaning.attributes) - 1, self.string_bytes)
-        self._collect(collector, _Message(topic, payload, meaning, content_type, user, fixed))
+        self._collect_message(collector, _Message(topic, payload, meaning, content_type, user, fixed))
         return {**collector.finish(), **meaning.attributes, "topic": topic}
 
     def readings_again(
@@ -293,12 +294,12 @@ class PayloadReader:
         capacity = self.attributes_max - len(levels)
         if message.meaning.split:
             try:
-                collectors, _ = self._split(message, capacity, traces=traces)
+                collectors, _ = self._collect_split(message, capacity, traces=traces)
             except TooLargeError as error:
                 raise _refusal(error) from None
         else:
             collectors = [Collector(capacity, self.string_bytes, traces=traces)]
-            self._collect(collectors[0], message)
+            self._collect_message(collectors[0], message)
         return [({**one.finish(), **levels}, one) for one in collectors]
 
     def record_too_large(self, topic: str, payload: bytes) -> None:
@@ -323,21 +324,21 @@ class PayloadReader:
         Allows for the payload being stored as base64.
         """
         stored_bytes = len(payload) if payload.isascii() else 4 * len(payload) // 3
-        return self._publication_bytes - stored_bytes - 2 * len(topic.encode()) - 256  # 256 is a margin for overhead
+        return self._publication_bytes - stored_bytes - 2 * len(topic.encode()) - _OVERHEAD_BYTES
 
     def _read_flat(self, payload: bytes, capacity: int) -> dict[str, Value] | None:
         """Decode a flat JSON object that is within all limits. Return None for any other payload.
 
-        This is several times faster than `_collect`, because the decoder checks the limits. Payloads with a backslash
-        are excluded, since an escape could put a null character into a name.
+        This is several times faster than `_collect_message`, because the decoder checks the limits. Payloads with a
+        backslash are excluded, since an escape could put a null character into a name.
         """
         if len(payload) > self.string_bytes or _BACKSLASH in payload:
             return None
         try:
-            found = _decode_flat(payload)
+            values = _decode_flat(payload)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return None
-        return found if len(found) <= capacity and "topic" not in found else None
+        return values if len(values) <= capacity and "topic" not in values else None
 
     def _read_flat_list(self, topic: str, payload: bytes, capacity: int) -> list[dict[str, Value]] | None:
         """Like `_read_flat`, for one such object or a list of them. Raises TooLargeError."""
@@ -346,13 +347,13 @@ class PayloadReader:
         if payload[:1] != b"[" or len(payload) > self.string_bytes or _BACKSLASH in payload or b'"topic"' in payload:
             return None
         try:
-            found = _decode_flat_list(payload)
+            readings = _decode_flat_list(payload)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return None
-        if not found or not all(found) or max(map(len, found)) > capacity or is_pack(found):
+        if not readings or not all(readings) or max(map(len, readings)) > capacity or is_pack(readings):
             return None
-        check_readings(len(found), len(found) * len(topic))
-        return found
+        check_readings(len(readings), len(readings) * len(topic))
+        return readings
 
     @without_collections
     def _read_nested(self, topic: str, payload: bytes, capacity: int, meaning: TopicMeaning) -> dict[str, Value] | None:
@@ -365,14 +366,14 @@ class PayloadReader:
         collector.add_members(document.items())
         if collector.lists and meaning.lists:
             collector.expand_lists(self.space_bytes(topic, payload))
-        found = collector.found
-        if found and collector.skipped:
-            found = collector.finish()
+        values = collector.found
+        if values and collector.skipped:
+            values = collector.finish()
             self.losses.record_skipped(topic, self.client_id, collector.skipped, collector.skips)
-        return found
+        return values
 
     @without_collections
-    def _collect(self, collector: Collector, message: _Message) -> tuple[str, int]:
+    def _collect_message(self, collector: Collector, message: _Message) -> tuple[str, int]:
         """Add the attributes of a whole message to `collector`.
 
         Returns the reason if the payload itself yields no attributes, otherwise "", and the number of its readings.
@@ -389,7 +390,7 @@ class PayloadReader:
             else:
                 if text:
                     collector.add(meaning.value, text)
-                    collector.whole = meaning.value
+                    collector.raw_text_name = meaning.value
                 document, problem, count = add_document(collector, document, meaning, message.topic)
                 self._expand_lists(collector, message)
                 if not problem and not collector.found:
@@ -399,7 +400,7 @@ class PayloadReader:
         return problem, count
 
     @without_collections
-    def _split(self, message: _Message, capacity: int, *, traces: bool = False) -> tuple[list[Collector], str]:
+    def _collect_split(self, message: _Message, capacity: int, *, traces: bool = False) -> tuple[list[Collector], str]:
         """Collect each reading of a message. Raises TooLargeError.
 
         Returns at least one collector, and the reason if the payload yields no attributes, otherwise "".
@@ -417,18 +418,18 @@ class PayloadReader:
             except UndecodableError as error:
                 problem = str(error)
         collectors: list[Collector] = []
-        lost = Collector(capacity, self.string_bytes, traces=traces)  # counts what belongs to no reading
-        shared, envelope = lost, None  # the latest envelope's attributes, and that envelope
+        unassigned = Collector(capacity, self.string_bytes, traces=traces)  # counts what belongs to no reading
+        inherited, envelope = unassigned, None  # the latest envelope's attributes, and that envelope
         size_bytes = 0
         # A group is a list of readings, and the envelope that surrounds them in the payload.
         for envelope, readings, skipped, copies in groups:
             if skipped and is_sparkplug_topic(message.topic):
                 problem = UNKNOWN_ALIASES
-            lost.skip("", UNDECODED, skipped)
-            shared = Collector(capacity, self.string_bytes, traces=traces)
-            add_envelope(shared, envelope, readings[0] if readings else None, meaning)
-            self._expand_lists(shared, message)
-            lost.take_skips(shared)
+            unassigned.skip("", UNDECODED, skipped)
+            inherited = Collector(capacity, self.string_bytes, traces=traces)
+            add_envelope(inherited, envelope, readings[0] if readings else None, meaning)
+            self._expand_lists(inherited, message)
+            unassigned.take_skips(inherited)
             for reading in readings:
                 collector = Collector(capacity, self.string_bytes, traces=traces)
                 if type(reading) is dict:
@@ -438,31 +439,33 @@ class PayloadReader:
                 elif reading is not None:
                     collector.add(meaning.value, reading)
                 if not (collector.found or (collector.lists and meaning.lists)):
-                    lost.take_skips(collector)
-                    lost.skip("", "empty readings", int(not collector.skipped and len(readings) > 1))
+                    unassigned.take_skips(collector)
+                    if not collector.skipped and len(readings) > 1:
+                        unassigned.skip("", "empty readings")
                     continue
                 # Each reading inherits the envelope's values, but its own take precedence.
-                if shared.found:
-                    collector.add_members(one for one in shared.found.items() if one[0] not in collector.found)
+                if inherited.found:
+                    collector.add_members(one for one in inherited.found.items() if one[0] not in collector.found)
                 if collector.lists:
                     self._expand_lists(collector, message)
                 if collector.copies is not None:
-                    collector.copies += (*copies, *(shared.copies or ()))
+                    collector.copies += (*copies, *(inherited.copies or ()))
                 if not meaning.is_plain:
                     self._add_configured(collector, message, envelope, reading)
                     # A payload rule can add values to every reading, so the size is checked as it grows.
-                    check_readings(0, size_bytes := size_bytes + encoded_bytes(collector.found))
+                    size_bytes += encoded_bytes(collector.found)
+                    check_readings(0, size_bytes)
                 collectors.append(collector)
         check_readings(0, size_bytes + len(collectors) * len(message.topic))
         if collectors:
             # Skipped values that belong to no reading are reported once, with the first.
-            collectors[0].take_skips(lost)
+            collectors[0].take_skips(unassigned)
             return collectors, ""
         # A message without readings is still published, with the values of its envelope and of its payload rule.
-        lost.found = shared.found
+        unassigned.found = inherited.found
         if payload and not meaning.is_plain:
-            self._add_configured(lost, message, envelope)
-        return [lost], problem
+            self._add_configured(unassigned, message, envelope)
+        return [unassigned], problem
 
     def _decode(self, message: _Message, *, splits: bool = False) -> tuple[Any, str | None]:
         """Decode a payload in the format that its rule, content type, topic or bytes indicate, in that order.
@@ -471,7 +474,7 @@ class PayloadReader:
         """
         topic, payload, meaning, content_type, user, _ = message
         if meaning.format == "sparkplug":
-            return self._sparkplug(topic, payload, user, splits=splits), None
+            return self._decode_sparkplug(topic, payload, user, splits=splits), None
         if meaning.format != AUTO:
             return DECODERS[meaning.format](payload), None
         if content_type and (declared := format_of_content_type(content_type)):
@@ -485,16 +488,16 @@ class PayloadReader:
             except JSON_ERRORS:
                 pass
         if is_sparkplug_topic(topic) and short_text(payload) is None:
-            return self._sparkplug(topic, payload, user, splits=splits), None
+            return self._decode_sparkplug(topic, payload, user, splits=splits), None
         name, document = detect(payload)
         return document, short_text(payload) if name in ("influx", "ultralight") and not meaning.root else None
 
-    def _sparkplug(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> DecodedReadings:
+    def _decode_sparkplug(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> DecodedReadings:
         batch = self.sparkplug.readings(topic, payload, user, splits=splits)
         if self.client_id and topic not in self._sparkplug_topics and self.sparkplug.declared_for(user, [topic]):
             self._sparkplug_topics = self._sparkplug_topics or set()
             self._sparkplug_topics.add(topic)
-            if not len(self._sparkplug_topics) % 1024:  # forget those whose declarations were evicted
+            if not len(self._sparkplug_topics) % 1024:  # now and then, drop those whose declarations were evicted
                 self._sparkplug_topics = set(self.sparkplug.declared_for(user, self._sparkplug_topics))
         return batch
 
@@ -504,14 +507,14 @@ class PayloadReader:
             payload = b"" if message.meaning.split else message.payload
             collector.expand_lists(self.space_bytes(message.topic, payload))
 
-    def _add_configured(self, collector: Collector, message: _Message, document: Any, own: Any = None) -> None:
-        """Add the attributes from the rule's mapping and the device table. `own` is one reading of a split message."""
+    def _add_configured(self, collector: Collector, message: _Message, document: Any, reading: Any = None) -> None:
+        """Add the attributes from the rule's mapping and the device table. A split message passes its `reading`."""
         meaning = message.meaning
         found, levels = collector.found, meaning.attributes | {"topic": message.topic}
         added: dict[str, Value] = {}
         if (mapping := meaning.mapping) is not None:
             for name in mapping.sources:
-                for path, value in mapping.candidates(name, levels, document, found, own):
+                for path, value in mapping.candidates(name, levels, document, found, reading):
                     if collector.is_valid(value):
                         added[name] = value
                         if collector.copies is not None:
@@ -520,7 +523,7 @@ class PayloadReader:
                         break
             mapping.convert_numbers(found)
         if (devices := self.devices) is not None:
-            sources = (message.fixed, levels, added, found)
+            sources = (message.fixed, levels, added, found)  # where the device's identifier is sought, in order
             added |= devices.row(next((one[devices.key] for one in sources if devices.key in one), None))
         if added:
             collector.put_first(added)

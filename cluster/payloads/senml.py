@@ -3,6 +3,9 @@
 Base fields apply to their own record and all later ones, until they are redefined. The records that share a base name
 and a time form one reading, until a name repeats. The base name becomes `device` instead of a prefix of each name, so
 that one filter such as `temp > 25` covers all devices.
+
+A record has a name `n`, unit `u`, time `t`, sum `s`, and a number `v`, string `vs` or Boolean `vb`. For example,
+`[{"bn": "roof/", "n": "temp", "u": "Cel", "v": 20}]` yields device = "roof", temp = 20 and temp.unit = "Cel".
 """
 
 from __future__ import annotations
@@ -49,7 +52,8 @@ def resolve_pack(pack: Any) -> DecodedReadings:
         base_name, time_s = _text(base.get("bn")), _sum(base.get("bt", 0), record.get("t", 0))
         if values := _values(record, base, base_name, copies):
             time_s = time_s if time_s == time_s else 0  # an invalid time is NaN
-            identity = base_name, time_s, values[0][0]
+            name, _ = values[0]
+            identity = base_name, time_s, name
             repeats[identity] = repeats.get(identity, 0) + 1
             if (key := (base_name, time_s, repeats[identity])) not in readings:
                 readings[key] = _reading(base_name, time_s)
@@ -92,6 +96,7 @@ def _text(value: Any) -> str:
 
 
 def _sum(base: Any, own: Any) -> float:
+    """Add a record's field to its base field. Return BROKEN unless both are numbers."""
     if type(base) is int and not base and type(own) is float:
         return own
     terms = number_if_obvious(base), number_if_obvious(own)

@@ -24,17 +24,17 @@ class Described(NamedTuple):
 
 def described(attributes: dict[str, Value], collector: Collector) -> Described:
     """Describe a reading, given the tracing collector that gathered its attributes."""
-    groups = {name: {name} for name in attributes}
+    groups = {name: {name} for name in attributes}  # names with the same value come to share one set
     for path, other_path in collector.copies or ():
         # A copied object or list shares each of its members. The empty path stands for the whole reading.
         prefix = path and f"{path}."
         members = [path] if path in attributes else [name for name in attributes if name.startswith(prefix)]
         for name in members:
-            other = other_path + name[len(path) :] if path else f"{other_path}.{name}"
+            other = other_path + name[len(path) :] if path else f"{other_path}.{name}"  # ("", "1"): temp -> 1.temp
             if other in groups and groups[other] is not groups[name]:
                 merged = groups[name] | groups[other]
                 groups |= dict.fromkeys(merged, merged)
-    whole = {collector.whole} & attributes.keys()  # the payload as text reveals every value except the topic
-    shared = {name: (group | whole if name != "topic" else group) - {name} for name, group in groups.items()}
+    raw_text = {collector.raw_text_name} & attributes.keys()  # it reveals every value except the topic
+    shared = {name: (group | raw_text if name != "topic" else group) - {name} for name, group in groups.items()}
     shared = {name: one for name, one in shared.items() if one}
     return Described(attributes, shared, collector.skipped, collector.skips, collector.is_blind)

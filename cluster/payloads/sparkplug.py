@@ -97,6 +97,10 @@ def _levels(topic: str) -> tuple[str, list[str]]:
     return topic[:start], topic[start:].split("/")
 
 
+def _message_type(levels: list[str]) -> str:
+    return levels[2] if len(levels) > 2 else ""
+
+
 class SparkplugDecoder:
     """Decodes Sparkplug B payloads, using the declarations of earlier birth messages."""
 
@@ -106,7 +110,7 @@ class SparkplugDecoder:
 
         The inner key is the topic's levels without the message type. The least recently used entries come first.
         """
-        self._sizes: Counter[str] = Counter()  # the bytes of declarations per user
+        self._bytes_by_user: Counter[str] = Counter()  # the bytes of declarations per user
         self.size_bytes = 0
         self.changes: dict[tuple[str, tuple[str, ...]], _Declared | None] | None = None
         """The declarations that have yet to be saved, with None for evicted ones. None until `restore` is called."""
@@ -133,26 +137,26 @@ class SparkplugDecoder:
         for record in records:
             user, key, declared = msgspec.msgpack.decode(record, type=SavedBirth)
             if replaces or key not in self._declared.get(user, ()):
-                self._change(user, key, declared)
+                self._store_as_change(user, key, declared)
 
     def declared_for(self, user: str | None, topics: Iterable[str]) -> dict[str, _Declared]:
         """Return the declarations with which a user's messages on these topics are decoded."""
         own = {} if user is None else self._declared.get(user, {})
-        return {topic: own[key] for topic in topics if (key := _key(topic)) in own}
+        return {topic: own[key] for topic in topics if (key := _device_key(topic)) in own}
 
     def declare(self, user: str, topic: str, declared: _Declared) -> None:
         """Adopt declarations from another process."""
-        self._change(user, _key(topic), declared)
+        self._store_as_change(user, _device_key(topic), declared)
 
-    def _change(self, user: str, key: tuple[str, ...], declared: _Declared) -> None:
-        if self.changes is not None and declared != self._take(user, key):
+    def _store_as_change(self, user: str, key: tuple[str, ...], declared: _Declared) -> None:
+        if self.changes is not None and declared != self._pop_declared(user, key):
             self.changes[user, key] = declared
         self._store(user, key, declared)
 
     def readings(self, topic: str, payload: bytes, user: str | None, *, splits: bool) -> DecodedReadings:
         """Like `decode`, but name a command's metrics `command.NAME`, because nothing has measured their values."""
         batch = self.decode(topic, payload, user, splits=splits)
-        if _levels(topic)[1][2:3] in (["NCMD"], ["DCMD"]):
+        if _message_type(_levels(topic)[1]) in ("NCMD", "DCMD"):
             for one in batch.readings:
                 one.values[:] = [(f"command.{name}", value) for name, value in one.values]
         return batch
@@ -177,20 +181,20 @@ class SparkplugDecoder:
         except DecodeError as error:
             raise UndecodableError("is not valid Sparkplug B") from error
         metrics: list[tuple[str, Any]] = []
-        _gather(message.metrics, "", metrics)
-        levels, key = _levels(topic)[1], _key(topic)
-        is_birth = levels[2:3] in (["NBIRTH"], ["DBIRTH"])
-        known = self._take(user, key)  # `_store` puts them back as the most recently used
-        declared = _declarations(metrics, len(topic)) if is_birth else known
+        _flatten_metrics(message.metrics, "", metrics)
+        levels, key = _levels(topic)[1], _device_key(topic)
+        is_birth = _message_type(levels) in ("NBIRTH", "DBIRTH")
+        previous = self._pop_declared(user, key)  # `_store` puts them back as the most recently used
+        declared = _declarations(metrics, len(topic)) if is_birth else previous
         if user is not None and declared is not None:
-            if self.changes is not None and declared is not known and declared != known:
+            if self.changes is not None and declared is not previous and declared != previous:
                 self.changes[user, key] = declared
             self._store(user, key, declared)
         names, types, _ = declared or _Declared({}, {}, 0)
 
         source: Pairs = list(zip(("group", "node", "device"), key[1:], strict=False)) if len(levels) > 3 else []
         sent_ms = message.timestamp or max((metric.timestamp for _, metric in metrics), default=0)
-        named: list[tuple[str, Any, Any]] = []
+        named: list[tuple[str, Any, Any]] = []  # (name, metric, decoded value)
         skipped = 0
         for sent_name, metric in metrics:
             if not (name := sent_name or (names.get(metric.alias) if metric.HasField("alias") else "")):
@@ -199,39 +203,37 @@ class SparkplugDecoder:
             if metric.HasField("template_value"):
                 if not sent_name:  # the members of an instance that is identified by its alias
                     members: list[tuple[str, Any]] = []
-                    _gather(metric.template_value.metrics, f"{name}.", members)
+                    _flatten_metrics(metric.template_value.metrics, f"{name}.", members)
                     check_count(len(metrics) + len(members), METRICS_MAX)
                     metrics += members  # this loop visits them too
             else:
                 named.append((name, metric, _value(metric, metric.datatype or types.get(name, 0))))
-        labels = (("message_type", levels[2]),) if source else ()
-        return DecodedReadings(
-            _readings(named, Measured([], source, labels=labels), sent_ms, is_birth, splits), skipped
-        )
+        labels = (("message_type", _message_type(levels)),) if source else ()
+        blank = Measured([], source, labels=labels)
+        return DecodedReadings(_readings(named, blank, sent_ms, is_birth, splits), skipped)
 
-    def _take(self, user: str | None, key: tuple[str, ...]) -> _Declared | None:
-        """Remove and return the declarations for an edge node or device."""
+    def _pop_declared(self, user: str | None, key: tuple[str, ...]) -> _Declared | None:
         if user is None or (declared := self._declared.get(user, {}).pop(key, None)) is None:
             return None
-        self._sizes[user] -= declared.size_bytes
+        self._bytes_by_user[user] -= declared.size_bytes
         self.size_bytes -= declared.size_bytes
         if not self._declared[user]:
-            del self._declared[user], self._sizes[user]
+            del self._declared[user], self._bytes_by_user[user]
         return declared
 
     def _store(self, user: str, key: tuple[str, ...], declared: _Declared) -> None:
-        self._take(user, key)
+        self._pop_declared(user, key)
         self._declared.setdefault(user, {})[key] = declared
-        self._sizes[user] += declared.size_bytes
+        self._bytes_by_user[user] += declared.size_bytes
         self.size_bytes += declared.size_bytes
         while self.size_bytes > DECLARED_BYTES:
-            largest = max(self._sizes, key=self._sizes.__getitem__)
-            self._take(largest, oldest := next(iter(self._declared[largest])))
+            largest = max(self._bytes_by_user, key=self._bytes_by_user.__getitem__)
+            self._pop_declared(largest, oldest := next(iter(self._declared[largest])))
             if self.changes is not None:
                 self.changes[largest, oldest] = None
 
 
-def _key(topic: str) -> tuple[str, ...]:
+def _device_key(topic: str) -> tuple[str, ...]:
     """Identify the edge node or device of a topic, by all its levels except the message type."""
     prefix, levels = _levels(topic)
     return prefix + levels[0], *levels[1:2], *levels[3:]
@@ -266,7 +268,7 @@ def _readings(
     return [readings[key] for key in sorted(readings)]
 
 
-def _gather(metrics: Any, prefix: str, found: list[tuple[str, Any]]) -> None:
+def _flatten_metrics(metrics: Any, prefix: str, found: list[tuple[str, Any]]) -> None:
     """Append each metric with its name, or "" if it has none. A template's members get the name `instance.member`."""
     check_count(len(found) + len(metrics), METRICS_MAX)
     for metric in metrics:
@@ -276,7 +278,7 @@ def _gather(metrics: Any, prefix: str, found: list[tuple[str, Any]]) -> None:
         elif not metric.template_value.is_definition:
             found.append((name, metric))
             if name:
-                _gather(metric.template_value.metrics, f"{name}.", found)
+                _flatten_metrics(metric.template_value.metrics, f"{name}.", found)
 
 
 def _declarations(metrics: list[tuple[str, Any]], topic_bytes: int) -> _Declared:

@@ -3,12 +3,12 @@
 A notification is one object, added once to each inbox with a matching subscription. It is consumed when all these
 inboxes have handed it out or were closed. The broker sends at most `window` notifications beyond those reported as
 consumed, which bounds the client's memory. Unread streams are set aside so that they do not use up the window
-(`unread.py`).
+(`unread.py`). A notification's *holders* are the inboxes that have yet to consume it, except those set aside.
 
 A frame has parallel columns (`columns.py`): notification i has the header `of_run[i]`, the next `lengths[i]` bytes of
 `payload`, and the next `matches[i]` subscription numbers, of 4 bytes each. There are three dispatch paths:
 
-    alone    one inbox receives everything, so subscription numbers are not decoded
+    sole     one inbox receives everything, so subscription numbers are not decoded
     many     subscription numbers are looked up as bytes, so each distinct set of matches is decoded once
     wide     the client-wide stream is open and receives everything
 
@@ -43,7 +43,7 @@ from cluster.wire.sequences import Watermarks
 
 KEPT_WINDOWS = 4
 """The buffer limit of a stream that the application does not read, as a multiple of the receive window."""
-_KEYS_KEPT = 4096  # the capacity of the routing cache `Delivery._keys`
+_ROUTES_KEPT = 4096  # the capacity of the routing cache `Delivery._routes`
 _PUBLISHERS_KEPT = 100_000
 """Maximum publishers tracked for deduplication, at about 200 bytes each."""
 
@@ -68,14 +68,15 @@ class Delivery:
     def __init__(self, window: int) -> None:
         self.window = window
         """The receive window (maximum unconsumed notifications) that the client requested at its last login."""
-        self._window_full = window
-        self._step = max(1, window // 4)  # the number of consumed notifications between two reports
+        self.full_window = window
+        """The receive window that the application configured. A connection's `window` may be smaller."""
+        self._report_step = max(1, window // 4)  # the number of consumed notifications between two reports
         self.received = 0
         """The number of notifications received on this connection."""
         self.taken = 0
         """The number of notifications on this connection that the application has read or the client has discarded."""
         self.reported = 0  # the value of `taken` at the last report
-        self.report_at = self._step
+        self.report_at = self._report_step
         """The count of consumed notifications (`taken`) at which the client next reports it to the broker."""
         self.dropped: Counter[str] = Counter()
         self.duplicates = 0
@@ -93,21 +94,21 @@ class Delivery:
         self.failures: dict[int, KittiwakeError] = {}
         """The errors of restored subscriptions that failed before the application resumed them, by number."""
         self._inboxes: dict[int, Inbox] = {}
-        self._stray: set[int] = set()
+        self._closing_numbers: set[int] = set()
         """Numbers of subscriptions whose stream is closed, but for which the broker may still send notifications."""
         self._detached: list[Inbox] = []
         """The queues of ended streams that still hold unread notifications."""
-        self._stale = True
-        """Whether `_derive` must rebuild the three caches below. It runs lazily, as subscriptions open by thousands."""
-        self._alone: Inbox | None = None  # the inbox that receives everything, if there is one
-        self._alone_numbers: tuple[int, ...] | None = None  # set if the client has only one subscription
-        self._keys: dict[bytes, tuple[tuple[int, ...], tuple[Inbox, ...], int]] = {}
+        self._routes_stale = True
+        """Whether `_reset_routes` must rebuild the three caches below. It is lazy, as subscriptions open in bulk."""
+        self._sole_inbox: Inbox | None = None  # the inbox that receives everything, if there is one
+        self._sole_numbers: tuple[int, ...] | None = None  # set if the client has only one subscription
+        self._routes: dict[bytes, tuple[tuple[int, ...], tuple[Inbox, ...], int]] = {}
         """A cache of the destination queues for each set of matching subscriptions.
 
         Maps encoded subscription numbers to (their ids, their queues, the number of flow-controlled queues).
         """
         self.set_aside_any = False  # whether some inbox may be set aside as unread
-        self._heavy = False  # the result of the last call of `weigh`
+        self._is_crowded_by_bytes = False  # whether `weigh` last found half of the byte limit in use
         self._received_before = 0
         """The value of `received` at the previous call of `weigh`."""
 
@@ -119,38 +120,35 @@ class Delivery:
             self._served[number] = Served()
         self._inboxes[number] = inbox
         inbox.numbers.add(number)
-        self._stale = True
+        self._routes_stale = True
 
     def follow_context(self, number: int) -> None:
-        """Enable per-notification deduplication for a subscription whose filter has variables.
-
-        This only affects subscriptions that request retained messages.
-        """
+        """Deduplicate each notification of a subscription with variables, if it requests retained messages."""
         if number in self._served:
             self._served_in_context.numbers.add(number)
 
     def forget(self, number: int) -> None:
         """Remove a subscription number that the broker no longer uses."""
-        self._stray.discard(number)
+        self._closing_numbers.discard(number)
         self._served_in_context.numbers.discard(number)
         self._served.pop(number, None)
         self._pasts.pop(number, None)
         inbox = self._inboxes.pop(number, None)
         if inbox is not None:
             inbox.numbers.discard(number)
-        self._stale = True
+        self._routes_stale = True
 
     def detach(self, inbox: Inbox) -> None:
         """Stop routing notifications to the inbox. Those already queued can still be read."""
         inbox.closed = True
         for number in inbox.numbers:
             if self._inboxes.pop(number, None) is not None:
-                self._stray.add(number)
+                self._closing_numbers.add(number)
         inbox.numbers.clear()
         if self.wide is inbox:
             self.wide = None
         self._detached.append(inbox)
-        self._stale = True
+        self._routes_stale = True
 
     def close(self, inbox: Inbox) -> None:
         """Detach the inbox, discard its notifications and release their credit."""
@@ -186,30 +184,30 @@ class Delivery:
         """Route all notifications to this inbox instead of the others, until it is closed."""
         assert self.wide is None, "a client-wide stream is open"
         self.wide = inbox
-        self._stale = True
+        self._routes_stale = True
 
     def abandon(self) -> None:
         """Stop routing notifications to any stream, because the client has ended. Queued ones can still be read."""
         self._inboxes.clear()
         self._served.clear()
-        self._stray.clear()
+        self._closing_numbers.clear()
         self.wide = None
-        self._stale = True
+        self._routes_stale = True
 
-    def _derive(self) -> None:
-        self._stale = False
-        self._keys.clear()
-        self._alone = self.wide
-        self._alone_numbers = None
+    def _reset_routes(self) -> None:
+        self._routes_stale = False
+        self._routes.clear()
+        self._sole_inbox = self.wide
+        self._sole_numbers = None
         numbers = self._inboxes
-        if self._stray:  # their notifications must be discarded, so every number has to be looked up
+        if self._closing_numbers:  # their notifications must be discarded, so every number has to be looked up
             return
-        if self._alone is None and numbers:
+        if self._sole_inbox is None and numbers:
             first = next(iter(numbers.values()))
             if len(first.numbers) == len(numbers) and not first.aside:
-                self._alone = first
-        if self._alone is not None and len(numbers) == 1:
-            self._alone_numbers = tuple(numbers)
+                self._sole_inbox = first
+        if self._sole_inbox is not None and len(numbers) == 1:
+            self._sole_numbers = tuple(numbers)
 
     # Unread streams
 
@@ -222,14 +220,9 @@ class Delivery:
         return list(inboxes)
 
     @property
-    def full_window(self) -> int:
-        """The receive window that the application configured. A connection's `window` may be smaller."""
-        return self._window_full
-
-    @property
     def buffer_limit(self) -> int:
         """The maximum number of notifications buffered for a stream that the application has stopped reading."""
-        return KEPT_WINDOWS * self._window_full
+        return KEPT_WINDOWS * self.full_window
 
     @property
     def _unread_count(self) -> int:
@@ -239,7 +232,7 @@ class Delivery:
     @property
     def crowded(self) -> bool:
         """Whether unread notifications use at least half of the receive window, by count or by bytes."""
-        return self._heavy or 2 * self._unread_count >= self.window
+        return self._is_crowded_by_bytes or 2 * self._unread_count >= self.window
 
     def weigh(self, flight_bytes: int) -> None:
         """Check whether unread notifications fill at least half of the receive window's byte limit.
@@ -248,24 +241,24 @@ class Delivery:
         """
         nothing_arrived = self.received == self._received_before
         self._received_before = self.received
-        self._heavy = False
+        self._is_crowded_by_bytes = False
         if nothing_arrived and self._unread_count:
             shared = (inbox for inbox in self.inboxes if not inbox.aside)
             size = sum(len(notification.payload) for inbox in shared for notification in inbox.queue)
-            self._heavy = 2 * size >= flight_bytes
+            self._is_crowded_by_bytes = 2 * size >= flight_bytes
 
     def set_aside(self, inbox: Inbox) -> None:
         """Exclude an unread stream's inbox from flow control, so that it no longer fills the shared receive window."""
         for notification in inbox.queue:
             self.took(notification)
         inbox.aside = self.set_aside_any = True
-        self._stale = True
+        self._routes_stale = True
 
     def share_again(self, inbox: Inbox) -> None:
         """Undo `set_aside`: the inbox's future notifications count against the shared receive window again."""
         inbox.aside = False
         self.set_aside_any = any(one.aside for one in self._inboxes.values())
-        self._stale = True
+        self._routes_stale = True
 
     # Credit
 
@@ -292,7 +285,7 @@ class Delivery:
 
     def mark_reported(self) -> None:
         self.reported = self.taken
-        self.report_at = self.taken + self._step
+        self.report_at = self.taken + self._report_step
 
     @property
     def at_rest(self) -> bool:
@@ -306,19 +299,20 @@ class Delivery:
         if self.positions is not None:
             self.positions.connecting()
             self.received = self.taken = self.reported = 0
-            self.report_at = self._step
+            self.report_at = self._report_step
             return self.window
-        return self._connecting()
+        return self._restart_credit()
 
     def session_began(self, positions: Positions) -> None:
         """Start a new durable session. Notifications that are already queued belong to the previous one."""
-        self._connecting()
-        self.window = self._window_full
-        self._step = max(1, self.window // 4)
-        self.report_at = self._step
+        self._restart_credit()
+        self.window = self.full_window
+        self._report_step = max(1, self.window // 4)
+        self.report_at = self._report_step
         self.positions = positions
 
-    def _connecting(self) -> int:
+    def _restart_credit(self) -> int:
+        """Exempt the queued notifications from flow control, and return a window that allows for their memory."""
         inboxes = {*self._inboxes.values(), *self._detached}
         if self.wide is not None:
             inboxes.add(self.wide)
@@ -329,14 +323,14 @@ class Delivery:
                 notification._holders = 0  # it uses none of the new connection's credit
                 if not inbox.aside:
                     queued.add(id(notification))
-        self.window = max(1, min(self._window_full, 2 * self._window_full - len(queued)))
-        self._step = max(1, self.window // 4)
+        self.window = max(1, min(self.full_window, 2 * self.full_window - len(queued)))
+        self._report_step = max(1, self.window // 4)
         if self._served:
-            came = self.watermarks.copy()
+            watermarks = self.watermarks.copy()
             for served in self._served.values():
-                served.connecting(came)
+                served.connecting(watermarks)
         self.received = self.taken = self.reported = 0
-        self.report_at = self._step
+        self.report_at = self._report_step
         return self.window
 
     # Incoming frames
@@ -379,21 +373,21 @@ class Delivery:
             of_run, sequences, lengths, matches, numbers, payload = without(
                 duplicates, of_run, sequences, lengths, matches, numbers, payload
             )
-        if self._stale:
-            self._derive()
-        if self._alone is not None:
-            return self._notify_alone(of_run, sequences, lengths, matches, numbers, payload)
+        if self._routes_stale:
+            self._reset_routes()
+        if self._sole_inbox is not None:
+            return self._notify_sole(of_run, sequences, lengths, matches, numbers, payload)
         return self._notify_many(of_run, sequences, lengths, matches, numbers, payload)
 
     def _notify_singly(self, frame: Notify, duplicates: Collection[int]) -> set[Inbox]:
         self.pass_over(len(duplicates))
         touched: set[Inbox] = set()
-        for place, one in enumerate(split(frame)):
-            if place not in duplicates:
+        for index, one in enumerate(split(frame)):
+            if index not in duplicates:
                 touched |= self.deliver(one.run, one.sequence, one.payload, one.numbers, counted=True)
         return touched
 
-    def _notify_alone(
+    def _notify_sole(
         self,
         of_run: list[Run],
         sequences: tuple[int, ...],
@@ -402,24 +396,24 @@ class Delivery:
         numbers: bytes,
         payload: bytes,
     ) -> set[Inbox]:
-        inbox = self._alone
+        inbox = self._sole_inbox
         assert inbox is not None
         append = inbox.queue.append
-        position = 0
-        only = self._alone_numbers
-        if only is not None:
+        start = 0
+        sole_ids = self._sole_numbers
+        if sole_ids is not None:
             for run, sequence, length in zip(of_run, sequences, lengths, strict=True):
-                end = position + length
-                append(Notification(run, sequence, payload[position:end], only, 1))
-                position = end
+                end = start + length
+                append(Notification(run, sequence, payload[start:end], sole_ids, 1))
+                start = end
             return {inbox}
-        first = 0
-        for run, sequence, length, match in zip(of_run, sequences, lengths, matches, strict=True):
-            end = position + length
-            last = first + 4 * match
-            append(Notification(run, sequence, payload[position:end], numbers[first:last], 1))
-            position = end
-            first = last
+        ids_start = 0
+        for run, sequence, length, match_count in zip(of_run, sequences, lengths, matches, strict=True):
+            end = start + length
+            ids_end = ids_start + 4 * match_count
+            append(Notification(run, sequence, payload[start:end], numbers[ids_start:ids_end], 1))
+            start = end
+            ids_start = ids_end
         return {inbox}
 
     def _notify_many(
@@ -432,25 +426,25 @@ class Delivery:
         payload: bytes,
     ) -> set[Inbox]:
         touched: set[Inbox] = set()
-        keys = self._keys
-        position = first = 0
-        for run, sequence, length, match in zip(of_run, sequences, lengths, matches, strict=True):
-            end = position + length
-            last = first + 4 * match
-            key = numbers[first:last]
-            known = keys.get(key)
-            if known is None:
-                known = self._look_up(key)
-            ids, inboxes, holders = known
+        routes = self._routes
+        start = ids_start = 0
+        for run, sequence, length, match_count in zip(of_run, sequences, lengths, matches, strict=True):
+            end = start + length
+            ids_end = ids_start + 4 * match_count
+            key = numbers[ids_start:ids_end]
+            route = routes.get(key)
+            if route is None:
+                route = self._cache_route(key)
+            ids, inboxes, holders = route
             if inboxes:
-                notification = Notification(run, sequence, payload[position:end], ids, holders)
+                notification = Notification(run, sequence, payload[start:end], ids, holders)
                 for inbox in inboxes:
                     inbox.queue.append(notification)
                 touched.update(inboxes)
             if not holders:
                 self.taken += 1  # its streams are all set aside or closed, so it counts as consumed
-            position = end
-            first = last
+            start = end
+            ids_start = ids_end
         if self.set_aside_any:
             for inbox in touched:
                 if inbox.aside:
@@ -471,11 +465,11 @@ class Delivery:
             raise CodecError("the positions of the notifications do not fit the session")
         if frame.facts and len(frame.facts) != count:
             raise CodecError("a notification without the facts that the others have")
-        if self._stale:
-            self._derive()
+        if self._routes_stale:
+            self._reset_routes()
         touched: set[Inbox] = set()
-        start = first = 0
-        for run, sequence, length, match, position, flags, facts in zip(
+        start = ids_start = 0
+        for run, sequence, length, match_count, position, flags, facts in zip(
             of_run,
             sequences,
             lengths,
@@ -485,16 +479,16 @@ class Delivery:
             frame.facts or repeat(None, count),
             strict=True,
         ):
-            end, last = start + length, first + 4 * match
+            end, ids_end = start + length, ids_start + 4 * match_count
             if not positions.arrived(position):
                 self.taken += 1
             elif facts is not None and facts.what == "ended":
-                touched |= self._end_rule(frame.numbers[first:last], frame.payload[start:end])
+                touched |= self._end_rule(frame.numbers[ids_start:ids_end], frame.payload[start:end])
                 self.taken += 1
                 positions.pass_over(position)
             else:
-                key = frame.numbers[first:last]
-                ids, inboxes, _ = self._keys.get(key) or self._look_up(key)
+                key = frame.numbers[ids_start:ids_end]
+                ids, inboxes, _ = self._routes.get(key) or self._cache_route(key)
                 if self.wide is not None:
                     inboxes = (self.wide,)
                 payload = frame.payload[start:end]
@@ -517,7 +511,7 @@ class Delivery:
                 if not inboxes:
                     self.taken += 1
                     positions.pass_over(position)
-            start, first = end, last
+            start, ids_start = end, ids_end
         if not touched:
             # No stream wakes up to report these, and a replay waits for the space that they take in the broker's queue.
             self.report_at = self.taken
@@ -611,12 +605,11 @@ class Delivery:
         inbox.failure = error
         return {inbox}
 
-    def former_came(self) -> None:
-        """Record that the old connection of a migrating client has closed."""
+    def old_connection_closed(self) -> None:
         if self._served:
-            came = self.watermarks.copy()
+            watermarks = self.watermarks.copy()
             for served in self._served.values():
-                served.came(came)
+                served.skip_upto(watermarks)
 
     def deliver(
         self,
@@ -630,15 +623,15 @@ class Delivery:
         facts: Facts | None = None,
     ) -> set[Inbox]:
         """Queue one notification for its streams and return their queues. If `counted`, it uses the receive window."""
-        if self._stale:
-            self._derive()
+        if self._routes_stale:
+            self._reset_routes()
         if self._served_in_context.numbers and facts is None:
             new = [one for one in decode_numbers(numbers) if self._served_in_context.take(one, run[:2], sequence)]
             if not new:
                 self.pass_over(counted)
                 return set()
             numbers = struct.pack(f"<{len(new)}I", *new)
-        ids, inboxes, _ = self._look_up(numbers)
+        ids, inboxes, _ = self._cache_route(numbers)
         chosen = list(inboxes) if self.wide is None else [self.wide]
         holders = sum(not inbox.aside for inbox in chosen) if counted else 0
         if not holders:
@@ -657,15 +650,15 @@ class Delivery:
         self.taken += count
         self.duplicates += count
 
-    def hold(self, count: int) -> None:
+    def count_received(self, count: int) -> None:
         """Count notifications as received now, although they are only delivered or skipped later."""
         self.received += count
 
-    def _look_up(self, key: bytes) -> tuple[tuple[int, ...], tuple[Inbox, ...], int]:
+    def _cache_route(self, key: bytes) -> tuple[tuple[int, ...], tuple[Inbox, ...], int]:
         ids = decode_numbers(key)
         # A dict serves as an ordered set, which keeps the delivery order deterministic.
         inboxes = dict.fromkeys(inbox for inbox in map(self._inboxes.get, ids) if inbox is not None)
-        if len(self._keys) >= _KEYS_KEPT:
-            self._keys.clear()
-        known = self._keys[key] = (ids, tuple(inboxes), sum(not inbox.aside for inbox in inboxes))
-        return known
+        if len(self._routes) >= _ROUTES_KEPT:
+            self._routes.clear()
+        route = self._routes[key] = (ids, tuple(inboxes), sum(not inbox.aside for inbox in inboxes))
+        return route

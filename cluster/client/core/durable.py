@@ -6,6 +6,7 @@
                 Resuming one moves its notifications to the new stream's inbox.
 
 If a subscription is resumed while `left_behind` is giving back, the broker redelivers all its notifications.
+A notification's `_holders` counts the inboxes that have it, so every move must adjust that count.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ class DurableInboxes:
 
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery
-        self._heirs: list[tuple[Inbox, Collection[int]]] = []
+        self._resumed: list[tuple[Inbox, Collection[int]]] = []
         """The new inbox and the numbers of subscriptions that were resumed while `left_behind` was giving back."""
 
     def session_began(self, positions: Positions) -> None:
@@ -59,9 +60,9 @@ class DurableInboxes:
             if notification._holders == 0 and notification._positions is not None:
                 notification._positions.pass_over(notification.position)
         if inbox is self._delivery.left_behind:
-            heirs, self._heirs = self._heirs, []
-            for heir, _ in heirs:
-                self.given_back(heir)
+            resumed, self._resumed = self._resumed, []
+            for new_inbox, _ in resumed:
+                self.given_back(new_inbox)
 
     def keep_returned(self, inboxes: Iterable[Inbox]) -> None:
         """Cancel returning unread notifications to the broker, and put them back in their queues.
@@ -73,17 +74,14 @@ class DurableInboxes:
                 inbox.queue.extendleft(reversed(inbox.returned))
                 inbox.returned = None
                 self._delivery.share_again(inbox)
-        former = self._delivery.left_behind
-        if former is not None and former.returned is None:
-            heirs, self._heirs = self._heirs, []
-            for heir, numbers in heirs:
-                self._hand_on(former, numbers, heir)
+        left_behind = self._delivery.left_behind
+        if left_behind is not None and left_behind.returned is None:
+            resumed, self._resumed = self._resumed, []
+            for new_inbox, numbers in resumed:
+                self._move_queued(left_behind, numbers, new_inbox)
 
     def leave_behind(self, numbers: Iterable[int]) -> None:
-        """Park the subscriptions of a restored session until the application resumes them.
-
-        Meanwhile their notifications collect in one queue, `Delivery.left_behind`.
-        """
+        """Park a restored session's subscriptions in `Delivery.left_behind` until the application resumes them."""
         if self._delivery.left_behind is None:
             self._delivery.left_behind = Inbox()
         for number in numbers:
@@ -91,29 +89,29 @@ class DurableInboxes:
 
     def take_up(self, numbers: Collection[int], inbox: Inbox) -> None:
         """Attach restored subscriptions to this inbox, along with their queued notifications."""
-        former = self._delivery.left_behind
-        assert former is not None, "nothing was left behind"
+        left_behind = self._delivery.left_behind
+        assert left_behind is not None, "nothing was left behind"
         for number in numbers:
-            former.numbers.discard(number)
+            left_behind.numbers.discard(number)
             inbox.failure = self._delivery.failures.pop(number, inbox.failure)
             self._delivery.open(number, inbox)
-        if former.returned is not None:
+        if left_behind.returned is not None:
             # The broker will redeliver everything, so notifications already in flight must not overtake that.
             inbox.returned = inbox.returned or deque()
-            self._heirs.append((inbox, numbers))
-        self._hand_on(former, numbers, inbox)
+            self._resumed.append((inbox, numbers))
+        self._move_queued(left_behind, numbers, inbox)
 
     def put_back(self, numbers: Collection[int], inbox: Inbox) -> None:
         """Undo `take_up` for an inbox that nobody has read, and that is about to be closed."""
-        former = self._delivery.left_behind
-        assert former is not None, "nothing was left behind"
+        left_behind = self._delivery.left_behind
+        assert left_behind is not None, "nothing was left behind"
         inbox.numbers.difference_update(numbers)
         self.leave_behind(numbers)
-        self._heirs = [heir for heir in self._heirs if heir[0] is not inbox]
-        if inbox.returned and former.returned is not None:
-            former.returned.extend(inbox.returned)
+        self._resumed = [(new_inbox, its_numbers) for new_inbox, its_numbers in self._resumed if new_inbox is not inbox]
+        if inbox.returned and left_behind.returned is not None:
+            left_behind.returned.extend(inbox.returned)
             inbox.returned = None
-        self._hand_on(inbox, numbers, former)
+        self._move_queued(inbox, numbers, left_behind)
 
     def collect(self, wide: Inbox) -> None:
         """Move all unread notifications, in order, to the queue of the client-wide stream (`Client.notifications`).
@@ -131,22 +129,22 @@ class DurableInboxes:
         current = self._delivery.positions
         wide.queue.extend(sorted(unread.values(), key=lambda one: (one._positions is current, one.position)))
 
-    def _hand_on(self, former: Inbox, numbers: Collection[int], inbox: Inbox) -> None:
-        """Move these subscriptions' notifications from `former` to the inbox, in position order."""
+    def _move_queued(self, source: Inbox, numbers: Collection[int], target: Inbox) -> None:
+        """Move these subscriptions' notifications from `source` to `target`, in position order."""
         staying = []
-        merged = list(inbox.queue)
+        merged = list(target.queue)
         known = set(map(id, merged))  # a notification for several subscriptions can be in both queues
-        for notification in former.queue:
+        for notification in source.queue:
             ids = notification.subscription_ids
-            if not former.numbers.isdisjoint(ids):
+            if not source.numbers.isdisjoint(ids):
                 staying.append(notification)
             else:
                 notification._holders -= 1
             if id(notification) not in known and any(number in numbers for number in ids):
                 notification._holders += 1
                 merged.append(notification)
-        inbox.queue.clear()
-        inbox.queue.extend(sorted(merged, key=lambda one: one.position))
-        former.queue.clear()
-        former.queue.extend(staying)
-        former.head = None  # so that the move does not count as reading
+        target.queue.clear()
+        target.queue.extend(sorted(merged, key=lambda one: one.position))
+        source.queue.clear()
+        source.queue.extend(staying)
+        source.head = None  # so that the move does not count as reading

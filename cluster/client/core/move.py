@@ -53,9 +53,9 @@ class FormerSession:
     def __init__(self, reader: FrameReader, delivery: Delivery, unwritten: Iterable[bytes] = ()) -> None:
         self._reader = reader
         self._delivery = delivery
-        self._held: dict[Key, ReceivedNotification] = {}  # this and the next two buffer the new connection's data
-        self._held_retained: list[NotifyValid] = []
-        self._held_results: list[Notify] = []
+        self._buffered: dict[Key, ReceivedNotification] = {}  # this and the next two are from the new connection
+        self._buffered_retained: list[NotifyValid] = []
+        self._buffered_results: list[Notify] = []
         self._arrived = delivery.received  # the number of notifications received on the old connection
         self.over = False  # whether the old connection has ended, for any reason
         self.is_whole = False
@@ -119,8 +119,8 @@ class FormerSession:
         for one in notifications:
             if self._delivery.watermarks.raise_to(one.run[:2], one.sequence):
                 touched |= self._delivery.deliver(one.run, one.sequence, one.payload, one.numbers, counted=False)
-            held_copy = self._held.pop(one.key, None)
-            if held_copy is not None and held_copy.counted:
+            duplicate = self._buffered.pop(one.key, None)
+            if duplicate is not None and duplicate.counted:
                 self._delivery.pass_over()
         self._count_arrived(len(notifications))
         return touched
@@ -137,36 +137,36 @@ class FormerSession:
     def hold(self, frame: Notify) -> None:
         """Buffer a Notify frame from the new connection until the old one has closed."""
         if frame.facts:
-            self._held_results.append(frame)
+            self._buffered_results.append(frame)
             return
         for one in split(frame):
             if one.sequence <= self._delivery.watermarks.upto(one.run[:2]):
                 self._delivery.pass_over()
             else:
-                self._held[one.key] = one
+                self._buffered[one.key] = one
 
     def hold_retained(self, frame: NotifyValid) -> None:
         """Buffer a frame of retained messages from the new connection until the old one has closed."""
-        self._held_retained.append(frame)
+        self._buffered_retained.append(frame)
 
     def end(self) -> set[Inbox]:
         """Deliver the buffered notifications after the old connection has closed, and return their inboxes."""
         self.over = True
         touched: set[Inbox] = set()
-        self._delivery.former_came()
-        for frame in self._held_retained:
+        self._delivery.old_connection_closed()
+        for frame in self._buffered_retained:
             touched |= self._delivery.notify_retained(frame, counted=True)
-        self._held_retained.clear()
-        held, self._held = self._held, {}
-        for one in held.values():
+        self._buffered_retained.clear()
+        buffered, self._buffered = self._buffered, {}
+        for one in buffered.values():
             if not self._delivery.watermarks.raise_to(one.run[:2], one.sequence):
                 if one.counted:
                     self._delivery.pass_over()
                 continue
             touched |= self._delivery.deliver(one.run, one.sequence, one.payload, one.numbers, counted=one.counted)
-        for results in self._held_results:
+        for results in self._buffered_results:
             touched |= self._delivery.notify_results(results, counted=True)
-        self._held_results.clear()
+        self._buffered_results.clear()
         return touched
 
     def disconnected(self) -> None:
@@ -175,6 +175,6 @@ class FormerSession:
         Its buffered notifications are kept, but no longer use credit. Buffered rule results and retained messages
         are discarded.
         """
-        self._held_results.clear()  # the rules restart on the next connection
-        self._held_retained.clear()  # the next connection receives them again
-        self._held = {key: one._replace(counted=False) for key, one in self._held.items()}
+        self._buffered_results.clear()  # the rules restart on the next connection
+        self._buffered_retained.clear()  # the next connection receives them again
+        self._buffered = {key: one._replace(counted=False) for key, one in self._buffered.items()}

@@ -52,15 +52,15 @@ class Positions:
         """The error to raise for acknowledgements after the session or the client has ended."""
         self._outstanding: OrderedDict[int, State] = OrderedDict()  # in ascending order
         self._highest = 0  # the highest position received
-        self._above: set[int] = set()  # acknowledged positions above the last cumulative report
-        self._singles: list[int] = []  # those in `_above` that are not yet reported on this connection
-        self._refused: list[int] = []  # refusals not yet reported
-        self._delayed: dict[int, object] = {}  # a token for each refusal that is reported later
+        self._acked_ahead: set[int] = set()  # acknowledged positions above the last cumulative report
+        self._unsent_acks: list[int] = []  # those of them that this connection has yet to report
+        self._unsent_refusals: list[int] = []
+        self._delayed_refusals: dict[int, object] = {}  # a token for each refusal that is reported later
         self._rejections: deque[tuple[int, str]] = deque(maxlen=window)  # the latest, with their reasons
-        self._rejected: list[tuple[int, str]] = []  # those that are not yet reported on this connection
-        self._seen: set[int] = set()  # outstanding, and handed to the application since their last arrival
-        self._handed: set[int] = set()  # those in `_seen` that are not yet reported
-        self._reported = 0  # the last cumulative position reported on this connection
+        self._unsent_rejections: list[tuple[int, str]] = []  # those that are not yet reported on this connection
+        self._handed_out: set[int] = set()  # outstanding, and handed to the application since their last arrival
+        self._unsent_handouts: set[int] = set()  # those in `_handed_out` that are not yet reported
+        self._reported_upto = 0  # the last cumulative position reported on this connection
         self.queued = 0
         """The number of notifications that have arrived and that the application has not consumed yet."""
 
@@ -79,46 +79,46 @@ class Positions:
     @property
     def at_rest(self) -> bool:
         """Whether no notification is waiting to be read, and nothing remains to be reported to the broker."""
-        unreported = self._singles or self._refused or self._rejected or self._handed
-        return not (self.queued or unreported or self.upto > self._reported)
+        unreported = self._unsent_acks or self._unsent_refusals or self._unsent_rejections or self._unsent_handouts
+        return not (self.queued or unreported or self.upto > self._reported_upto)
 
     def connecting(self) -> None:
         """Prepare to repeat all acknowledgements on a new connection, because earlier reports may have been lost."""
-        self._reported = 0
-        self._tidy()
-        self._singles = sorted(self._above)
-        self._refused.clear()  # the broker redelivers all outstanding notifications anyway
-        self._delayed.clear()
-        self._rejected = list(self._rejections)
+        self._reported_upto = 0
+        self._prune_acked_ahead()
+        self._unsent_acks = sorted(self._acked_ahead)
+        self._unsent_refusals.clear()  # the broker redelivers all outstanding notifications anyway
+        self._delayed_refusals.clear()
+        self._unsent_rejections = list(self._rejections)
 
     def arrived(self, position: int) -> bool:
         """Record a received notification, and return whether it should be delivered rather than skipped."""
         state = self._outstanding.get(position)
         if state is not None:
-            self._set(position, "queued")
+            self._set_state(position, "queued")
             if state != "queued":
-                self._seen.discard(position)
+                self._handed_out.discard(position)
             return state != "queued"
-        if position <= self._highest:
+        if position <= self._highest:  # a copy of a notification that is no longer outstanding
             if position > self.upto:
-                self._singles.append(position)
+                self._unsent_acks.append(position)
             else:
-                self._reported = 0  # the acknowledgement was lost or is in flight, so repeat it
+                self._reported_upto = 0  # the acknowledgement was lost or is in flight, so repeat it
             return False
         self._highest = position
         self._outstanding[position] = "queued"
         self.queued += 1
         return True
 
-    def _set(self, position: int, state: State) -> None:
+    def _set_state(self, position: int, state: State) -> None:
         self.queued += (state == "queued") - (self._outstanding[position] == "queued")
         self._outstanding[position] = state
 
     def hand(self, position: int) -> None:
         """Record that the application received a notification. Receiving it on several streams counts once."""
-        if position in self._outstanding and position not in self._seen:
-            self._seen.add(position)
-            self._handed.add(position)
+        if position in self._outstanding and position not in self._handed_out:
+            self._handed_out.add(position)
+            self._unsent_handouts.add(position)
 
     def took(self, position: int, *, again: bool = False) -> None:
         """Record that a notification was consumed, which acknowledges it unless acknowledgement is manual.
@@ -128,7 +128,7 @@ class Positions:
         """
         if self._outstanding.get(position) == "queued":
             if self.manual or again:
-                self._set(position, "taken")
+                self._set_state(position, "taken")
             else:
                 self._settle(position)
 
@@ -138,7 +138,7 @@ class Positions:
 
     def acknowledge(self, position: int, *, upto: bool) -> None:
         """Acknowledge one position, or with `upto` all positions up to it. Repeating this has no effect."""
-        self._check()
+        self._raise_if_over()
         if upto:
             while self._outstanding:
                 first = next(iter(self._outstanding))
@@ -158,50 +158,47 @@ class Positions:
 
         The function does nothing after an acknowledgement or a reconnect, which redelivers the notification anyway.
         """
-        self._check()
+        self._raise_if_over()
         token = object()
         if self._outstanding.get(position) in ("taken", "queued"):
-            self._set(position, "refused")
+            self._set_state(position, "refused")
             self.hand(position)
-            self._delayed[position] = token
+            self._delayed_refusals[position] = token
 
         def request() -> None:
-            if self._delayed.get(position) is token and self.over is None:
-                del self._delayed[position]
-                self._refused.append(position)
+            if self._delayed_refusals.get(position) is token and self.over is None:
+                del self._delayed_refusals[position]
+                self._unsent_refusals.append(position)
                 self.changed()
 
         return request
 
     def reject(self, position: int, reason: str) -> None:
         """Make a notification a dead letter, unless it is already acknowledged."""
-        self._check()
+        self._raise_if_over()
         if not self.can_reject:
             raise RefusedError("this cluster is too old for reject", code="unknown")
         if position in self._outstanding:
             rejection = position, reason.encode(errors="replace")[:REASON_BYTES].decode(errors="ignore")
             self._rejections.append(rejection)
-            self._rejected.append(rejection)
+            self._unsent_rejections.append(rejection)
             self._settle(position)
             self.changed()
 
-    def _check(self) -> None:
+    def _raise_if_over(self) -> None:
         if self.over is not None:
             raise copy(self.over)  # a copy, because a re-raised exception accumulates tracebacks
 
     def gone(self, positions: Iterable[int]) -> None:
-        """Stop tracking notifications that the broker has dropped and will not redeliver.
-
-        Those still queued in the client stay tracked.
-        """
+        """Stop tracking the notifications that the broker has dropped, except those still queued in the client."""
         for position in positions:
             if self._outstanding.get(position) != "queued":
                 self._remove(position)
 
     def _remove(self, position: int) -> State | None:
-        self._seen.discard(position)
-        self._delayed.pop(position, None)
-        self._handed.discard(position)
+        self._handed_out.discard(position)
+        self._delayed_refusals.pop(position, None)
+        self._unsent_handouts.discard(position)
         return self._outstanding.pop(position, None)
 
     def _settle(self, position: int) -> None:
@@ -210,30 +207,30 @@ class Positions:
             return
         self.queued -= state == "queued"
         if position > self.upto:
-            self._above.add(position)
-            self._singles.append(position)
+            self._acked_ahead.add(position)
+            self._unsent_acks.append(position)
 
-    def _tidy(self) -> None:
+    def _prune_acked_ahead(self) -> None:
         upto = self.upto
-        if self._above:
-            self._above = {one for one in self._above if one > upto}
+        if self._acked_ahead:
+            self._acked_ahead = {one for one in self._acked_ahead if one > upto}
 
     def report(self) -> list[bytes]:
         """Return the frames (Consumed, Settle) for acknowledgements, refusals and deliveries not yet reported."""
-        rejected, self._rejected = tuple(self._rejected), []
+        rejected, self._unsent_rejections = tuple(self._unsent_rejections), []
         frames = [
             encode_frame(Settle(b"", b"", b"", rejected[first : first + REJECTIONS_PER_FRAME]))
             for first in range(0, len(rejected), REJECTIONS_PER_FRAME)
         ]
         upto = self.upto
-        self._tidy()
-        if upto > self._reported:
-            self._reported = upto
+        self._prune_acked_ahead()
+        if upto > self._reported_upto:
+            self._reported_upto = upto
             frames.append(encode_frame(Consumed(upto)))
-        singles = [one for one in self._singles if one > upto]
-        self._singles = []
-        refused, self._refused = self._refused, []
-        handed, self._handed = sorted(self._handed), set()
+        singles = [one for one in self._unsent_acks if one > upto]
+        self._unsent_acks = []
+        refused, self._unsent_refusals = self._unsent_refusals, []
+        handed, self._unsent_handouts = sorted(self._unsent_handouts), set()
         if singles or refused or handed:
             frames.append(encode_frame(Settle(_column(singles), _column(refused), _column(handed))))
         return frames
@@ -241,10 +238,10 @@ class Positions:
     def check(self) -> None:
         assert list(self._outstanding) == sorted(self._outstanding)
         assert self.queued == list(self._outstanding.values()).count("queued")
-        assert all(one <= self._highest for one in self._above)
-        assert self._handed | self._seen <= self._outstanding.keys()
-        assert not self._above & self._outstanding.keys()
-        assert set(self._singles) - self._above <= set(range(self.upto + 1))
+        assert all(one <= self._highest for one in self._acked_ahead)
+        assert self._unsent_handouts | self._handed_out <= self._outstanding.keys()
+        assert not self._acked_ahead & self._outstanding.keys()
+        assert set(self._unsent_acks) - self._acked_ahead <= set(range(self.upto + 1))
 
 
 def _column(positions: list[int]) -> bytes:

@@ -126,7 +126,7 @@ class ClientProtocol:
     ) -> None:
         self.client_id = client_id
         """The effective client id, which the broker may have prefixed with the user name."""
-        self._asked_id = client_id
+        self._requested_id = client_id
         self._renews_password = renews_password
         self.instance = instance
         self.is_last_connection = False
@@ -149,8 +149,8 @@ class ClientProtocol:
         self._session: int | None = None  # the broker's id of the durable session
         self.session_change = ""
         """What happened to the previous durable session, if the client has had more than one."""
-        self._greeted: Welcome | None = None  # a Welcome whose Held frames are still arriving
-        self._listed: list[tuple[int, str, str]] = []  # (number, filter, policy) from the Held frames so far
+        self._pending_welcome: Welcome | None = None  # a Welcome whose Held frames are still arriving
+        self._stored_filters: list[tuple[int, str, str]] = []  # (number, filter, policy) from the Held frames so far
         self._reader = FrameReader(SERVER_FRAME_BYTES_MAX)
         self._output: list[bytes] = []
         self._silent_ticks = 0
@@ -158,7 +158,7 @@ class ClientProtocol:
         self._restored_reported = False  # whether this connection has produced the outcome `Restored`
         self._sent_set_aside = False
         """Whether the client has ever asked the broker to pause unread subscriptions (a SetAside request)."""
-        self._read_since = False
+        self._set_aside_outdated = False
         """Whether the broker must be notified that a paused stream is being read again."""
         self.positions_changed: Callable[[], None] = lambda: None
         """Called when the application acknowledges or refuses a notification."""
@@ -179,10 +179,10 @@ class ClientProtocol:
         self._reader = FrameReader(SERVER_FRAME_BYTES_MAX)
         self._silent_ticks = 0
         window = self.delivery.connecting()
-        self._greeted = None
+        self._pending_welcome = None
         hello = Hello(
             VERSION,
-            self._asked_id,
+            self._requested_id,
             self.instance,
             window,
             user=user,
@@ -234,7 +234,7 @@ class ClientProtocol:
     def leave(self, *, end_session: bool = False) -> None:
         """Queue the last acknowledgements and the Goodbye frame. `end_session` also deletes the durable session."""
         if self.state == "open":
-            self._report(self._output)
+            self._append_consumption(self._output)
             goodbye = Goodbye(end_session, LAST_GOODBYE if self.is_last_connection else 0)
             self._output = [*self.take_output(), encode_frame(goodbye)]
             self.state = "leaving"
@@ -267,8 +267,8 @@ class ClientProtocol:
         if self.state == "open":
             delivery = self.delivery
             if delivery.taken >= delivery.report_at:
-                self._report(output)
-            if self._read_since and self.sets_aside:
+                self._append_consumption(output)
+            if self._set_aside_outdated and self.sets_aside:
                 self._send_set_aside()
             output += self.requests.take()
             output += self.sources.take()
@@ -279,7 +279,7 @@ class ClientProtocol:
     def report_consumed(self) -> None:
         """Queue a report of consumed notifications now, without waiting for the usual quarter of the receive window."""
         if self.state == "open":
-            self._report(self._output)
+            self._append_consumption(self._output)
 
     def _has_ended(self) -> bool:
         return self.state == "ended"
@@ -315,20 +315,20 @@ class ClientProtocol:
             outcomes.append(self._bye(frame))
             return
         if self.state == "greeting":
-            self._greet(frame, outcomes)
+            self._handle_login_reply(frame, outcomes)
             return
         if isinstance(frame, Notify):
             # During a migration, the old connection may still deliver earlier notifications. Those of the new one are
             # buffered until it has closed, but already count against the receive window.
             if self.former is not None:
-                self.delivery.hold(len(frame.run) // 4)  # one uint32 per notification
+                self.delivery.count_received(len(frame.run) // 4)  # one uint32 per notification
                 self.former.hold(frame)
                 return
             touched = self.delivery.notify(frame)
             if touched:
                 outcomes.append(Arrived(touched))
         elif isinstance(frame, NotifyValid):
-            self.delivery.hold(len(frame.run) // 4)
+            self.delivery.count_received(len(frame.run) // 4)
             if self.former is not None:
                 self.former.hold_retained(frame)
                 return
@@ -336,7 +336,7 @@ class ClientProtocol:
             if touched:
                 outcomes.append(Arrived(touched))
         elif isinstance(frame, NotifyPast):
-            self.delivery.hold(len(frame.rows.run) // 4)
+            self.delivery.count_received(len(frame.rows.run) // 4)
             if touched := self.delivery.notify_past(frame, counted=True):
                 outcomes.append(Arrived(touched))
         elif isinstance(frame, Acknowledged):
@@ -372,36 +372,33 @@ class ClientProtocol:
             raise CodecError(f"{type(frame).__name__} was not expected")
 
     def _bye(self, bye: Bye) -> Ended:
-        reason, again = bye.reason, bye.code in RECONNECT_CODES
+        reason, reconnect = bye.reason, bye.code in RECONNECT_CODES
         if bye.code == "expired":
-            again = self._renews_password
-            if not again:
+            reconnect = self._renews_password
+            if not reconnect:
                 reason += "; a client renews it by itself if `password` is a function"
         elif bye.code == "login" and self.state == "greeting" and self.welcome is not None:
             self._refused_logins += 1
-            again = self._refused_logins <= LOGIN_RETRIES
+            reconnect = self._refused_logins <= LOGIN_RETRIES
         elif bye.code == "too_large" and self.state == "greeting":
             reason += "; for a long password or token client_limits.first_frame_bytes may be up to 8192"
         self.state = "ended"
         self.byes[bye.code] += 1
-        return Ended(bye.code, reason, again, bye.address, bye.cluster)
+        return Ended(bye.code, reason, reconnect, bye.address, bye.cluster)
 
-    def _greet(self, frame: ServerFrame, outcomes: list[Outcome]) -> None:
-        """Handle a frame of the broker's login reply.
-
-        The reply is a Welcome frame, followed by any Held frames, which list the durable session's subscriptions.
-        """
-        if self._greeted is None:
+    def _handle_login_reply(self, frame: ServerFrame, outcomes: list[Outcome]) -> None:
+        """Handle Welcome, or one of the Held frames that follow it and list a durable session's subscriptions."""
+        if self._pending_welcome is None:
             if not isinstance(frame, Welcome):
                 raise CodecError(f"{type(frame).__name__} came in place of Welcome")
-            self._greeted = frame
-            self._listed = []
+            self._pending_welcome = frame
+            self._stored_filters = []
         elif isinstance(frame, Held):
-            self._listed += frame.subscriptions
+            self._stored_filters += frame.subscriptions
         else:
             raise CodecError(f"{type(frame).__name__} came in place of Held")
-        if len(self._listed) >= self._greeted.listed:
-            self._open(self._greeted, outcomes)
+        if len(self._stored_filters) >= self._pending_welcome.listed:
+            self._open(self._pending_welcome, outcomes)
 
     def _resume(self, welcome: Welcome) -> Collection[int]:
         """Resume the durable session or start a new one, and return the subscription numbers that the broker has."""
@@ -419,7 +416,7 @@ class ClientProtocol:
         else:
             self.requests.resumed()
         positions.can_reject = welcome.rejects
-        for number, filter, policy in self._listed:
+        for number, filter, policy in self._stored_filters:
             if not self.requests.knows(number):
                 self.requests.adopt(number, filter, policy)
                 self.left_behind[number] = (filter, policy)
@@ -433,9 +430,9 @@ class ClientProtocol:
         """
         if self.state != "open" or self.welcome is None:
             return
-        limit, held = self.welcome.subscriptions, self.requests.count
-        if held + count > limit:
-            reason = f"{count} subscriptions are too many: {limit} may be open, and {held} are"
+        limit, opened = self.welcome.subscriptions, self.requests.count
+        if opened + count > limit:
+            reason = f"{count} subscriptions are too many: {limit} may be open, and {opened} are"
             raise RefusedError(reason, code="too_many", limit=limit)
 
     def take_up(self, numbers: Collection[int], inbox: Inbox) -> None:
@@ -444,7 +441,7 @@ class ClientProtocol:
             del self.left_behind[number]
         self.durable_inboxes.take_up(numbers, inbox)
         if self.delivery.left_behind is not None and self.delivery.left_behind.aside:
-            self._read_since = True
+            self._set_aside_outdated = True
 
     def put_back(self, taken: Mapping[int, tuple[str, str]], inbox: Inbox) -> None:
         """Undo `take_up`, given the former entries of `left_behind`."""
@@ -471,7 +468,7 @@ class ClientProtocol:
     def read_again(self, inbox: Inbox) -> None:
         """Resume a stream that was paused as unread, because the application is reading it again."""
         self.delivery.share_again(inbox)
-        self._read_since = self.delivery.positions is not None
+        self._set_aside_outdated = self.delivery.positions is not None
 
     def open_wide(self, wide: Inbox) -> None:
         """Redirect all notifications to a single inbox, that of `Client.notifications`.
@@ -492,13 +489,13 @@ class ClientProtocol:
             self.durable_inboxes.keep_returned(delivery.inboxes)
             return
         # Streams that are being read again must finish giving back first, so that the broker surely has them.
-        read = [inbox for inbox in delivery.inboxes if inbox.returned is not None and not inbox.aside]
-        for inbox in read:
+        resumed = [inbox for inbox in delivery.inboxes if inbox.returned is not None and not inbox.aside]
+        for inbox in resumed:
             inbox.aside = True
         self._send_set_aside([inbox for inbox in delivery.inboxes if inbox.aside])
-        for inbox in read:
+        for inbox in resumed:
             delivery.share_again(inbox)
-        self._read_since = bool(read)
+        self._set_aside_outdated = bool(resumed)
 
     def _send_set_aside(self, given_back: Collection[Inbox] = ()) -> None:
         """Send the broker the list of subscriptions to pause because nobody is reading them.
@@ -516,13 +513,13 @@ class ClientProtocol:
                     self.durable_inboxes.given_back(inbox)
             elif given_back:
                 self.durable_inboxes.keep_returned(given_back)
-                self._read_since = True  # the broker may have paused some of them earlier
+                self._set_aside_outdated = True  # the broker may have paused some of them earlier
 
         self.requests.set_aside(
             struct.pack(f"<{len(numbers)}I", *numbers), struct.pack(f"<{len(kept)}Q", *kept), answered
         )
         self._sent_set_aside = True
-        self._read_since = False
+        self._set_aside_outdated = False
 
     def _open(self, welcome: Welcome, outcomes: list[Outcome]) -> None:
         if welcome.version != VERSION:
@@ -537,7 +534,7 @@ class ClientProtocol:
         if self.welcome is None and welcome.context:
             self.requests.context = welcome.context  # set by an earlier program in this durable session
         self.welcome = welcome
-        self.client_id = welcome.client_id or self._asked_id
+        self.client_id = welcome.client_id or self._requested_id
         outcomes.append(Opened(welcome))
         if self.former is not None:
             self.former.successor = welcome.successor
@@ -550,8 +547,8 @@ class ClientProtocol:
         self.sources.connected(is_supported=welcome.interest)
         if self._sent_set_aside:
             self._resend_set_aside()
-        if kept := {inbox for inbox in returned if inbox.queue}:
-            outcomes.append(Arrived(kept))
+        if requeued := {inbox for inbox in returned if inbox.queue}:  # their return was cancelled: wake the readers
+            outcomes.append(Arrived(requeued))
         outcomes.extend(
             self.publishing.connected(welcome.publish_window, welcome.publish_window_bytes, welcome.frame_bytes)
         )
@@ -582,7 +579,7 @@ class ClientProtocol:
         self.requests.finish_move()
         return touched
 
-    def _report(self, output: list[bytes]) -> None:
+    def _append_consumption(self, output: list[bytes]) -> None:
         if self.delivery.positions is not None:
             output += self.delivery.positions.report()
             self.delivery.mark_reported()
@@ -594,4 +591,4 @@ class ClientProtocol:
 
 def publication_limits(welcome: Welcome) -> Limits:
     """Return the publication size limits for a connection. A single publication must fit in one frame."""
-    return Limits(welcome.attributes, welcome.string_bytes, welcome.frame_bytes - FRAME_OVERHEAD - 4)
+    return Limits(welcome.attributes, welcome.string_bytes, welcome.frame_bytes - FRAME_OVERHEAD - 4)  # 4: its length

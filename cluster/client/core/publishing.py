@@ -58,18 +58,18 @@ class Offer:
         key: str = "",
         original: bytes = b"",
     ) -> None:
-        self.original = original
+        self.original = original  # the message that these readings were split from, or no bytes
         self.packed: Sequence[bytes] = packed
-        self.key = key
+        self.key = key  # the replacing key of a retained message, or ""
         self.time_us = time_us
-        self.valid_for_ms = valid_for_ms
-        self.acknowledge = acknowledge
+        self.valid_for_ms = valid_for_ms  # how long they are retained; 0 for not at all
+        self.acknowledge = acknowledge  # the acknowledgement level, such as ACKNOWLEDGE_NONE
         self.changed = changed
-        self.first_sequence = 0
+        self.first_sequence = 0  # 0 until the offer is admitted
         self.size = sum(map(len, packed))
-        self.rejected: list[tuple[int, str]] = []
+        self.rejected: list[tuple[int, str]] = []  # (sequence number, reason)
         self.settled = False
-        self.lost = False
+        self.lost = False  # whether the client ended before the offer was settled
         self.withdrawn = False
 
     def notify(self) -> None:
@@ -152,11 +152,11 @@ class Publishing:
         self._connected = False
         self._in_flight_upto = self.acknowledged
         """The last sequence number sent on this connection, or `acknowledged` if that is higher."""
-        self._size = 0
+        self._admitted_bytes = 0
         """The bytes of all publications that have a sequence number and are not acknowledged yet."""
-        self._in_flight_size = 0
+        self._in_flight_bytes = 0
         self._offers: deque[Offer] = deque()  # offered, but not admitted
-        self._waiting: deque[_Chunk] = deque()  # admitted, but not sent
+        self._unsent: deque[_Chunk] = deque()  # admitted, but not sent
         self._sent: deque[_Chunk] = deque()  # sent, but not acknowledged
         self._unsettled: deque[Offer] = deque()
         """The publish calls (offers) that have sequence numbers and await an acknowledgement, in sequence order."""
@@ -168,12 +168,12 @@ class Publishing:
     @property
     def waiting_bytes(self) -> int:
         """The bytes of publications that have a sequence number but have not been sent."""
-        return self._size - self._in_flight_size
+        return self._admitted_bytes - self._in_flight_bytes
 
     @property
     def drained(self) -> bool:
         """Whether everything is sent, and every acknowledgement that a caller requested has arrived."""
-        return not self._offers and not self._waiting and not self._unsettled
+        return not self._offers and not self._unsent and not self._unsettled
 
     # Calls from the application
 
@@ -208,10 +208,10 @@ class Publishing:
     def disconnected(self) -> None:
         """Requeue the in-flight publications for retransmission under the same sequence numbers."""
         self._connected = False
-        self._waiting.extendleft(reversed(self._sent))
+        self._unsent.extendleft(reversed(self._sent))
         self._sent.clear()
         self._in_flight_upto = self.acknowledged
-        self._in_flight_size = 0
+        self._in_flight_bytes = 0
 
     def acknowledge(self, frame: Acknowledged) -> list[Offer]:
         """Apply a cumulative acknowledgement. Return the publish calls (offers) that it completes or unblocks.
@@ -225,12 +225,12 @@ class Publishing:
         self.window, self.window_bytes = frame.window, frame.window_bytes
         changed: list[Offer] = []
         if frame.rejected:
-            self.rejected_count += self._reject(frame.rejected, upto)
+            self.rejected_count += self._record_rejections(frame.rejected, upto)
         if frame.not_kept:
-            self.not_kept_count += self._reject(frame.not_kept, upto)
+            self.not_kept_count += self._record_rejections(frame.not_kept, upto)
         if upto > self.acknowledged:
-            self._in_flight_size -= self._drop_acknowledged(self._sent, upto)
-            self._drop_acknowledged(self._waiting, upto)
+            self._in_flight_bytes -= self._drop_acknowledged(self._sent, upto)
+            self._drop_acknowledged(self._unsent, upto)
             self.acknowledged = upto
             self._in_flight_upto = max(self._in_flight_upto, upto)
             unsettled = self._unsettled
@@ -244,15 +244,17 @@ class Publishing:
     def take(self) -> list[bytes]:
         """Return as many encoded Publish frames as the credit allows, and mark them as sent."""
         frames: list[bytes] = []
-        while self._waiting and self._connected:
-            chunk = self._waiting[0]
-            if chunk.original and not (self._fits(chunk.count, chunk.size) and self._fits(0, len(chunk.original))):
+        while self._unsent and self._connected:
+            chunk = self._unsent[0]
+            if chunk.original and not (
+                self._fits_frame(chunk.count, chunk.size) and self._fits_frame(0, len(chunk.original))
+            ):
                 chunk.original = b""  # too large for a frame, so the readings are sent without it
-            count = self._credit(chunk)
+            count = self._sendable_count(chunk)
             if count == 0:
                 break
             if count == chunk.count:
-                self._waiting.popleft()
+                self._unsent.popleft()
             else:
                 chunk = chunk.cut(count)
             packed = chunk.packed[chunk.start :] if chunk.start else chunk.packed
@@ -273,7 +275,7 @@ class Publishing:
             )
             self._sent.append(chunk)
             self._in_flight_upto = chunk.end - 1
-            self._in_flight_size += chunk.size
+            self._in_flight_bytes += chunk.size
         return frames
 
     def abandon(self) -> list[Offer]:
@@ -282,12 +284,12 @@ class Publishing:
         for offer in lost:
             offer.lost = True
         self._connected = False
-        for queue in (self._unsettled, self._offers, self._waiting, self._sent):
+        for queue in (self._unsettled, self._offers, self._unsent, self._sent):
             queue.clear()
         return lost
 
     def check(self) -> None:
-        chunks = [*self._sent, *self._waiting]
+        chunks = [*self._sent, *self._unsent]
         assert all(chunk.count > 0 for chunk in chunks)
         assert all(chunk.size == sum(map(len, chunk.packed[chunk.start :])) for chunk in chunks)
         expected = self.acknowledged + 1
@@ -295,8 +297,8 @@ class Publishing:
             assert chunk.first_sequence == expected
             expected = chunk.end
         assert expected == self.next_sequence
-        assert self._size == sum(chunk.size for chunk in chunks)
-        assert self._in_flight_size == sum(chunk.size for chunk in self._sent)
+        assert self._admitted_bytes == sum(chunk.size for chunk in chunks)
+        assert self._in_flight_bytes == sum(chunk.size for chunk in self._sent)
         assert self._in_flight_upto == self.acknowledged + sum(chunk.count for chunk in self._sent)
         assert all(offer.first_sequence for offer in self._unsettled)
         assert not any(offer.first_sequence for offer in self._offers)
@@ -309,36 +311,36 @@ class Publishing:
         unacknowledged = self.next_sequence - 1 - self.acknowledged
         # An offer larger than the whole window is admitted alone, and sent in parts.
         return unacknowledged == 0 or (
-            unacknowledged + len(offer.packed) <= self.window and self._size + offer.size <= self.window_bytes
+            unacknowledged + len(offer.packed) <= self.window and self._admitted_bytes + offer.size <= self.window_bytes
         )
 
     def _admit(self, offer: Offer) -> None:
         offer.first_sequence = sequence = self.next_sequence
         acknowledge = offer.acknowledge
         limit = self.frame_bytes if offer.original else min(CHUNK_BYTES_MAX, self.frame_bytes)
-        chunk = self._waiting[-1] if self._waiting else None
-        alike = (
+        chunk = self._unsent[-1] if self._unsent else None
+        can_merge = (
             chunk is not None
             and (chunk.acknowledge, chunk.valid_for_ms) == (acknowledge, offer.valid_for_ms)
             and bool(chunk.keys) == bool(offer.key)
             and not (chunk.original or offer.original)
         )
-        if chunk is not None and (not alike or chunk.size >= limit):
+        if chunk is not None and (not can_merge or chunk.size >= limit):
             chunk = None
         for packed in offer.packed:
             size = len(packed)
             if chunk is None or chunk.size + size > limit or len(chunk.packed) - chunk.start >= CHUNK_COUNT_MAX:
                 chunk = _Chunk(sequence, acknowledge, offer.valid_for_ms, offer.time_us)
-                self._waiting.append(chunk)
+                self._unsent.append(chunk)
             chunk.packed.append(packed)
             if offer.key:
                 chunk.keys.append(offer.key)
             chunk.size += size
             sequence += 1
-        if offer.original and chunk is not None and chunk.first_sequence == offer.first_sequence:
+        if offer.original and chunk is not None and chunk.first_sequence == offer.first_sequence:  # one chunk has all
             chunk.original = offer.original
         self.next_sequence = sequence
-        self._size += offer.size
+        self._admitted_bytes += offer.size
         if acknowledge == ACKNOWLEDGE_NONE:
             offer.settled = True
         else:
@@ -354,11 +356,11 @@ class Publishing:
                 admitted.append(offer)
         return admitted
 
-    def _credit(self, chunk: _Chunk) -> int:
+    def _sendable_count(self, chunk: _Chunk) -> int:
         """Return how many of the chunk's publications may be sent now."""
         capacity = min(self.window - (self._in_flight_upto - self.acknowledged), chunk.count)
-        free_bytes = self.window_bytes - self._in_flight_size
-        if capacity == chunk.count and chunk.size <= free_bytes and self._fits(chunk.count, chunk.size):
+        free_bytes = self.window_bytes - self._in_flight_bytes
+        if capacity == chunk.count and chunk.size <= free_bytes and self._fits_frame(chunk.count, chunk.size):
             return capacity
         if chunk.original:  # it is never cut: like a split MQTT message, it may overshoot the window if it is alone
             return chunk.count if capacity > 0 and self._in_flight_upto == self.acknowledged else 0
@@ -368,11 +370,11 @@ class Publishing:
             # With nothing in flight, always send one publication. The broker accepts it even above the byte credit,
             # which could otherwise never grow. If it exceeds a reduced frame limit, the broker reports an error.
             alone = count == 0 and self._in_flight_upto == self.acknowledged
-            if not alone and (size > free_bytes or not self._fits(count + 1, size)):
+            if not alone and (size > free_bytes or not self._fits_frame(count + 1, size)):
                 return count
         return max(capacity, 0)
 
-    def _fits(self, count: int, size: int) -> bool:
+    def _fits_frame(self, count: int, size: int) -> bool:
         return size + 4 * count + FRAME_OVERHEAD <= self.frame_bytes  # each length is a uint32
 
     def _drop_acknowledged(self, chunks: deque[_Chunk], upto: int) -> int:
@@ -385,10 +387,10 @@ class Publishing:
                 chunks.popleft()
             else:
                 size += chunk.skip(upto + 1 - chunk.first_sequence)
-        self._size -= size
+        self._admitted_bytes -= size
         return size
 
-    def _reject(self, rejected: list[tuple[int, str]], upto: int) -> int:
+    def _record_rejections(self, rejected: list[tuple[int, str]], upto: int) -> int:
         """Record each rejected publication in its publish call (offer), and return how many rejections were new."""
         count = 0
         for sequence, reason in rejected:

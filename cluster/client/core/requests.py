@@ -122,7 +122,7 @@ class Request:
         self.lost = self.repeated = False
 
 
-class _Entry:
+class _Subscription:
     __slots__ = ("closing", "filter", "policy", "valid")
 
     def __init__(self, policy: str, valid: bool) -> None:
@@ -138,7 +138,7 @@ class Requests:
     """The state machine for a client's subscriptions and other requests."""
 
     def __init__(self) -> None:
-        self._entries: dict[int, _Entry] = {}  # the subscriptions, by number
+        self._entries: dict[int, _Subscription] = {}  # the subscriptions, by number
         self._pending: dict[int, Request] = {}
         """Unanswered requests by id, in the order in which they were made."""
         self._restoring: set[int] = set()  # the ids of the restore requests in flight
@@ -151,7 +151,7 @@ class Requests:
         self._next_id = 1
         self._next_number = 0
         self._connected = False
-        self._waiting = False  # whether a migration defers requests until `finish_move`
+        self._is_migrating = False  # whether a migration defers requests until `finish_move`
         self._output: list[bytes] = []
 
     @property
@@ -202,7 +202,7 @@ class Requests:
             self._next_number = (self._next_number + 1) % NUMBER_COUNT
         number = self._next_number
         self._next_number = (number + 1) % NUMBER_COUNT
-        self._entries[number] = _Entry(policy, valid)
+        self._entries[number] = _Subscription(policy, valid)
         return self._request("open", number, filter, policy, settled)
 
     def update(self, number: int, filter: str, settled: Callable[[Request], None] | None = None) -> Request:
@@ -216,7 +216,7 @@ class Requests:
 
     def adopt(self, number: int, filter: str, policy: str) -> None:
         """Register a subscription that an earlier program opened in the durable session."""
-        entry = self._entries.setdefault(number, _Entry(policy, False))
+        entry = self._entries.setdefault(number, _Subscription(policy, False))
         entry.filter = filter
         self._next_number = max(self._next_number, (number + 1) % NUMBER_COUNT)
 
@@ -254,7 +254,7 @@ class Requests:
         request.frame = replace(frame, request=request.id)
         self._next_id += 1
         self._pending[request.id] = request
-        if self._connected and not self._waiting:
+        if self._connected and not self._is_migrating:
             self._send(request)
         return request
 
@@ -280,8 +280,8 @@ class Requests:
             context: The broker's values of `$names`, or None if it does not support contexts.
         """
         self._connected = True
-        self._waiting = waiting
-        repeat = list(self._pending.values())
+        self._is_migrating = waiting
+        unanswered = list(self._pending.values())
         if context is not None and repr(context) != repr(self.context):  # repr, because 1 == True
             self._restoring.add(self._request("restore context", NO_NUMBER, "", "", None, values=self.context).id)
         for number, entry in self._entries.items():
@@ -289,7 +289,7 @@ class Requests:
                 self._to_restore.append(number)
         self._restore(RESTORES_IN_FLIGHT if waiting else len(self._to_restore))
         if not waiting:
-            for request in repeat:
+            for request in unanswered:
                 self._send(request)
 
     def resumed(self) -> None:
@@ -310,19 +310,16 @@ class Requests:
 
     def finish_move(self) -> None:
         """Send the requests that were deferred during a migration."""
-        if self._waiting:
+        if self._is_migrating:
             self._restore(len(self._restoring) + len(self._to_restore))
-            self._waiting = False
+            self._is_migrating = False
             for request in self._pending.values():
                 if request.id not in self._restoring:
                     self._send(request)
 
     def disconnected(self) -> None:
-        """Handle a lost connection.
-
-        Pending requests to resubscribe or to pause are dropped, because the next connection recreates them.
-        """
-        self._connected = self._waiting = False
+        """Handle a lost connection. Requests to restore or to pause are dropped, as the next one recreates them."""
+        self._connected = self._is_migrating = False
         self._output.clear()
         for id in (*self._restoring, *(one.id for one in self._pending.values() if one.kind == "set aside")):
             del self._pending[id]
@@ -342,11 +339,7 @@ class Requests:
         self._restore(RESTORES_IN_FLIGHT)
         if request.kind == "context" and isinstance(frame, Done):
             self.context = {name: one for name, one in (self.context | request.values).items() if one is not None}
-        if request.kind in ("unpublish", "set aside", "emit state", "context", "restore context"):
-            if isinstance(frame, Refused):
-                request.error = refusal(frame)
-            return request
-        if request.kind in ("check fit", "define", "list sources", "await sources"):
+        if request.kind not in ("open", "update", "close", "restore"):  # it changes no subscription
             if isinstance(frame, FitChecked):
                 request.fit = frame
             elif isinstance(frame, SourcesListed):
@@ -424,7 +417,7 @@ class Requests:
         request.instance, request.sequence, request.key = instance, sequence, key
         self._next_id += 1
         self._pending[request.id] = request
-        if self._connected and (kind in ("restore", "restore context") or not self._waiting):
+        if self._connected and (kind in ("restore", "restore context") or not self._is_migrating):
             self._send(request)
         return request
 

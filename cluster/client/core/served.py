@@ -23,12 +23,12 @@ NOTIFICATIONS_KEPT = 10_000
 class Served:
     """Tracks the retained messages that one subscription has received."""
 
-    __slots__ = ("_given", "_live", "_whole", "complete")
+    __slots__ = ("_live", "_retained", "_was_complete", "complete")
 
     def __init__(self) -> None:
-        self._given = Watermarks(PUBLISHERS_KEPT)  # each publisher's last retained message received
+        self._retained = Watermarks(PUBLISHERS_KEPT)  # each publisher's last retained message received
         self._live: Watermarks | None = None  # each publisher's last live publication on an earlier connection
-        self._whole = False  # the value of `complete` on the previous connection
+        self._was_complete = False  # the value of `complete` on the previous connection
         self.complete = False
         """Whether all retained messages have arrived on the current connection."""
 
@@ -36,24 +36,20 @@ class Served:
         """Record a retained message, and return whether it is new to the subscription."""
         if self._live is not None and sequence <= self._live.upto(publisher):
             return False
-        return self._given.raise_to(publisher, sequence)
+        return self._retained.raise_to(publisher, sequence)
 
     def connecting(self, live: Watermarks) -> None:
         """Prepare for the broker to resend the retained messages after a reconnect.
 
         `live` holds the last sequence number received from each publisher.
         """
-        self._whole = self.complete
+        self._was_complete = self.complete
         self.complete = False
-        self.came(live)
+        self.skip_upto(live)
 
-    def came(self, live: Watermarks) -> None:
-        """Record each publisher's last received sequence number, for deduplication.
-
-        Retained messages up to that number are then skipped. This applies only if all retained messages had
-        arrived on the previous connection.
-        """
-        if self._whole:
+    def skip_upto(self, live: Watermarks) -> None:
+        """Skip retained messages up to these watermarks, provided that the previous connection delivered them all."""
+        if self._was_complete:
             self._live = live
 
 

@@ -78,21 +78,22 @@ class Sources:
         entry = self._entries[number]
         if entry.reply is None or not entry.reply.known:
             return None
-        return None if entry.is_restricted and self.clock() >= self._since_s(entry, leases=1) else entry.reply
+        return None if entry.is_restricted and self.clock() >= self._lease_time_s(entry, leases=1) else entry.reply
 
     def renew(self) -> float | None:
         """Renew the lease if that is due. Return the seconds until the next call, or None to wait for `changed`."""
         restricted = [entry for entry in self._entries.values() if entry.is_restricted]
         now_s = self.clock()
-        times = [self._since_s(entry, leases=1) for entry in restricted]  # when the leases end
+        deadlines = [self._lease_time_s(entry, leases=1) for entry in restricted]  # when the leases end
         if restricted and self._renewing_s is None:
-            times.append(min(self._since_s(entry, leases=1 / RENEWALS_PER_LEASE) for entry in restricted))
-            if times[-1] <= now_s:
+            renewal_s = min(self._lease_time_s(entry, leases=1 / RENEWALS_PER_LEASE) for entry in restricted)
+            deadlines.append(renewal_s)
+            if renewal_s <= now_s:
                 self._renewing_s = now_s
                 self._output.append(encode_frame(RenewLease()))
-        return min((max(time_s - now_s, TIMER_S) for time_s in times if time_s > now_s), default=None)
+        return min((max(time_s - now_s, TIMER_S) for time_s in deadlines if time_s > now_s), default=None)
 
-    def _since_s(self, entry: _Entry, leases: float) -> float:
+    def _lease_time_s(self, entry: _Entry, leases: float) -> float:
         """Return the time at which this fraction of the source's lease has passed."""
         return max(entry.sent_s, self._renewed_s) + leases * entry.frame.lease_ms / 1000
 

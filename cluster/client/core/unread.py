@@ -56,17 +56,18 @@ class Unread:
             return []
         inboxes = delivery.inboxes
         for inbox in inboxes:
-            self._note(inbox)
+            self._track_progress(inbox)
         if delivery.positions is not None:
-            return self._of_session(inboxes, waiting) if crowded else []
-        reading = any(inbox.was_read or inbox in waiting for inbox in inboxes)
+            return self._choose_durable(inboxes, waiting) if crowded else []
+        is_any_read = any(inbox.was_read or inbox in waiting for inbox in inboxes)
         for inbox in inboxes:
-            inbox.idle_limit = FORGOTTEN_LOOKS if reading and not inbox.was_read else LONG_LOOKS
+            inbox.idle_limit = FORGOTTEN_LOOKS if is_any_read and not inbox.was_read else LONG_LOOKS
             if inbox.aside:
-                self._look_after(inbox)
+                self._resume_if_needed(inbox)
         return self._set_aside(inboxes) if crowded and len(inboxes) > 1 else []
 
-    def _note(self, inbox: Inbox) -> None:
+    def _track_progress(self, inbox: Inbox) -> None:
+        """Count an inspection as idle if the same notification is still first in the queue."""
         head = inbox.queue[0] if inbox.queue else None
         if head is not None and head is inbox.head:
             inbox.idle += 1
@@ -76,14 +77,14 @@ class Unread:
 
     # Durable sessions
 
-    def _of_session(self, inboxes: Collection[Inbox], waiting: Collection[Inbox]) -> list[Inbox]:
+    def _choose_durable(self, inboxes: Collection[Inbox], waiting: Collection[Inbox]) -> list[Inbox]:
         """Return at most one unread stream of a durable session, which the broker should pause.
 
         Each needs its own SetAside request, which lists the shared notifications that other streams have received.
         """
         for inbox in sorted(inboxes, key=lambda one: -len(one.queue)):
-            others = any(one is not inbox and (one.was_read or one in waiting) for one in inboxes)
-            idle_limit = QUIET_LOOKS if others and not inbox.was_read else LONG_LOOKS
+            is_other_read = any(one is not inbox and (one.was_read or one in waiting) for one in inboxes)
+            idle_limit = QUIET_LOOKS if is_other_read and not inbox.was_read else LONG_LOOKS
             if inbox.idle >= idle_limit and not inbox.aside:
                 return [inbox]
         return []
@@ -95,13 +96,13 @@ class Unread:
         for inbox in sorted(inboxes, key=lambda one: -len(one.queue)):
             if not self._delivery.crowded:
                 break
-            if inbox.idle >= QUIET_LOOKS and not inbox.aside and not self._holds(inbox):
+            if inbox.idle >= QUIET_LOOKS and not inbox.aside and not self._check_backpressure(inbox):
                 self._delivery.set_aside(inbox)
                 chosen.append(inbox)
         return chosen
 
-    def _holds(self, inbox: Inbox) -> bool:
-        """Return whether the stream's buffer is full and its policy requires backpressure."""
+    def _check_backpressure(self, inbox: Inbox) -> bool:
+        """Return whether the stream's buffer is full and its policy requires backpressure. Updates `overflows`."""
         if len(inbox.queue) < self._delivery.buffer_limit or inbox.lossy:
             return False
         if inbox.policy == DISCONNECT:
@@ -109,11 +110,8 @@ class Unread:
         inbox.overflows = inbox.idle >= inbox.idle_limit
         return not inbox.overflows
 
-    def _look_after(self, inbox: Inbox) -> None:
-        """Re-enable flow control for an idle stream if necessary.
-
-        That is the case once the stream is being read again, or when it must apply backpressure.
-        """
+    def _resume_if_needed(self, inbox: Inbox) -> None:
+        """Re-enable flow control for a stream that is being read again, or that must apply backpressure."""
         emptied = inbox.idle == 0 and len(inbox.queue) <= self._delivery.full_window // 4
-        if emptied or self._holds(inbox):
+        if emptied or self._check_backpressure(inbox):
             self._delivery.share_again(inbox)

@@ -69,6 +69,15 @@ def test_a_request_that_came_to_nothing_is_tried_again_after_a_growing_pause() -
     assert entry.reason == "failed 5 times in a row, next attempt in 111 s: matcher 2 did not start: no room"
 
 
+def test_the_backoff_stays_at_its_maximum_after_a_week_of_failures() -> None:
+    one, ten_minutes = controller(), msgspec.structs.replace(BUSY, interval_s=600.0)
+    for attempt in range(1030):  # 2 ** 1024 does not fit in a float
+        assert one.tick(600 * attempt, ten_minutes)
+        one.refused("no capacity")
+    assert one.tick(600 * attempt + 1, BUSY) == []
+    assert one.entries(1)[0].reason == "failed 1030 times in a row, next attempt in 599 s: no capacity"
+
+
 def test_other_sizes_may_be_tried_at_once() -> None:
     one = controller()
     assert one.tick(0, BUSY)

@@ -9,7 +9,7 @@ import pytest
 
 from autoscaler.decision import Decision, LayerDecision, Prediction, Sizing
 from autoscaler.policy import Disruption
-from autoscaler.stages.guards import Floor, affordable
+from autoscaler.stages.guards import MinRatio, affordable
 from tests.support.autoscaling import Unknowing, decider, layer, policy, seen
 
 RATIO = {"type": "ratio", "of": "matcher", "one_per": 4}
@@ -124,7 +124,7 @@ def test_matchers_that_may_shrink_only_in_part_keep_their_exit_points() -> None:
 )
 def test_capacity_is_shared_so_that_floors_hold(room: int | None, expected: dict[str, int]) -> None:
     sizes = {"connection_point": 1, "access_point": 1, "matcher": 3, "exit_point": 1}
-    floor = Floor("exit_point", "matcher", 4)
+    floor = MinRatio("exit_point", "matcher", 4)
     targets, cut = affordable(Disruption(), room, sizes, {"matcher": 6, "exit_point": 2}, [floor])
     if room == 2:  # the remaining capacity goes to the exit point
         expected = expected | {"exit_point": 2}
@@ -134,7 +134,7 @@ def test_capacity_is_shared_so_that_floors_hold(room: int | None, expected: dict
 
 def test_floors_take_part_in_the_budget_of_disruption() -> None:
     sizes = {"connection_point": 1, "access_point": 1, "matcher": 4, "exit_point": 1}
-    floor = Floor("exit_point", "matcher", 4)
+    floor = MinRatio("exit_point", "matcher", 4)
     disruption = Disruption(max_replicas_moving=2)
     targets, cut = affordable(disruption, None, sizes, {"matcher": 6, "exit_point": 2}, [floor])
     assert targets == {"matcher": 5, "exit_point": 2}

@@ -23,7 +23,7 @@ from cluster.errors import CodecError
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.testing import LocalCluster
 from cluster.wire.codec import FrameReader, encode_frame
-from cluster.wire.frames import Bye, Consumed, Done, Moved, Notify, Ping, Pong
+from cluster.wire.frames import Bye, Consumed, Done, Moved, Notify, Ping, Pong, Skipped
 
 
 def u32(*numbers: int) -> bytes:
@@ -212,12 +212,12 @@ def sequences(inbox: Inbox) -> list[int]:
 
 def test_a_notification_on_both_connections_is_delivered_once_in_either_order() -> None:
     former, delivery, first, _ = session()
-    delivery.hold(2)
+    delivery.count_received(2)
     former.hold(notify((1, (0,)), (2, (0,))))
     assert sequences(first) == []
     former.receive(encode_frame(notify((1, (0,)), (2, (0,)), (3, (0,)))))
     assert sequences(first) == [1, 2, 3]
-    delivery.hold(2)
+    delivery.count_received(2)
     former.hold(notify((3, (0,)), (4, (0,))))
     assert sequences(first) == [1, 2, 3]
     former.end()
@@ -227,13 +227,19 @@ def test_a_notification_on_both_connections_is_delivered_once_in_either_order() 
 
 def test_nothing_is_delivered_behind_a_later_one_of_its_publisher() -> None:
     former, delivery, first, second = session()
-    delivery.hold(3)
+    delivery.count_received(3)
     former.hold(notify((1, (0,)), (4, (0,))))
     former.hold(notify((1, (1,)), publisher="q"))
     former.receive(encode_frame(notify((3, (0,)))))
     former.end()
     assert (sequences(first), sequences(second)) == ([3, 4], [1])
     assert delivery.taken == 1
+
+
+def test_skipped_readings_that_the_former_connection_reports_are_counted() -> None:
+    former, _, first, second = session()
+    former.receive(encode_frame(Skipped(number=1, reason="no_key", count=3, detail="", rule="when", has_used=True)))
+    assert (first.skipped, second.skipped) == ({}, {"no_key": 3})
 
 
 def test_the_former_connection_is_answered_and_ends_with_bye() -> None:
@@ -253,7 +259,7 @@ def test_the_former_connection_is_answered_and_ends_with_bye() -> None:
 
 def test_a_new_connection_that_is_lost_takes_its_credit_along() -> None:
     former, delivery, first, _ = session()
-    delivery.hold(2)
+    delivery.count_received(2)
     former.hold(notify((1, (0,)), (2, (0,))))
     former.disconnected()
     delivery.connecting()

@@ -918,7 +918,7 @@ def test_consumption_is_reported_with_whatever_is_written() -> None:
     protocol.delivery.took(inbox.queue.popleft())
     assert decoded(protocol.take_output()) == [frames.Consumed(1)]
     assert protocol.take_output() == []
-    protocol.delivery._step = protocol.delivery.report_at = 1000
+    protocol.delivery._report_step = protocol.delivery.report_at = 1000
     protocol.delivery.took(inbox.queue.popleft())
     assert protocol.take_output() == []
     protocol.report_consumed()

@@ -256,7 +256,7 @@ def test_an_unread_stream_holds_a_bounded_number_of_retained_messages() -> None:
     delivery.open(1, forgotten, valid=True)
     delivery.set_aside(forgotten)
     for n in range(1, 1001):
-        delivery.hold(1)
+        delivery.count_received(1)
         delivery.deliver(("roof", 1, 1), n, b"\x80", b"\1\0\0\0", counted=True, initial=True)
     assert [one.sequence for one in forgotten.queue] == list(range(1001 - KEPT, 1001))
     assert delivery.at_rest is False
