@@ -14,7 +14,7 @@ from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.retained.search import RetainedSearch
 from cluster.connection_point.retained.store import (
     KEPT_BYTES,
-    Key,
+    EntryId,
     RetainedEntry,
     RetainedStore,
     inward,
@@ -30,14 +30,14 @@ FILTERS = ("a > 3", "a == 1 or b == 2", "missing b", "exists a", "not (a > 5)")
 ACTIONS = ("add", "add", "add", "take", "remove", "settle", "withdraw", "withdraw_any", "time", "ask", "crash")
 
 
-def draw(rng: random.Random) -> tuple[Key, dict[str, Any]]:
+def draw(rng: random.Random) -> tuple[EntryId, dict[str, Any]]:
     """Return a random key from a small set, and random attributes."""
     key = (rng.choice("pqr"), rng.randint(0, 2), rng.randint(1, 12))
     attributes = {"a": rng.randint(0, 8)} | ({"b": rng.randint(0, 3)} if rng.random() < 0.5 else {})
     return key, attributes
 
 
-def answer(store: RetainedStore, text: str, now_ms: int, after: Key | None, rng: random.Random) -> RetainedSearch:
+def answer(store: RetainedStore, text: str, now_ms: int, after: EntryId | None, rng: random.Random) -> RetainedSearch:
     """Fetch one page of search results, in steps of random size."""
     piece = RetainedSearch(parse(text).normal_form, after, most=3, most_bytes=400, most_looked_at=10, cost=1)
     while not piece.full:
@@ -53,9 +53,9 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
     disk = SessionDisk()
     settings = ValidSettings(publications=limit, bytes=rng.choice((4_000, 1 << 20)))
     store = RetainedStore(settings, disk._write)
-    model: dict[Key, tuple[int | None, dict[str, Any]]] = {}
-    withdrawn: set[Key] = set()
-    saved: set[Key] = set()
+    model: dict[EntryId, tuple[int | None, dict[str, Any]]] = {}
+    withdrawn: set[EntryId] = set()
+    saved: set[EntryId] = set()
     now_ms = 1_000
     for _ in range(300):
         key, attributes = draw(rng)
@@ -106,7 +106,7 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
                 }
             case "ask":
                 text = rng.choice(FILTERS)
-                found: list[Key] = []
+                found: list[EntryId] = []
                 piece = answer(store, text, now_ms, None, rng)
                 while True:
                     found += [inward(one, now_ms)[0] for one in piece.found]
@@ -127,7 +127,7 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
 def test_merged_pieces_give_everything_once_in_order_whatever_moves_and_comes_live(seed: int) -> None:
     rng = random.Random(seed)
     stores = {slot: RetainedStore(ValidSettings(), lambda _: None) for slot in range(3)}
-    whole: dict[Key, dict[str, Any]] = {}
+    whole: dict[EntryId, dict[str, Any]] = {}
     for _ in range(60):
         key, attributes = draw(rng)
         if key not in whole:
@@ -137,15 +137,15 @@ def test_merged_pieces_give_everything_once_in_order_whatever_moves_and_comes_li
     text = rng.choice(FILTERS)
     initial = Initial(0, encode_normal(parse(text).normal_form))
     initial.ask(stores)
-    given: list[Key] = []
-    live: list[Key] = []
-    unsettled: set[Key] = set()
+    given: list[EntryId] = []
+    live: list[EntryId] = []
+    unsettled: set[EntryId] = set()
     for _ in range(1000):
-        if initial.over:
+        if initial.is_exhausted:
             break
-        for slot, part in initial.due():
+        for slot, part in initial.pages_to_request():
             piece = answer(stores[slot], text, 0, part.after, rng)
-            initial.found(slot, piece.found, piece.after, ended=piece.ended)
+            initial.add_page(slot, piece.found, piece.after, ended=piece.ended)
         chosen, _passed = initial.take(rng.randint(1, 4), 1 << 20)
         given += [(one.publisher, one.instance, one.sequence) for one in chosen]
         unsettled |= {(one.publisher, one.instance, one.sequence) for one in chosen if not one.settled}
@@ -162,7 +162,7 @@ def test_merged_pieces_give_everything_once_in_order_whatever_moves_and_comes_li
             live = [one for one in sorted(whole) if one[:2] == first[:2] and one >= first]
             live = [one for one in live if parse(text).matches(whole[one]) and (one in unsettled or one not in given)]
             live = [one for one in live if initial.admits(one[:2], one[2])]
-    assert initial.over
+    assert initial.is_exhausted
     assert given == sorted(set(given))
     assert not set(given) & set(live)
     assert sorted([*given, *live]) == sorted(

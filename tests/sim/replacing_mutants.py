@@ -47,7 +47,7 @@ def taken_without_asking(replace: Replace) -> None:
         self.adopt(key, valid)
         return False
 
-    replace(RetainedStore, "take_undecided", take)
+    replace(RetainedStore, "adopt_undecided", take)
 
 
 @mutant("claims that a crash has cut off are not completed", seeds=10, scenario="keys_crash")
@@ -97,4 +97,4 @@ def undecided_given(replace: Replace) -> None:
 
 @mutant("an earlier publication that is sent again replaces a later one", seeds=0, scenario="keys_moves")
 def sent_again_replaces_later(replace: Replace) -> None:
-    replace(RetainedStore, "is_followed", lambda *_: False)
+    replace(RetainedStore, "has_successor", lambda *_: False)

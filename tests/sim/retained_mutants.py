@@ -52,12 +52,12 @@ def withdrawn_before_saved(replace: Replace) -> None:
 
     def withdrawn(self: RetainedService, one: Any) -> None:
         if one.instances is None and one.found:
-            self._begin(one.session, one.request, one.publisher, sorted(one.found), one.sequence, set())
+            self._start_withdrawal(one.connection, one.request, one.publisher, sorted(one.found), one.sequence, set())
         else:
-            self._withdrawn(one.session, one.request)
+            self._withdrawn(one.connection, one.request)
 
     replace(RetainedService, "_send_when_written", tell)
-    replace(RetainedService, "_answered", withdrawn)
+    replace(RetainedService, "_continue_withdrawal", withdrawn)
 
 
 @mutant("which publications were withdrawn is not taken up", seeds=0, scenario="valid_crash")

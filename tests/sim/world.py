@@ -216,8 +216,8 @@ class World:
             patch.object(Matcher, "_sweep", seldom),
             self.listeners.logs.noted(),
             # Small limits split each reply into several chunks, and each chunk across several turns.
-            patch.multiple(searches, PIECE=3, PIECE_LOOKS=10, LOOKS=4),
-            patch.multiple(valid_handover, PIECE=3),
+            patch.multiple(searches, PAGE_MESSAGES=3, PAGE_LOOKS=10, LOOKS=4),
+            patch.multiple(valid_handover, PAGE_MESSAGES=3),
             # Make a permission change take several steps, and let guards expire with notifications in flight.
             patch.multiple(receive_permissions, RENEWED_AT_ONCE=1, RENEWALS_IN_FLIGHT=2, CLOCKS_US=2000 * TICK_MS),
         ):
@@ -943,7 +943,7 @@ class World:
             saved = self.assembly.session_disks[peer].read().sessions
             require(not any(one.rule_states for one in saved), f"rows are left on the disk of {peer}")
             machine.parts.retained.store.check()
-            followed = machine.parts.retained.store.followed
+            followed = machine.parts.retained.store.superseded
             require(not followed, f"{peer} remembers what was followed by later ones: {followed}")
             asked = machine.gauges()["valid_questions"]
             require(not asked and not machine.parts.retained.searches._asking, f"{asked} questions are left at {peer}")

@@ -64,7 +64,7 @@ class NotificationIntake:
         writer: NotificationWriter,
         rule_keys: int,
     ) -> None:
-        self.rule_keys = rule_keys
+        self.rule_keys = rule_keys  # the most keys in one rule, which bounds a burst of its results
         self._clock = clock
         self._table = table
         self._counters = counters
@@ -132,7 +132,7 @@ class NotificationIntake:
                     self._enqueue(session, results, exit_point, message, runs)
             if splits is not None and chunk.run and is_mqtt_subscriber(self._table, session):
                 chunk = splits.restored(session, chunk, repeated_splits)
-            if session.overlap is not None and chunk.run:
+            if session.overlap is not None and chunk.run:  # during a move, two connection points get its matches
                 chunk = session.overlap.admit(chunk, shared_numbers(session))
             if chunk.run and (session.durable is not None or not self._writer.send_directly(session, chunk)):
                 if is_addressed and session.durable is None and has_results(chunk.runs):

@@ -3,8 +3,14 @@
 A Deliver message contains each publication once, but each session's chunk needs its own copy. Large messages are split
 with numpy, for all sessions at once. Most messages are small and are split in plain Python.
 
-The columns are described at `Chunk`. Their items take 4 bytes, or 8 in `sequence`. In the loops below, `begin:end`
-selects one session's notifications, and `first:last` the bytes of its subscription numbers.
+The columns are packed integers of 4 bytes, or 8 in `sequence`. `run`, `sequence` and `lengths` have an item for each
+publication. In this example, session 7 gets publications 0 and 2, and session 9 gets publication 2:
+
+    sessions       7        9
+    notifications  2        1    how many each session gets
+    publication    0  2     2    for each notification; `begin:end` in the loops selects one session's
+    matches        1  2     1    for each notification, how many subscriptions match (its *hits*)
+    numbers        5  5 6   3    those subscriptions; `first:last` selects the bytes of one session's
 """
 
 from __future__ import annotations
@@ -34,13 +40,13 @@ def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:
     """
     sessions, notifications = len(message.sessions) // 4, len(message.publication) // 4
     if sessions and notifications == sessions * (len(message.run) // 4):
-        return _whole(message, names)
+        return _split_broadcast(message, names)
     if notifications >= max(MANY, MANY_EACH * sessions):
-        return _many(message, names)
-    return _few(message, names)
+        return _split_with_numpy(message, names)
+    return _split_in_python(message, names)
 
 
-def _whole(message: Deliver, names: Names) -> Iterator[SessionShare]:
+def _split_broadcast(message: Deliver, names: Names) -> Iterator[SessionShare]:
     """Split a message in which every session matches every publication, reusing the message's columns."""
     sessions = memoryview(message.sessions).cast("I")
     count, size = len(sessions), len(message.run)
@@ -49,11 +55,11 @@ def _whole(message: Deliver, names: Names) -> Iterator[SessionShare]:
     if matches * count == message.matches and numbers * count == message.numbers:  # all sessions' chunks are equal
         chunks = repeat(Chunk(names, message.run, message.sequence, message.lengths, matches, numbers, message.payload))
     else:
-        chunks = _whole_chunks(message, names)
+        chunks = _broadcast_chunks(message, names)
     return zip(sessions, chunks, repeat(list(range(len(names)))), repeat(range(size // 4)), strict=False)
 
 
-def _whole_chunks(message: Deliver, names: Names) -> Iterator[Chunk]:
+def _broadcast_chunks(message: Deliver, names: Names) -> Iterator[Chunk]:
     """Yield each session's notifications from a message in which every session matches every publication.
 
     Consecutive sessions with equal subscription numbers share one chunk.
@@ -71,7 +77,7 @@ def _whole_chunks(message: Deliver, names: Names) -> Iterator[Chunk]:
         first = last
 
 
-def _few(message: Deliver, names: Names) -> Iterator[SessionShare]:
+def _split_in_python(message: Deliver, names: Names) -> Iterator[SessionShare]:
     run_of, sequence_of = unpack(UINT32, message.run), unpack(UINT64, message.sequence)
     lengths, matches = unpack(UINT32, message.lengths), unpack(UINT32, message.matches)
     publication = unpack(UINT32, message.publication)
@@ -84,52 +90,54 @@ def _few(message: Deliver, names: Names) -> Iterator[SessionShare]:
         hits = message.matches[4 * begin : 4 * end], message.numbers[first:last]
         if count == 1:
             # Most shares have one notification. This is the general case below without building lists.
-            place = chosen[0]
-            used_runs = [run_of[place]]
-            sequence, length = message.sequence[8 * place : 8 * place + 8], message.lengths[4 * place : 4 * place + 4]
-            chunk = Chunk([names[used_runs[0]]], _FIRST_RUN, sequence, length, *hits, payloads[place])
+            index = chosen[0]
+            used_runs = [run_of[index]]
+            sequence, length = message.sequence[8 * index : 8 * index + 8], message.lengths[4 * index : 4 * index + 4]
+            chunk = Chunk([names[used_runs[0]]], _FIRST_RUN, sequence, length, *hits, payloads[index])
         else:
-            runs = [run_of[place] for place in chosen]
+            runs = [run_of[index] for index in chosen]
             used_runs = [0]
             if len(names) > 1:
                 # A chunk lists only its own runs, renumbered from 0 in their original order.
                 used_runs = sorted(set(runs))
-                renumbered = {run: place for place, run in enumerate(used_runs)}
+                renumbered = {run: index for index, run in enumerate(used_runs)}
                 runs = [renumbered[run] for run in runs]
             chunk = Chunk(
                 [names[run] for run in used_runs],
                 pack(UINT32, runs),
-                pack(UINT64, [sequence_of[place] for place in chosen]),
-                pack(UINT32, [lengths[place] for place in chosen]),
+                pack(UINT64, [sequence_of[index] for index in chosen]),
+                pack(UINT32, [lengths[index] for index in chosen]),
                 *hits,
-                b"".join([payloads[place] for place in chosen]),
+                b"".join([payloads[index] for index in chosen]),
             )
         yield number, chunk, used_runs, chosen
         begin, first = end, last
 
 
-def _many(message: Deliver, names: Names) -> Iterator[SessionShare]:
+def _split_with_numpy(message: Deliver, names: Names) -> Iterator[SessionShare]:
     publication = u32(message.publication).astype(np.intp)
     # Every connection point pays this for every batch, however few its sessions, so small columns avoid numpy.
     bounds = [0, *accumulate(unpack(UINT32, message.notifications))]
     begins = np.array(bounds[:-1], np.intp)
-    hits = np.add.reduceat(u32(message.matches), begins, dtype=U32).tolist()
+    hits = np.add.reduceat(u32(message.matches), begins, dtype=U32).tolist()  # the total of each session
     sequence = u64(message.sequence).take(publication).tobytes()
     lengths = u32(message.lengths).take(publication).tobytes()
     payloads = pick(message.payload, message.lengths, publication)
-    if len(names) == 1:
+    if len(names) == 1:  # every session uses only run 0
         run, used_runs, run_bounds = bytes(len(lengths)), [0] * len(hits), list(range(len(bounds)))
     else:
-        # A chunk lists only its own runs, renumbered from 0 in their original order.
+        # A chunk lists only its own runs, renumbered from 0 in their original order. For two sessions, `run_of`
+        # 0 0 2 | 2 3 gives `ranks` 1 1 2 | 3 4, `used_runs` 0 2 | 2 3, `run` 0 0 1 | 0 1, and `run_bounds` 0 2 4.
         run_of = u32(message.run).take(publication)
         starts_run = np.empty(len(run_of), np.bool_)
         starts_run[1:] = run_of[1:] != run_of[:-1]
         starts_run[begins] = True
         ranks = starts_run.cumsum(dtype=U32)  # each notification's position in `used_runs`, from 1
         firsts = ranks[begins]
-        run, used_runs = (ranks - firsts.repeat(u32(message.notifications))).tobytes(), run_of[starts_run].tolist()
+        run = (ranks - firsts.repeat(u32(message.notifications))).tobytes()
+        used_runs = run_of[starts_run].tolist()
         run_bounds = [*(firsts - 1).tolist(), len(used_runs)]
-    places = memoryview(message.publication).cast("I")
+    indexes = memoryview(message.publication).cast("I")
     begin = first = 0
     for at, (number, end) in enumerate(zip(unpack(UINT32, message.sessions), bounds[1:], strict=True)):
         last = first + 4 * hits[at]
@@ -143,5 +151,5 @@ def _many(message: Deliver, names: Names) -> Iterator[SessionShare]:
             message.numbers[first:last],
             b"".join(payloads[begin:end]),
         )
-        yield number, chunk, session_runs, places[begin:end]
+        yield number, chunk, session_runs, indexes[begin:end]
         begin, first = end, last

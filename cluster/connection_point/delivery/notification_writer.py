@@ -100,11 +100,11 @@ class NotificationWriter:
         for number, session in list(self._unreported.items()):
             if self._table.sessions.get(number) is not session:
                 del self._unreported[number]
-            elif self._is_due(session):
+            elif self._is_report_due(session):
                 del self._unreported[number]
                 self._table.touched[number] = session
 
-    def _is_due(self, session: Session) -> bool:
+    def _is_report_due(self, session: Session) -> bool:
         return session.drops_reported_ms is None or self._clock.now_ms - session.drops_reported_ms >= DROP_REPORT_MS
 
     def has_more(self) -> bool:
@@ -140,9 +140,9 @@ class NotificationWriter:
                     self._counters["notifications"] += len(chunk)
                     self._counters["mqtt_messages"] += len(chunk) * session.publications.is_mqtt
                     self._out.write(session, chunk.frame())
-            self._settle(number, session)
+            self._apply_overflow(number, session)
             if session.outbox.overflowed:
-                self._connections.refuse(self._table.connections[session.connection], self._overflow())
+                self._connections.refuse(self._table.connections[session.connection], self._overflow_bye())
                 continue
             if session.holds:
                 self._tokens.release(session)
@@ -152,16 +152,16 @@ class NotificationWriter:
                 bye = Bye("moved", "all that was underway has come")
                 self._connections.refuse(self._table.connections[session.connection], bye)
 
-    def _settle(self, number: int, session: Session) -> None:
+    def _apply_overflow(self, number: int, session: Session) -> None:
         """Apply the overflow policies to unsent notifications, count the drops, and send or schedule a report."""
         count_drops(self._counters, session.outbox.settle())
         if session.outbox.drops:
-            if self._is_due(session):
+            if self._is_report_due(session):
                 self._drop_reports.send(session)
             else:
                 self._unreported[number] = session
 
-    def _overflow(self) -> Bye:
+    def _overflow_bye(self) -> Bye:
         limits = f"{self._flow.queue_messages} notifications or {self._flow.queue_bytes} bytes"
         return Bye("slow", f"policy disconnect: more than {limits} wait, the limit of a client's queue")
 

@@ -56,7 +56,7 @@ def check_group(asked: str) -> None:
 
 def _key_in(name: str) -> str:
     """Return the key at the end of a group's name, or "". Names that have no valid key after `per` are just names."""
-    group = name.split("/", 2)[1] if name.startswith(SHARED) else name
+    group = name.split("/", 2)[1] if name.startswith(SHARED) else name  # MQTT's `$share/GROUP/TOPIC`
     _, per, key = group.rpartition(" per ")
     return key if per and len(key) <= NAME_LENGTH and parse_key(key) is not None else ""
 
@@ -74,7 +74,7 @@ def follow_role(session: Session, number: int) -> None:
         return
     if number in asked:
         asked[number] = asked[number]._replace(policy=policy)
-    if isinstance(held, HeldSubscription):
+    if isinstance(held, HeldSubscription):  # the session is durable
         session.queue.save_subscription(number, held._replace(policy=policy))
 
 
@@ -137,8 +137,9 @@ class GroupDeliveries:
                 keep.append(came_before is None or not came_before[row])
                 continue
             key = held.member.group, *match[1:]
-            keep.append((came_before is not None and not came_before[row]) or key not in self._given)
-            if session.given is not None:
+            is_first_arrival = came_before is not None and not came_before[row]
+            keep.append(is_first_arrival or key not in self._given)
+            if session.given is not None:  # it is moving away, and its next connection point must skip these
                 session.given.append(match)
             if not is_copy:
                 self._given[key] = None

@@ -44,11 +44,7 @@ Each file uses only those above it:
 from __future__ import annotations
 
 from cluster.connection_point.delivery.queue.interface import HeldSubscription
-from cluster.connection_point.durable.entries import (
-    NotifyBatch,
-    OwedNotification,
-    StoredNotification,
-)
+from cluster.connection_point.durable.entries import NotifyBatch, OwedNotification, StoredNotification
 from cluster.connection_point.durable.queue import SharedUsage
 from cluster.connection_point.durable.reservations import RESERVED
 from cluster.connection_point.durable.session import DurableSession

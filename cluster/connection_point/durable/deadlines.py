@@ -30,7 +30,7 @@ class Deadlines:
         self._sweep = Sweep(table.sessions, PASS_MS)
         self._watched: dict[int, DurableSession] = {}
         self._selected: dict[int, DurableSession] = {}
-        self._looked_ms = 0  # when `expired` last checked the sessions
+        self._checked_ms = 0  # when `expired` last checked the sessions
 
     def watch(self, session: DurableSession) -> None:
         """Check a session in the next second, because it has gone offline, or was restored or moved here."""
@@ -56,12 +56,12 @@ class Deadlines:
 
         The sessions are checked at most once a second. A restored session's expiry period starts at the first check.
         """
-        if now_ms - self._looked_ms < CHECK_MS:
+        if now_ms - self._checked_ms < CHECK_MS:
             return []
-        self._looked_ms = now_ms
+        self._checked_ms = now_ms
         out = []
         for session in self:
-            if session.window or session.frozen_to is not None:  # connected, or moving away
+            if session.is_connected or session.frozen_to is not None:  # a frozen session is moving away
                 continue
             if session.is_known_here and session.has_lost_owner(gate):
                 out.append(session)
@@ -73,7 +73,7 @@ class Deadlines:
 
 
 def _is_near(session: DurableSession, now_ms: int) -> bool:
-    if session.window:  # connected
+    if session.is_connected:
         return False
     delay_s, state = session.expires_s, session.mqtt
     if state is not None and state.will is not None:

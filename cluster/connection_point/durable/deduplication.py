@@ -23,7 +23,7 @@ def keep_marks(session: DurableSession, marks: Iterable[tuple[str, int, int]]) -
 def deduplicate(session: DurableSession, chunk: Chunk, shared: Collection[int] = ()) -> Chunk:
     """Remove the publications that this migrated session has already received, here or before it moved."""
     assert session.marks is not None, f"{session.client_id} has not moved"
-    new = session.marks.new_of(chunk, shared)
+    new = session.marks.deduplicate(chunk, shared)
     for origin in dict.fromkeys(new.runs[run][:2] for run in set(columns.unpack(columns.UINT32, new.run))):
         session.journal.write(SaveMark(session.number, *origin, session.marks.upto(origin)))
     return new
@@ -59,7 +59,7 @@ def expire_marks(session: DurableSession, now_ms: int, away_ms: int) -> None:
         return
     if session.publishers.tick(now_ms, away_ms):
         session.save()  # or an idle session would need all watermarks again after each restart
-    if session.marks is not None and session.marks.over(now_ms, away_ms):
+    if session.marks is not None and session.marks.tick_expiry(now_ms, away_ms):
         session.marks = None
         session.journal.write(ForgetMarks(session.number))
         session.save()

@@ -32,10 +32,8 @@ class Freed(msgspec.Struct, frozen=True):
     """The receive window capacity that a client regains once a batch of journal writes is on disk."""
 
     connection: int  # the value of `DeliveryProgress._connection` when the capacity was freed
-    slots: int
-    """The number of window slots that become free."""
-    size: int
-    """The in-flight bytes that become free."""
+    slots: int  # of the window, in which each notification takes one
+    size: int  # in bytes
     refused: list[int]
     """The queue positions of refused notifications that may now be sent again."""
     opens: bool
@@ -47,8 +45,8 @@ class DeliveryProgress:
 
     __slots__ = (
         "_config", "_connection", "_frame_bytes", "_freed", "_freed_bytes", "_opens", "_queue", "_refused", "_used",
-        "_used_bytes", "counted", "delayed", "deliveries", "flight", "flow", "inherited", "is_open", "ready", "sent",
-        "window",
+        "_used_bytes", "delayed", "deliveries", "flight", "flow", "has_unsaved_counts", "inherited_upto", "is_open",
+        "ready", "sent", "window",
     )  # fmt: skip
 
     def __init__(self, queue: UnsettledQueue, config: Durable, flow: Flow, frame_bytes: int) -> None:
@@ -62,7 +60,7 @@ class DeliveryProgress:
         """Whether the connection is recorded on disk, so that notifications may be sent."""
         self.sent = 0
         """The highest position that is known to have been sent."""
-        self.inherited = 0
+        self.inherited_upto = 0
         """The last position that an earlier process or connection point may have sent."""
         self.ready: deque[int] = NO_DEQUE
         """The queue positions to send, in order. Those acknowledged or removed meanwhile are skipped."""
@@ -76,14 +74,18 @@ class DeliveryProgress:
         0 means that the notification may have reached only the client library. All these positions are flagged as
         redelivered when they are sent again.
         """
-        self.counted = False
+        self.has_unsaved_counts = False
         """Whether `deliveries` has changed since it was last written to disk."""
         self._connection = 0
         """Numbers the connections, so that window space freed for an earlier one is ignored."""
         self._used = self._used_bytes = 0  # window slots that are in flight, or settled but not yet on disk
-        self._freed = self._freed_bytes = 0  # these and the next two accumulate the next `Freed`
-        self._refused: list[int] = NO_LIST
-        self._opens = False
+        self._freed = self._freed_bytes = 0  # `slots` and `size` of the next `Freed`
+        self._refused: list[int] = NO_LIST  # `refused` of the next `Freed`
+        self._opens = False  # `opens` of the next `Freed`
+
+    @property
+    def is_connected(self) -> bool:
+        return self.window > 0
 
     def attach(self, window: int) -> None:
         """Start a connection, on which all unacknowledged notifications will be sent."""
@@ -116,13 +118,13 @@ class DeliveryProgress:
         """Whether at least half of the client's window is free, both in notifications and in bytes."""
         return 2 * self._used <= self.window and 2 * self._used_bytes <= self.flow.flight_bytes
 
-    def next(self) -> OwedNotification | None:
+    def next_to_send(self) -> OwedNotification | None:
         while self.ready and self.ready[0] not in self._queue.entries:
             self.ready.popleft()
         return self._queue.entries[self.ready[0]] if self.ready else None
 
-    def growing(self) -> deque[int]:
-        """Return `ready`, for the caller to add positions."""
+    def writable_ready(self) -> deque[int]:
+        """Return `ready` for adding positions. While it is empty, it may be the NO_DEQUE that all sessions share."""
         self.ready = self.ready or deque()
         return self.ready
 
@@ -189,22 +191,22 @@ class DeliveryProgress:
     # Acknowledgements and retries -------------------------------------------------------------------------------------
 
     def may_have_sent(self, position: int) -> bool:
-        return position <= self.sent or position <= self.inherited
+        return position <= self.sent or position <= self.inherited_upto
 
-    def had(self, position: int) -> bool:
+    def may_be_at_client(self, position: int) -> bool:
         """Return whether the client may already have received this notification."""
         return position in self.flight or position in self.deliveries
 
-    def flag(self, position: int) -> None:
-        """Record that a notification may have reached the client."""
+    def flag_redelivery(self, position: int) -> None:
+        """Record that a notification may have reached the client, so that it is flagged if it is sent again."""
         self.sent = max(self.sent, position)
         self.deliveries = self.deliveries or {}
         self.deliveries.setdefault(position, 0)
-        self.counted = True
+        self.has_unsaved_counts = True
 
-    def count(self, position: int) -> None:
+    def count_delivery(self, position: int) -> None:
         """Count one more delivery of a notification to the application."""
-        self.flag(position)
+        self.flag_redelivery(position)
         self.deliveries[position] += 1
 
     def refuse(self, position: int, now_ms: int) -> None:
@@ -222,12 +224,12 @@ class DeliveryProgress:
         self._refused = self._refused or []
         self._refused.append(position)
 
-    def settled(self, position: int) -> None:
+    def release(self, position: int) -> None:
         """Stop tracking an acknowledged or removed notification. Its window slot is freed once that is on disk."""
         was_sent = self.deliveries.pop(position, None) is not None
         if position in self.flight:
             self._free(position)
-        elif was_sent and self.window:
+        elif was_sent and self.is_connected:
             # It was sent on an earlier connection. It takes a slot until its removal is on disk, because after a crash
             # only the first window of the stored queue is flagged as redelivered.
             self._used += 1
@@ -260,7 +262,7 @@ class DeliveryProgress:
         self._used_bytes -= freed.size
         self.is_open = self.is_open or freed.opens
         if freed.refused:
-            self.growing().extendleft(sorted(freed.refused, reverse=True))
+            self.writable_ready().extendleft(sorted(freed.refused, reverse=True))
 
     def check(self) -> None:
         queue = self._queue

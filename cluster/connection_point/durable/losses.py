@@ -25,18 +25,18 @@ class Losses:
     __slots__ = ("_dead", "_dropped", "_positions", "unreported")
 
     def __init__(self) -> None:
-        self._dropped = self._dead = 0
+        self._dropped = self._dead = 0  # quota drops and dead letters, until `take_counts`
         self.unreported: Unreported = NO_DICT
         self._positions: dict[str, list[int]] = NO_DICT
         """For each reason, the unreported positions that the client may already have received."""
 
-    def removed(self, entry: OwedNotification, reason: str, *, sent: bool) -> None:
+    def record_loss(self, entry: OwedNotification, reason: str, *, sent: bool) -> None:
         """Record a removed notification. `sent` is True if the client may have received it."""
         if reason != QUOTA:
             self._dead += 1
         else:
             self._dropped += 1
-        self._prepare()
+        self._make_writable()
         notifications, counts = self.unreported.get(reason, (0, {}))
         for number in columns.unpack(columns.UINT32, entry.numbers):
             counts[number] = counts.get(number, 0) + 1
@@ -49,8 +49,8 @@ class Losses:
         """Whether a damaged file may have lost a part of the session, and the client does not know yet."""
         return DAMAGED in self.unreported
 
-    def _prepare(self) -> None:
-        self.unreported, self._positions = self.unreported or {}, self._positions or {}
+    def _make_writable(self) -> None:
+        self.unreported, self._positions = self.unreported or {}, self._positions or {}  # NO_DICT is shared
 
     def take_counts(self) -> tuple[int, int]:
         """Return the numbers of quota drops and of dead letters since the last call."""
@@ -58,9 +58,9 @@ class Losses:
         self._dropped = self._dead = 0
         return counts
 
-    def unwanted(self, position: int) -> None:
+    def record_closed(self, position: int) -> None:
         """Record a notification whose subscriptions were closed after it was sent."""
-        self._prepare()
+        self._make_writable()
         self.unreported.setdefault(CLOSED, (0, {}))
         self._positions.setdefault(CLOSED, []).append(position)
 
@@ -81,6 +81,7 @@ class Losses:
 
 def dead_letter(client_id: str, entry: OwedNotification, deliveries: int, reason: str, error: str) -> bytes:
     """Return the dead-letter line, in JSON, for a notification. `error` is the text of the client's rejection."""
+    publisher, instance, time_us = entry.run
     return msgspec.json.encode(
         {
             "client_id": client_id,
@@ -88,10 +89,10 @@ def dead_letter(client_id: str, entry: OwedNotification, deliveries: int, reason
             "reason": reason,
             **({"error": error} if error else {}),
             "deliveries": deliveries,
-            "publisher": entry.run[0],
+            "publisher": publisher,
             "sequence": entry.sequence,
-            "instance": entry.run[1],
-            "time_us": entry.run[2],
+            "instance": instance,
+            "time_us": time_us,
             "subscriptions": columns.unpack(columns.UINT32, entry.numbers),
             "attributes": msgspec.msgpack.decode(entry.payload),
             **({} if entry.facts is None else {"facts": msgspec.structs.asdict(entry.facts)}),

@@ -36,12 +36,12 @@ from cluster.messages.handover import SharedMatch
 from cluster.wire import columns
 from cluster.wire.sequences import Watermarks
 
-KEPT = 200_000
+PUBLISHERS_MAX = 200_000
 """The maximum number of publishers whose last sequence number a migrated session remembers."""
 
 
 def matches_of(chunk: Chunk) -> Iterator[tuple[int, SharedMatch]]:
-    """Yield each match of a chunk with the index of its publication."""
+    """Yield each match as its publication's index and (subscription number, publisher, instance, sequence)."""
     numbers = iter(columns.unpack(columns.UINT32, chunk.numbers))
     runs, sequences = columns.unpack(columns.UINT32, chunk.run), columns.unpack(columns.UINT64, chunk.sequence)
     for at, count in enumerate(columns.unpack(columns.UINT32, chunk.matches)):
@@ -51,7 +51,7 @@ def matches_of(chunk: Chunk) -> Iterator[tuple[int, SharedMatch]]:
 
 class SessionMarks(Watermarks):
     def __init__(self, marks: Iterable[tuple[str, int, int]] = ()) -> None:
-        super().__init__(KEPT)
+        super().__init__(PUBLISHERS_MAX)
         self.since_ms: int | None = None
         """When the expiry period of these watermarks started; None until the next tick."""
         self.given: Collection[SharedMatch] = ()
@@ -59,22 +59,23 @@ class SessionMarks(Watermarks):
         for publisher, instance, sequence in marks:
             self.raise_to((publisher, instance), sequence)
 
-    def over(self, now_ms: int, away_ms: int) -> bool:
+    def tick_expiry(self, now_ms: int, away_ms: int) -> bool:
         """Return whether these deduplication watermarks are older than `away_ms`. The first call starts the clock."""
         if self.since_ms is None:
             self.since_ms = now_ms
         return now_ms - self.since_ms > away_ms
 
-    def new_of(self, chunk: Chunk, shared: Collection[int] = ()) -> Chunk:
+    def deduplicate(self, chunk: Chunk, shared: Collection[int] = ()) -> Chunk:
         """Record the chunk's publications, and return those that are not duplicates.
 
         Marks do not apply to the `shared` subscriptions, which may inherit an older publication from a crashed member.
         """
         runs = map(chunk.runs.__getitem__, columns.unpack(columns.UINT32, chunk.run))
         duplicates = self.take(runs, columns.unpack(columns.UINT64, chunk.sequence))
-        if duplicates and shared:  # decide for each match, whose first item is the subscription number
-            kept = [
-                one not in self.given if one[0] in shared else at not in duplicates for at, one in matches_of(chunk)
-            ]
+        if duplicates and shared:
+            kept = []
+            for row, match in matches_of(chunk):
+                number, _, _, _ = match
+                kept.append(match not in self.given if number in shared else row not in duplicates)
             return chunk.with_hits(np.array(kept))
         return chunk.select(np.delete(np.arange(len(chunk)), sorted(duplicates))) if duplicates else chunk

@@ -24,7 +24,7 @@ from cluster.messages.handover import SharedMatch
 from cluster.wire import columns
 from cluster.wire.results import PUBLISHER_PREFIX
 
-SPARED = 250_000
+ARRIVAL_RESULTS_MAX = 250_000
 """How many results a condition may queue, whatever its quota, between its arrival here and its runner's login.
 
 It processes all buffered readings on arrival, and without a connection nothing slows its publishers.
@@ -32,10 +32,7 @@ It processes all buffered readings on arrival, and without a connection nothing 
 
 
 def position_after_move(session: DurableSession) -> int:
-    """Return the queue position at which the session will continue after a migration.
-
-    It is beyond any position that this queue will use.
-    """
+    """Return the position at which the session continues after a move. It is beyond any that this queue will use."""
     return session.queue.next + RESERVED
 
 
@@ -58,17 +55,14 @@ def arrive(
 def freeze(session: DurableSession, to: int) -> None:
     """Start moving the session to the slot `to`. It stops accepting notifications once that is on disk."""
     session.frozen_to = to
-    session.usage.carry(session.usage.held)
+    session.usage.carry(session.usage.bytes)  # exempts the whole queue from the limits
     session.resume_all()
     session.save()
 
 
 def export(session: DurableSession) -> tuple[bytes, bytes, list[tuple[int, StoredNotification]]]:
-    """Export the session for migration, as (encoded state, encoded delivery counts, notifications).
-
-    The target connection point passes them to `take_over`.
-    """
-    assert not session.window, f"{session.client_id} is connected"
+    """Return (encoded state, encoded delivery counts, notifications), which the new home passes to `take_over`."""
+    assert not session.is_connected, f"{session.client_id} is connected"
     entries = [(entry.position, entry.to_store()) for entry in session.queue.entries.values()]
     return (
         msgspec.msgpack.encode(session.state(session.upto)),
@@ -89,13 +83,17 @@ def take_over(
 ) -> None:
     """Complete a migration by importing the session's state and notifications from its previous connection point.
 
-    The imported notifications go before those that were queued here meanwhile. Duplicates are removed from the
-    latter. `SessionMarks` describes `shared` and `given`.
+    The imported notifications go before those that were queued here meanwhile. The latter are deduplicated.
+
+    Args:
+        marks: (publisher, instance, last sequence) of what the former home has received.
+        shared: The numbers of the shared subscriptions. Marks do not apply to them, as each gets only some matches.
+        given: The matches that those subscriptions received at the former home during the move.
     """
     assert session.arriving is not None, f"{session.client_id} is at home"
     state = decode_state(encoded)
     session.arriving = None
-    session.settlement.spared = SPARED if session.client_id.startswith(PUBLISHER_PREFIX) else 0
+    session.settlement.trim_above = ARRIVAL_RESULTS_MAX if session.client_id.startswith(PUBLISHER_PREFIX) else 0
     session.instance, session.expires_s = state.instance, state.expires_s
     session.settlement.max_deliver = state.max_deliver
     session.name, session.receives = state.name, state.receives
@@ -106,9 +104,9 @@ def take_over(
     queued_here = session.queue.put_before(state.upto, state.next_position, state.settled, entries)
     progress = session.progress
     progress.deliveries = decode_deliveries(deliveries)
-    progress.counted = True
+    progress.has_unsaved_counts = True
     progress.sent = max((state.sent, *progress.deliveries))
-    progress.inherited = state.next_position - 1
+    progress.inherited_upto = state.next_position - 1
     resume_retained(session, state)
     former_marks = {(publisher, instance): sequence for publisher, instance, sequence in marks}
     for origin, sequence in former_marks.items():
@@ -117,19 +115,15 @@ def take_over(
         session.marks.given = given
     for entry in queued_here:
         numbers = columns.unpack(columns.UINT32, entry.numbers)
-        origin = entry.run[:2]
+        origin = entry.run[:2]  # (publisher, instance)
         if former_marks.get(origin, 0) >= entry.sequence:
             # The former home has received it. Keep only the shared subscriptions that did not get it there.
             remaining = [one for one in numbers if one in shared and (one, *origin, entry.sequence) not in given]
         else:  # leave out the subscriptions that have already received it as a retained message
-            remaining = [
-                number
-                for number in numbers
-                if number not in session.reservations.initials
-                or session.reservations.initials[number].admits(origin, entry.sequence)
-            ]
+            initials = session.reservations.initials
+            remaining = [one for one in numbers if one not in initials or initials[one].admits(origin, entry.sequence)]
         if len(remaining) < len(numbers):
             session.settlement.narrow(entry, columns.pack(columns.UINT32, remaining))
-    session.settlement.only(session.redelivered_for)
-    session.usage.carry(session.usage.held)
+    session.settlement.narrow_all(session.redelivered_for)
+    session.usage.carry(session.usage.bytes)  # exempts the whole queue from the limits
     session.save()

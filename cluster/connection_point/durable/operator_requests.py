@@ -83,7 +83,7 @@ def _queue_again(session: Session, letter: Letter) -> str:
     run, packed = (letter.publisher, letter.instance, letter.time_us), columns.pack(columns.UINT32, numbers)
     entry = OwedNotification(0, run, letter.sequence, packed, payload, False, facts=letter.rule_facts)
     entry.told_under = fingerprint(durable.receives or "") if entry.facts else b""
-    durable.progress.growing().append(durable.queue.push(entry).position)
+    durable.progress.writable_ready().append(durable.queue.push(entry).position)
     durable.save()
     return "resent"
 
@@ -95,7 +95,7 @@ def _end_sink_sessions(
     kept = msgspec.json.decode(arguments, type=set[str])
     sinks = (one for one in resident if sink_of(one.client_id) and SESSION_VARIABLE in one.context)
     removed = [one for one in sinks if one.client_id not in kept]
-    idle = [one for one in removed if not one.window and one.frozen_to is None]
+    idle = [one for one in removed if not one.is_connected and one.frozen_to is None]
     ended = {one.client_id: one.unsettled for one in idle}
     for one in idle:
         sessions.end(table.sessions[one.number])

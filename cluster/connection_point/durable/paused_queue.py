@@ -42,7 +42,7 @@ class PausedQueue:
         self._next = ASIDE
         self._fresh: list[int] = []
         """The entries that have not been passed to the journal yet."""
-        self._gone = 0
+        self._discard_upto = 0
         """The next journal batch deletes the entries up to this number from disk."""
         self._closed: set[int] = set()
         """Closed subscriptions whose notifications are removed with the next journal batch."""
@@ -54,15 +54,15 @@ class PausedQueue:
         """Split packed subscription numbers into the active ones and the paused (set aside) ones."""
         if not self.numbers:
             return numbers, b""
-        known = columns.unpack(columns.UINT32, numbers)
-        aside = [number for number in known if number in self.numbers]
+        matches = columns.unpack(columns.UINT32, numbers)
+        aside = [number for number in matches if number in self.numbers]
         if not aside:
             return numbers, b""
-        active = [number for number in known if number not in self.numbers]
+        active = [number for number in matches if number not in self.numbers]
         return columns.pack(columns.UINT32, active), columns.pack(columns.UINT32, aside)
 
-    def add(self, numbers: Iterable[int]) -> None:
-        self._drop_closed()
+    def pause(self, numbers: Iterable[int]) -> None:
+        self._drop_closed()  # first, because a number may have been reused
         self.numbers.update(numbers)
 
     def put(self, entry: OwedNotification, numbers: bytes, *, again: bool = False) -> None:
@@ -73,9 +73,9 @@ class PausedQueue:
         if again:
             self.again.add(index)
         self._fresh.append(index)
-        self._add(copy)
+        self._insert(copy)
 
-    def _add(self, entry: OwedNotification) -> None:
+    def _insert(self, entry: OwedNotification) -> None:
         self.entries[entry.position] = entry
         self.bytes += entry.size
         self._usage.add(entry.size)
@@ -86,15 +86,13 @@ class PausedQueue:
         self.bytes -= entry.size
         self._usage.add(-entry.size)
         # The disk can delete only a prefix: all entries before the oldest remaining one.
-        self._gone = max(self._gone, index if not self.entries else next(iter(self.entries)) - 1)
+        self._discard_upto = max(self._discard_upto, index if not self.entries else next(iter(self.entries)) - 1)
         return entry
 
-    def trim(self, messages: int, size: int, removed: Callable[[OwedNotification], None]) -> None:
+    def trim(self, messages: int, size: int, on_dropped: Callable[[OwedNotification], None]) -> None:
         """Drop the oldest notifications of paused subscriptions until the session is within its quota.
 
         `messages` and `size` are the notifications and bytes that count against the quota in addition.
-
-        Calls `removed` with each dropped notification.
         """
         config = self._config
         while self.entries and (
@@ -102,24 +100,22 @@ class PausedQueue:
             or self.bytes + size > config.queue_bytes
             or not self._usage.fits(0, config.total_bytes)
         ):
-            if self._usage.held <= self._usage.carried:  # all of it is exempt after a migration (`SessionUsage`)
+            if self._usage.bytes <= self._usage.carried:  # all of it is exempt after a migration (`SessionUsage`)
                 return
             if self._closed:
                 self._drop_closed()
                 continue
-            removed(self._remove(next(iter(self.entries))))
+            on_dropped(self._remove(next(iter(self.entries))))
 
     def take_out(self, numbers: Iterable[int]) -> list[tuple[OwedNotification, bytes, bool]]:
         """Resume these paused subscriptions, and remove and return the notifications stored for them.
 
-        Returns:
-            In order, each notification, its matches among these subscriptions, and whether the client may have received
-                it.
+        Each comes with its matches among these subscriptions, and with whether the client may have received it.
         """
         self._drop_closed()
         wanted = set(numbers)
         self.numbers -= wanted
-        return self._without(wanted)
+        return self._extract(wanted)
 
     def close(self, number: int) -> None:
         """Mark a paused subscription as closed. Its notifications are purged later, together with any others."""
@@ -129,17 +125,20 @@ class PausedQueue:
     def _drop_closed(self) -> None:
         closed, self._closed = self._closed, set()
         if closed:
-            self._without(closed)
+            self._extract(closed)
 
-    def _without(self, wanted: set[int]) -> list[tuple[OwedNotification, bytes, bool]]:
-        """Remove and return the notifications stored for these subscriptions, like `take_out`."""
+    def _extract(self, wanted: set[int]) -> list[tuple[OwedNotification, bytes, bool]]:
+        """Remove and return the notifications stored for these subscriptions, like `take_out`.
+
+        The disk can delete only a prefix, so all entries are removed, and those that stay are appended again.
+        """
         out = []
         waiting = [(entry, entry.position in self.again) for entry in self.entries.values()]
         for entry, again in waiting:
             self._remove(entry.position)
-            known = columns.unpack(columns.UINT32, entry.numbers)
-            matching = [number for number in known if number in wanted]
-            rest = [number for number in known if number not in wanted]
+            matches = columns.unpack(columns.UINT32, entry.numbers)
+            matching = [number for number in matches if number in wanted]
+            rest = [number for number in matches if number not in wanted]
             if matching:
                 out.append((entry, columns.pack(columns.UINT32, matching), again))
             if rest:
@@ -151,9 +150,9 @@ class PausedQueue:
     def gather(self) -> list[Write]:
         self._drop_closed()
         writes: list[Write] = []
-        if self._gone:
-            writes.append(DiscardAside(self._session, self._gone))
-            self._gone = 0
+        if self._discard_upto:
+            writes.append(DiscardAside(self._session, self._discard_upto))
+            self._discard_upto = 0
         fresh, self._fresh = [index for index in self._fresh if index in self.entries], []
         begin = 0
         for end in range(1, len(fresh) + 1):  # one segment per range of consecutive numbers
@@ -169,7 +168,7 @@ class PausedQueue:
         self.numbers = set(numbers)
         for first, entries in segments:
             for index, one in enumerate(entries, first):
-                self._add(OwedNotification.stored(index, one))
+                self._insert(OwedNotification.stored(index, one))
                 if one.again:
                     self.again.add(index)
                 self._next = index + 1

@@ -1,6 +1,4 @@
-"""A durable session's queue of unacknowledged notifications.
-
-It also tracks which positions are *settled*, meaning acknowledged or removed.
+"""A durable session's queue of notifications, and its positions that are *settled*: acknowledged or removed.
 
 Positions are assigned in order. Each is unsettled, settled, or reserved for retained messages
 (`reservations.py`). Settled positions are stored as a low watermark plus ranges above it.
@@ -40,38 +38,40 @@ class SharedUsage:
 
 
 class SessionUsage:
-    """One session's access to the `SharedUsage`, which counts the session's bytes for its user.
+    """One session's part of the `SharedUsage`.
 
-    The bytes that a migrated session has *carried* here are counted apart, so that they evict nothing from any queue.
+    A session that moves here may find the shared limit used up. So that it evicts nothing from any queue, the bytes
+    that it has *carried* here are exempt. With `bytes` 100 and `carried` 70, the session adds 70 to
+    `SharedUsage.carried`, and only 30 to `SharedUsage.bytes` and to its user's share.
     """
 
-    __slots__ = ("_sharer", "_usage", "carried", "held", "is_owned", "saved")
+    __slots__ = ("_sharer", "_usage", "bytes", "carried", "is_owned", "saved_carried")
 
     def __init__(self, usage: SharedUsage, client_id: str) -> None:
         self._usage = usage
         self._sharer = sharer_of(client_id)
         self.is_owned = False  # whether the session has ever belonged to a user
-        self.held = 0  # all bytes of the session, including the carried ones
+        self.bytes = 0  # all bytes of the session, including the carried ones
         self.carried = 0
         """The session drops nothing while it holds at most this many bytes."""
-        self.saved = 0
+        self.saved_carried = 0
         """The value of `carried` that was last passed to the journal."""
 
     def carry(self, size: int) -> None:
         """Set how many of the session's bytes are exempt from the limits."""
-        held = self.held
-        self.add(-held)
-        self.carried = min(size, held)
-        self.add(held)
+        total = self.bytes
+        self.add(-total)  # take the session out of the shared counts, and add it again with the new exemption
+        self.carried = min(size, total)
+        self.add(total)
 
     def can_carry_all(self, limit: int) -> bool:
         """Return whether the carried bytes of all sessions would be within `limit` with all of this session's."""
-        return self._usage.carried + self.held - self.carried <= limit
+        return self._usage.carried + self.bytes - self.carried <= limit
 
     def add(self, size: int) -> None:
-        self.held += size
+        self.bytes += size
         if self.carried:
-            exempt = min(self.held, self.carried) - min(self.held - size, self.carried)
+            exempt = min(self.bytes, self.carried) - min(self.bytes - size, self.carried)  # after minus before
             self._usage.carried += exempt
             size -= exempt
         self._usage.bytes += size
@@ -85,13 +85,13 @@ class SessionUsage:
         used = usage.counted(limit)
         if used + size <= limit:
             return True
-        has_share = self.is_owned or sharer.startswith(PUBLISHER_PREFIX)
+        has_share = self.is_owned or sharer.startswith(PUBLISHER_PREFIX)  # a user, or the cluster's own rules
         return has_share and may_take(sharer, size, limit=limit, used=used, held=usage.by_sharer[sharer])
 
 
 class UnsettledQueue:
     __slots__ = (
-        "_config", "_count", "_ends", "_fresh", "_number", "_usage", "bytes", "discarded", "entries", "next", "settled",
+        "_config", "_count", "_end", "_fresh", "_number", "_usage", "bytes", "discarded", "entries", "next", "settled",
         "stored", "unstored",
     )  # fmt: skip
 
@@ -113,7 +113,7 @@ class UnsettledQueue:
         """All notifications up to this position are acknowledged or removed, and deleted from disk."""
         self._fresh: list[OwedNotification] = NO_LIST
         """The notifications that have not been passed to the journal yet."""
-        self._count = self._ends = 0  # the notifications and the bytes ever appended, for `extent`
+        self._count = self._end = 0  # the notifications and the bytes ever appended, for `extent`
 
     def __len__(self) -> int:
         return len(self.entries)
@@ -149,8 +149,8 @@ class UnsettledQueue:
 
     def _append(self, entry: OwedNotification, size: int) -> None:
         self._count += 1
-        self._ends += size
-        entry.count, entry.end = self._count, self._ends
+        self._end += size
+        entry.count, entry.end = self._count, self._end
         self.entries[entry.position] = entry
 
     def sort(self) -> None:
@@ -170,10 +170,10 @@ class UnsettledQueue:
 
     def narrow(self, entry: OwedNotification, numbers: bytes) -> None:
         """Reduce a notification's matches to these subscription numbers."""
-        gained = len(entry.numbers) - len(numbers)
+        freed = len(entry.numbers) - len(numbers)
         entry.numbers = numbers
-        self.bytes -= gained
-        self._usage.add(-gained)
+        self.bytes -= freed
+        self._usage.add(-freed)
 
     def end(self) -> None:
         """Release all notifications, because the session has ended."""
@@ -184,10 +184,10 @@ class UnsettledQueue:
     # Limits -----------------------------------------------------------------------------------------------------------
 
     @property
-    def over(self) -> bool:
+    def is_over_quota(self) -> bool:
         """Whether the session's quota, or the limit for all sessions together, is exceeded."""
         config = self._config
-        return self._usage.held > self._usage.carried and (
+        return self._usage.bytes > self._usage.carried and (
             len(self.entries) > config.queue_messages
             or self.bytes > config.queue_bytes
             or not self._usage.fits(0, config.total_bytes)
@@ -204,7 +204,7 @@ class UnsettledQueue:
         )
 
     @property
-    def free(self) -> int:
+    def space_to_half(self) -> int:
         """How many more notifications the queue can take until it reaches half of the session's quota."""
         return (self._config.queue_messages + 1) // 2 - len(self.entries)
 
@@ -219,17 +219,15 @@ class UnsettledQueue:
             if position < first.position:
                 return 0, 0
             last = self.entries[next(reversed(self.entries))]
+        # `count` and `end` are running totals, so the differences include entries that were removed in between.
         return last.count - first.count, last.end - (first.end - first.size)
 
     # Persistence ------------------------------------------------------------------------------------------------------
 
-    def upto(self, free: int | None) -> int:
-        """Return the queue position up to which nothing is left to deliver.
-
-        `free` is the first reserved position that is still unused, if any. The result stays below it.
-        """
+    def upto(self, first_reserved: int | None) -> int:
+        """Return the position up to which all are settled. An unused reserved position is not, so it is a bound."""
         upto = next(iter(self.entries)) - 1 if self.entries else self.next - 1
-        return upto if free is None else min(upto, free - 1)
+        return upto if first_reserved is None else min(upto, first_reserved - 1)
 
     def fresh_below_stored(self) -> list[int]:
         """Return the queue positions in the next disk write that were filled out of order."""
@@ -255,10 +253,7 @@ class UnsettledQueue:
         return writes
 
     def discard(self, upto: int) -> list[Write]:
-        """Return the disk write that deletes all notifications up to position `upto`.
-
-        They must all be acknowledged or removed. Returns [] if they are deleted already.
-        """
+        """Return the write that deletes the settled notifications up to `upto`, unless they are deleted already."""
         self.settled.forget(upto)
         if upto <= self.discarded:
             return []
@@ -270,7 +265,7 @@ class UnsettledQueue:
     def put_before(
         self,
         upto: int,
-        following: int,
+        former_next: int,
         settled: Iterable[tuple[int, int]],
         entries: Iterable[tuple[int, StoredNotification]],
     ) -> list[OwedNotification]:
@@ -280,13 +275,13 @@ class UnsettledQueue:
 
         Args:
             upto: All positions up to this one were settled at the former home.
-            following: The next position that the former home would have assigned.
+            former_next: The next position that the former home would have assigned.
             settled: The ranges above `upto` that were settled there.
         """
         queued_here = list(self.entries.values())
         first = queued_here[0].position if queued_here else self.next
-        first_used_here = min((first, *(one for one, _ in self.settled.pairs())))
-        assert following <= first_used_here, "the former home has given positions of this one"
+        first_used_here = min((first, *(low for low, _ in self.settled.pairs())))
+        assert former_next <= first_used_here, "the former home has given positions of this one"
         self.discarded = upto
         self.settled.forget(upto)
         self.entries.clear()
@@ -294,7 +289,7 @@ class UnsettledQueue:
             self.add(OwedNotification.stored(position, one))
         settled_here, self.settled = self.settled.pairs(), Ranges()
         # The unused positions between the two connection points' ranges count as settled.
-        for low, high in (*settled, (following, first_used_here - 1), *settled_here):
+        for low, high in (*settled, (former_next, first_used_here - 1), *settled_here):
             if low <= high and high > upto:
                 self.settled.add_all(max(low, upto + 1), high)
         self.add_unstored(entry.position for entry in self._fresh if entry.position < first_used_here)

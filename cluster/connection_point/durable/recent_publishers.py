@@ -21,7 +21,7 @@ from cluster.wire.sequences import Watermarks
 
 LISTED_MAX = 1000
 """Maximum number of client ids per period. A session that has more takes all watermarks along."""
-DIGEST_BYTES, DIGEST_BITS = 3, 0x7F7F7F
+DIGEST_BYTES, DIGEST_BITS, START_BIT = 3, 0x7F7F7F, 0x800000
 
 Mark = tuple[str, int, int]
 """A publisher's client id, its instance, and its last sequence number."""
@@ -29,7 +29,7 @@ Mark = tuple[str, int, int]
 
 def digest_of(client_id: str) -> bytes:
     # Only the first byte has its highest bit set, so a search in joined digests cannot match across two of them.
-    return (crc32(client_id.encode()) & DIGEST_BITS | 0x800000).to_bytes(DIGEST_BYTES)
+    return (crc32(client_id.encode()) & DIGEST_BITS | START_BIT).to_bytes(DIGEST_BYTES)
 
 
 def _split(digests: bytes) -> list[bytes]:
@@ -87,13 +87,12 @@ class MarksByDigest:
 
     def __init__(self, watermarks: Watermarks, wanted: Iterable[RecentPublishers]) -> None:
         listed = [one.digests for one in wanted]
-        items: Iterable[tuple[tuple[str, int], int]] = watermarks.items()
-        if None not in listed:  # indexing all of 100,000 publishers would stall the process for each batch
-            bits = {int.from_bytes(digest) & DIGEST_BITS for one in listed for digest in _split(one or b"")}
-            items = [one for one in items if crc32(one[0][0].encode()) & DIGEST_BITS in bits] if bits else ()
+        needs_all = None in listed
+        needed = set() if needs_all else {int.from_bytes(digest) for one in listed for digest in _split(one or b"")}
         self._marks: dict[bytes, list[Mark]] = {}
-        for (client_id, instance), upto in items:
-            if upto:
+        for (client_id, instance), upto in watermarks.items() if needs_all or needed else ():
+            # Indexing all of 100,000 publishers would stall the process for each batch. This inlines `digest_of`.
+            if upto and (needs_all or (crc32(client_id.encode()) & DIGEST_BITS | START_BIT) in needed):
                 self._marks.setdefault(digest_of(client_id), []).append((client_id, instance, upto))
 
     def of(self, publishers: RecentPublishers) -> list[Mark]:

@@ -21,7 +21,7 @@ from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.retained.initial import Initial
-from cluster.connection_point.retained.store import Key
+from cluster.connection_point.retained.store import EntryId
 from cluster.helpers.empty import NO_DICT, NO_LIST
 from cluster.messages import RetainedPublication
 from cluster.wire import columns
@@ -31,13 +31,10 @@ RESERVED = 1 << 32
 AHEAD = 512
 """How many unsent retained messages a connected client may have queued, even if its queue is over half full."""
 
-SavedRange = tuple[int, int, int, Key | None]
-"""A saved range of reserved queue positions: (subscription, next position, last position, last publication's key)."""
+SavedRange = tuple[int, int, int, EntryId | None]
+"""A saved range of reserved queue positions: (subscription, next position, last position, last publication's id)."""
 Given = tuple[int, str, int, list[int]]
-"""Identifies queued retained messages, so that they are not delivered again if they also arrive live.
-
-The fields are (subscription number, publisher, instance, sequences).
-"""
+"""(subscription number, publisher, instance, sequences) of queued retained messages, whose live copies are dropped."""
 
 
 @dataclass(slots=True)
@@ -61,10 +58,7 @@ class Reservations:
         self.serving: dict[int, Initial] = {}
         """The subscriptions, by number, that are still receiving their retained messages."""
         self.initials: dict[int, Initial] = {}
-        """The state of each subscription's delivery of retained messages, by subscription number.
-
-        It is kept after the delivery, for as long as one of those publications may arrive again as a live match.
-        """
+        """Those in `serving`, and the finished ones whose retained messages may still arrive again as live matches."""
         self.closed: list[int] = NO_LIST
         """The last position of each reserved range that has been closed in memory but not yet on disk."""
         self._ranges: dict[int, ReservedRange] = NO_DICT
@@ -74,17 +68,17 @@ class Reservations:
         return number in self._ranges
 
     @property
-    def first(self) -> tuple[int, ReservedRange] | None:
-        """The earliest reserved position range that is still being filled, with its subscription number."""
-        return next(iter(self._ranges.items()), None)
+    def earliest(self) -> ReservedRange | None:
+        """The first range that is still being filled, behind which everything else waits."""
+        return next(iter(self._ranges.values()), None)
 
     @property
-    def free(self) -> int | None:
+    def first_unused(self) -> int | None:
         """The first unused queue position that is reserved for retained messages; None without a reservation."""
         return next(iter(self._ranges.values())).next if self._ranges else None
 
     @property
-    def end(self) -> int:
+    def last_sendable(self) -> int:
         """The last queue position that may be sent now. Later ones wait behind retained messages."""
         end = next(iter(self._ranges.values())).last if self._ranges else self._queue.next
         return min(end, *self.closed) if self.closed else end
@@ -103,9 +97,9 @@ class Reservations:
         They may fill half of the quota. For a connected client they may exceed that, up to AHEAD unsent ones at a time,
         because the client receives no live notification until it has them all.
         """
-        first = self.first
-        if self._progress.window and first is not None and number == first[0]:
-            last, entries = first[1].last, self._queue.entries
+        earliest = self.earliest
+        if self._progress.is_connected and earliest is not None and earliest is self._ranges.get(number):
+            last, entries = earliest.last, self._queue.entries
             ahead = islice(self._progress.ready, AHEAD)
             if sum(1 for position in ahead if position <= last and position in entries) < AHEAD:
                 return True
@@ -133,7 +127,7 @@ class Reservations:
             self._queue.sort()
             self._progress.insert(positions)
         else:
-            self._progress.growing().extend(positions)
+            self._progress.writable_ready().extend(positions)
         self._settlement.trim()
 
     def close(self, number: int) -> None:
@@ -171,32 +165,39 @@ class Reservations:
         """Restore the reservations after a restart or migration, and close those whose subscription is gone."""
         closed = []
         for number, next_position, last, upto in saved_ranges:
-            held = subscriptions.get(number)
-            initial = self.serving[number] = Initial(number, b"" if held is None else held.normal_form)
+            subscription = subscriptions.get(number)
+            initial = self.serving[number] = Initial(number, b"" if subscription is None else subscription.normal_form)
             initial.upto = upto
             self._ranges = self._ranges or {}
             self._ranges[number] = ReservedRange(initial, next_position, last)
-            if held is None:
+            if subscription is None:
                 closed.append(number)
                 continue
             self.initials[number] = initial
-            numbers = columns.pack(columns.UINT32, [number])
-            for entry in self._queue.entries.values():
-                if entry.facts is not None:
-                    continue  # a rule saves its live readings with its own state
-                if entry.position > last and numbers in columns.cut(entry.numbers, [4] * (len(entry.numbers) // 4)):
-                    initial.came_live(entry.run[:2], entry.sequence)
+            self._restore_live_matches(initial, after=last)
         for number in closed:
             self.close(number)
-        # restore what was sent as retained, so that it is not repeated live
+        self._restore_given(given, subscriptions)
+
+    def _restore_live_matches(self, initial: Initial, after: int) -> None:
+        """Record the live matches that are queued behind a reservation, so that the search does not repeat them."""
+        for entry in self._queue.entries.values():
+            if entry.facts is not None:
+                continue  # a rule saves its live readings with its own state
+            if entry.position > after and initial.number in columns.unpack(columns.UINT32, entry.numbers):
+                publisher, instance, _ = entry.run
+                initial.came_live((publisher, instance), entry.sequence)
+
+    def _restore_given(self, given: list[Given], subscriptions: dict[int, HeldSubscription]) -> None:
+        """Record the retained messages that were queued, so that their live copies are dropped."""
         for number in {number for number, *_ in given}:
             resumed = self.initials.get(number)
             if resumed is None:
                 if number not in subscriptions:
                     continue
                 resumed = self.initials[number] = Initial(number, subscriptions[number].normal_form)
-                resumed.end()
-            resumed.resume(one[1:] for one in given if one[0] == number)
+                resumed.end()  # it has no reservation, so its delivery was complete
+            resumed.resume((name, instance, sequences) for owner, name, instance, sequences in given if owner == number)
 
     def unused_ranges(self) -> list[tuple[int, int]]:
         """Return the ranges of reserved positions that are still unused."""

@@ -20,7 +20,6 @@ def restore_session(
     """Rebuild a session from disk, flagging the notifications that may have been in flight as redelivered."""
     state = decode_state(saved.state)
     session = DurableSession(saved.session, state.client_id, journal, usage, config, flow, frame_bytes)
-    queue, progress = session.queue, session.progress
     session.instance = state.instance
     session.expires_s = state.expires_s
     session.settlement.max_deliver = state.max_deliver
@@ -33,13 +32,21 @@ def restore_session(
     session.publishers.inherit(state.recent_digests)
     if state.moved:
         session.marks = SessionMarks(saved.marks)
+    session.losses.unreported = state.unreported or NO_DICT
+    for held in saved.subscriptions:
+        session.subscriptions[held.number] = HeldSubscription(held.filter, held.policy, held.normal_form)
+    _restore_queues(session, saved, state)
+    resume_retained(session, state)
+    _restore_progress(session, saved, state)
+    return session
+
+
+def _restore_queues(session: DurableSession, saved: SavedSession, state: SavedState) -> None:
+    queue = session.queue
     queue.next = state.next_position
     queue.stored = state.next_position - 1
     queue.settled = Ranges(state.settled)
     queue.discarded = state.upto
-    session.losses.unreported = state.unreported or NO_DICT
-    for held in saved.subscriptions:
-        session.subscriptions[held.number] = HeldSubscription(held.filter, held.policy, held.normal_form)
     # Segments from position ASIDE on belong to paused subscriptions (`paused_queue.py`).
     aside = [(first, decode_entries(encoded)) for first, _, encoded in saved.segments if first >= ASIDE]
     if state.has_set_aside or state.aside or aside:
@@ -53,26 +60,26 @@ def restore_session(
                 queue.add(OwedNotification.stored(position, one), stored=True)
     if session.unread is not None:
         session.unread.remove_duplicates()
-    resume_retained(session, state)
+
+
+def _restore_progress(session: DurableSession, saved: SavedSession, state: SavedState) -> None:
+    queue, progress = session.queue, session.progress
     if saved.deliveries:
         counts = decode_deliveries(saved.deliveries)
-        session.usage.saved = counts.get(CARRIED, 0)
-        session.usage.carry(session.usage.saved)
+        session.usage.saved_carried = counts.get(CARRIED, 0)  # not a count, but stored among them
+        session.usage.carry(session.usage.saved_carried)
         progress.deliveries = {position: count for position, count in counts.items() if position in queue.entries}
-    session.settlement.only(session.redelivered_for)
-    # `only` has settled the notifications of closed subscriptions, but the client may still acknowledge them.
+    session.settlement.narrow_all(session.redelivered_for)
+    # That has settled the notifications of closed subscriptions, but the client may still acknowledge them.
     progress.sent = max((session.state(session.upto).sent, *progress.deliveries))
-    reservation = session.reservations.first
-    last_sendable = (
-        queue.stored if reservation is None else reservation[1].last
-    )  # nothing behind a reservation was sent
+    reservation = session.reservations.earliest  # nothing behind it was sent
+    last_sendable = queue.stored if reservation is None else reservation.last
     # Drops at the quota do not wait for the disk, so the client may be further than one window into this queue.
-    progress.inherited = last_sendable
+    progress.inherited_upto = last_sendable
     if state.window:  # the client was connected, so one window of notifications may have been in flight
         maybe_sent = [position for position in queue.entries if position <= last_sendable]
-        session.settlement.unacknowledged(maybe_sent[: state.window])
+        session.settlement.flag_or_dead_letter(maybe_sent[: state.window])
         session.save()
-    return session
 
 
 def resume_retained(session: DurableSession, state: SavedState) -> None:

@@ -101,20 +101,17 @@ class DurableSession(SessionQueue):
         self.name = number
         """The session id that the client knows: the number under which the session was first created."""
         self.client_id = client_id
-        self.arriving: tuple[int, int] | None = None
+        self.arriving: tuple[int, int] | None = None  # while it moves here: (former home's slot, handover's number)
         self.frozen_to: int | None = None
         """The slot of the connection point that the session is moving to. `frozen` is set once this is on disk."""
         self.frozen = False
-        self.marks: SessionMarks | None = None
+        self.marks: SessionMarks | None = None  # its own deduplication watermarks, for a time after a move
         self.publishers = RecentPublishers()
         self.identity = ""
         """The `Permission.identity` of the session's user."""
         self.usage = SessionUsage(usage, client_id)
         self.receives: str | None = None
-        """The user's receive permission at the time when the session's rules built their state.
-
-        None if the session has never had a rule.
-        """
+        """The user's receive permission when the session's rules built their state; None if it never had a rule."""
         self.is_known_here = True
         """False after a migration, until the coordinator confirms that the session is now stored here."""
         self.mqtt: MqttState | None = None
@@ -194,7 +191,7 @@ class DurableSession(SessionQueue):
         blocked = Position(0)
         told_under = fingerprint(self.receives or "") if chunk.facts else b""
         blocks: dict[bytes, bool] = {}
-        queue, ready, paused = self.queue, self.progress.growing(), self.paused
+        queue, ready, paused = self.queue, self.progress.writable_ready(), self.paused
         for run, sequence, numbers, payload, facts in _rows(chunk):
             if numbers not in blocks:
                 blocks[numbers] = self.settlement.blocks(numbers)
@@ -221,15 +218,21 @@ class DurableSession(SessionQueue):
         queue, flight, flow = self.queue, self.progress.flight, self.progress.flow
         if number in self.paused.numbers or not queue.half_empty:
             return 0
-        head = self.progress.next() if self.window else None
-        if head is not None and 2 * queue.extent(head, queue.next)[1] >= flow.queue_bytes:
-            return 0
-        return min(queue.free, (flow.queue_messages + 1) // 2 - len(queue) + len(flight)) if self.window else queue.free
+        if not self.is_connected:
+            return queue.space_to_half
+        # With a connection, the unsent notifications must also stay within half of the limit at which publishers wait.
+        head = self.progress.next_to_send()
+        if head is not None:
+            _, unsent_bytes = queue.extent(head, queue.next)
+            if 2 * unsent_bytes >= flow.queue_bytes:
+                return 0
+        unsent = len(queue) - len(flight)
+        return min(queue.space_to_half, (flow.queue_messages + 1) // 2 - unsent)
 
     def _trim(self) -> None:
         """Drop the notifications that exceed the quota."""
         if self._is_carrying():
-            self.usage.carry(self.usage.held)
+            self.usage.carry(self.usage.bytes)
         if self.unread is not None:
             self.unread.trim()
         self.settlement.trim()
@@ -238,29 +241,26 @@ class DurableSession(SessionQueue):
         """Return whether new notifications are exempt from the limits because of a migration."""
         config, usage = self._config, self.usage
         if self.arriving is not None or self.frozen_to is not None:
-            return usage.held <= 2 * config.queue_bytes  # bounds a migration that is stuck
-        # nothing is carried, and it is not offline after a move
-        if not usage.carried and (self.marks is None or self.window):
+            return usage.bytes <= 2 * config.queue_bytes  # bounds a migration that is stuck
+        is_offline_after_move = self.marks is not None and not self.is_connected
+        if not usage.carried and not is_offline_after_move:
             return False
         # Until they have caught up, migrated sessions share a budget of their own, as they did before the move.
-        is_within_quota = self.unsettled <= config.queue_messages and usage.held <= config.queue_bytes
+        is_within_quota = self.unsettled <= config.queue_messages and usage.bytes <= config.queue_bytes
         return is_within_quota and usage.can_carry_all(config.total_bytes)
 
     @property
     def last(self) -> Position:
-        return Position(self.queue.next - 1 if self.window else 0)
+        return Position(self.queue.next - 1 if self.is_connected else 0)
 
     def admits(self, position: Position) -> bool:
-        """Return whether the queue has space for everything up to `position`, so that the publisher need not wait.
+        """Return whether the unsent notifications up to `position` are within the limit at which publishers wait.
 
-        This is the case if each of those notifications has left the queue or is within the queue's limit.
-
-        The result can stay False slightly longer than necessary. It is always True for a disconnected session, which is
-        limited by its quota instead.
+        The result can stay False slightly longer than necessary. An offline session is limited by its quota instead.
         """
-        if not self.window:
+        if not self.is_connected:
             return True
-        head = self.progress.next()
+        head = self.progress.next_to_send()
         if head is None:
             return True
         messages, size = self.queue.extent(head, position)
@@ -312,14 +312,12 @@ class DurableSession(SessionQueue):
             self.save()
 
     def keep(self, live: Column) -> None:
-        self.settlement.keep(live, keeps_redeliveries=self.mqtt is not None and bool(self.mqtt.closed))
+        """Remove the unsent notifications of closed subscriptions. `live[n]` is True if subscription n is open."""
+        self.settlement.purge_closed(live, keeps_redeliveries=self.mqtt is not None and bool(self.mqtt.closed))
 
     @property
     def redelivered_for(self) -> Collection[int]:
-        """The subscriptions whose notifications are redelivered after a reconnect.
-
-        For an MQTT client, this includes closed subscriptions [3.10.4-3].
-        """
+        """The subscriptions whose notifications are redelivered. MQTT requires that for closed ones too [3.10.4-3]."""
         return self.subscriptions if self.mqtt is None else self.subscriptions.keys() | self.mqtt.closed.keys()
 
     # Subscriptions that are set aside ---------------------------------------------------------------------------------
@@ -370,6 +368,10 @@ class DurableSession(SessionQueue):
         """The client's receive window; 0 without a connection."""
         return self.progress.window
 
+    @property
+    def is_connected(self) -> bool:
+        return self.progress.window > 0
+
     def has_credit(self) -> bool:
         return self.progress.has_credit
 
@@ -380,7 +382,7 @@ class DurableSession(SessionQueue):
 
         A value of 0 for `expires_s` or `max_deliver` keeps the session's current setting.
         """
-        assert not self.window, f"{self.client_id} is connected"
+        assert not self.is_connected, f"{self.client_id} is connected"
         assert window > 0, "a window of nothing"
         if instance != self.instance:
             self.resume_all()  # a new client instance sets subscriptions aside itself, if it supports that
@@ -390,10 +392,10 @@ class DurableSession(SessionQueue):
         self.settlement.reports_handed = reports_handed
         self.detached_ms = None
         self.progress.attach(window)
-        # What was kept beyond the quota after a move (`moving.SPARED`) must not be dropped now, so it blocks.
-        for entry in self.queue.entries.values() if self.settlement.spared else ():
-            entry.blocks = True
-        self.settlement.spared = 0
+        if self.settlement.trim_above:  # what was kept beyond the quota after a move must not be dropped now
+            for entry in self.queue.entries.values():
+                entry.blocks = True
+        self.settlement.trim_above = 0
         self.save()
 
     def keep_for(self, expires_s: int) -> None:
@@ -407,13 +409,13 @@ class DurableSession(SessionQueue):
 
         If `now_ms` is None, the expiry period starts at the next check by `Deadlines.expired`.
         """
-        if not self.window:
+        if not self.is_connected:
             return
         self.detached_ms = now_ms
         self.settlement.detach()
-        self.settlement.only(self.redelivered_for)
+        self.settlement.narrow_all(self.redelivered_for)
         for entry in self.queue.entries.values():
-            entry.blocks = False
+            entry.blocks = False  # publishers never wait for an offline client
         self.settlement.trim()
         # The stored window only flags queued notifications after a crash, and is corrected when one is queued.
         if self.queue.entries or self.mqtt is None or self.will_hold_s or self.journal.has_deferred(self):
@@ -427,7 +429,7 @@ class DurableSession(SessionQueue):
         if not self.progress.ready:
             return []
         withheld: list[OwedNotification] = []
-        batches = self.progress.take(self.reservations.end, guard, withheld)
+        batches = self.progress.take(self.reservations.last_sendable, guard, withheld)
         for entry in withheld:
             self.settlement.narrow(entry, b"")
         return batches
@@ -457,7 +459,7 @@ class DurableSession(SessionQueue):
     @property
     def upto(self) -> int:
         """The queue position up to which all notifications are acknowledged or removed."""
-        return self.queue.upto(self.reservations.free)
+        return self.queue.upto(self.reservations.first_unused)
 
     def gather(self) -> tuple[list[Write], _Receipt]:
         """Return the session's pending disk writes, and a receipt to pass to `on_disk` once they are done."""
@@ -475,9 +477,9 @@ class DurableSession(SessionQueue):
             self._is_outdated = self.mqtt is not None and bool(self.mqtt.sent or self.mqtt.closed)
             writes.append(SaveSession(self.number, msgspec.msgpack.encode(self.state(upto))))
         usage = self.usage
-        usage.carried = min(usage.carried, usage.held)  # the exemption shrinks as the client catches up
-        if self.progress.counted or usage.carried != usage.saved:
-            self.progress.counted, usage.saved = False, usage.carried
+        usage.carried = min(usage.carried, usage.bytes)  # the exemption shrinks as the client catches up
+        if self.progress.has_unsaved_counts or usage.carried != usage.saved_carried:
+            self.progress.has_unsaved_counts, usage.saved_carried = False, usage.carried
             counts = self.progress.deliveries | ({CARRIED: usage.carried} if usage.carried else {})
             writes.append(SaveDeliveries(self.number, msgspec.msgpack.encode(counts)))
         return writes, _Receipt(queue.next - 1, self.progress.gather(), out_of_order, list(self.reservations.closed))

@@ -13,6 +13,9 @@ While the client is connected, notifications of `block` subscriptions are kept a
 session (`delivery/queue/outbox.py`). The session's quota limits the notifications that match only `drop_oldest`
 subscriptions, and all notifications while the client is offline. Beyond the quota, the oldest notification that is not
 in flight is dropped, counted, and reported to the client.
+
+A notification lists the subscriptions that it matches. To *narrow* it is to take some of them off that list, and to
+remove the notification if none is left. That does not count as a loss.
 """
 
 from __future__ import annotations
@@ -31,14 +34,11 @@ from cluster.wire.frames import REASON_BYTES
 
 
 class Settlement:
-    """Removes acknowledged or dropped notifications from a durable session's queue.
-
-    Calls `changed` whenever the session needs saving.
-    """
+    """Removes notifications from one session's queue, and calls `changed` whenever the session needs saving."""
 
     __slots__ = (
         "_client_id", "_journal", "_losses", "_progress", "_queue", "_subscriptions", "changed", "max_deliver",
-        "reports_handed", "spared",
+        "reports_handed", "trim_above",
     )  # fmt: skip
 
     def __init__(
@@ -57,8 +57,8 @@ class Settlement:
         """The number of deliveries after which an unacknowledged notification becomes a dead letter."""
         self.reports_handed = False
         """Whether the connected client reports which notifications it passes to its application."""
-        self.spared = 0
-        """Up to this many notifications are kept even if they exceed the quota."""
+        self.trim_above = 0
+        """`trim` leaves a queue of up to this length alone. It cuts a longer one all the way down to the quota."""
         self._subscriptions = subscriptions
         self._queue = queue
         self._progress = progress
@@ -72,7 +72,7 @@ class Settlement:
 
     def _settle(self, position: int) -> None:
         self._queue.remove(position)
-        self._progress.settled(position)
+        self._progress.release(position)
         self.changed()
 
     # Client frames ----------------------------------------------------------------------------------------------------
@@ -100,7 +100,7 @@ class Settlement:
                 return False
             if position in queue.entries:
                 queue.remove(position)
-                progress.settled(position)
+                progress.release(position)
         return True
 
     def count_handed(self, positions: Iterable[int]) -> bool:
@@ -112,12 +112,12 @@ class Settlement:
             if not self._progress.may_have_sent(position):
                 return False
             if position in self._queue.entries:
-                self._progress.count(position)
+                self._progress.count_delivery(position)
                 self.changed()
         return True
 
-    def refuse(self, positions: Iterable[int], held: Container[int], now_ms: int) -> bool:
-        """Schedule the redelivery of notifications that the client has refused, for the subscriptions in `held`.
+    def refuse(self, positions: Iterable[int], wanted: Container[int], now_ms: int) -> bool:
+        """Schedule the redelivery of notifications that the client has refused, for the subscriptions in `wanted`.
 
         Returns False if one of the queue positions was never sent.
         """
@@ -128,10 +128,10 @@ class Settlement:
             if position not in progress.flight or position in progress.delayed:
                 continue  # already settled or refused, or sent on an earlier connection and due again anyway
             if not self.reports_handed:
-                progress.count(position)
-            self.unacknowledged([position])
+                progress.count_delivery(position)
+            self.flag_or_dead_letter([position])
             if position in self._queue.entries:
-                self._narrow_to(self._queue.entries[position], held)  # `keep` skipped it while it was in flight
+                self._narrow_to(self._queue.entries[position], wanted)  # `purge_closed` skipped it in flight
             if position in self._queue.entries:
                 progress.refuse(position, now_ms)
                 self.changed()
@@ -149,7 +149,7 @@ class Settlement:
             if not self._progress.may_have_sent(position):
                 return False
             if position in self._queue.entries:
-                self._remove(self._queue.entries[position], REJECTED, error[:REASON_BYTES])
+                self._drop(self._queue.entries[position], REJECTED, error[:REASON_BYTES])
         return True
 
     def detach(self) -> None:
@@ -157,22 +157,22 @@ class Settlement:
         progress = self._progress
         stopped_at = min(progress.flight.keys() - progress.delayed.keys(), default=None)
         if stopped_at is not None and not self.reports_handed:
-            progress.count(stopped_at)
-        self.unacknowledged(progress.detach())
+            progress.count_delivery(stopped_at)
+        self.flag_or_dead_letter(progress.detach())
 
-    def unacknowledged(self, positions: Iterable[int]) -> None:
+    def flag_or_dead_letter(self, positions: Iterable[int]) -> None:
         """Flag these positions for redelivery, and dead-letter those that were delivered `max_deliver` times."""
         progress = self._progress
         for position in positions:
-            progress.flag(position)
+            progress.flag_redelivery(position)
             if progress.deliveries[position] >= self.max_deliver:
-                self._remove(self._queue.entries[position], MAX_DELIVER)
+                self._drop(self._queue.entries[position], MAX_DELIVER)
 
     # Quota ------------------------------------------------------------------------------------------------------------
 
     def blocks(self, numbers: bytes) -> bool:
         """Return whether the client is connected and one of these subscriptions has the block policy."""
-        if not self._progress.window:
+        if not self._progress.window:  # `is_connected`, inlined because this is on the hot path
             return False
         for number in columns.unpack(columns.UINT32, numbers):
             subscription = self._subscriptions.get(number)
@@ -183,26 +183,27 @@ class Settlement:
     def trim(self) -> None:
         """Drop the oldest droppable notifications until the session is within its quota."""
         queue = self._queue
-        if not queue.over or len(queue) <= self.spared:
+        if not queue.is_over_quota or len(queue) <= self.trim_above:
             return
-        if not self._progress.window:
-            while queue.entries and queue.over:
-                self._remove(next(iter(queue.entries.values())), QUOTA)
+        if not self._progress.is_connected:
+            while queue.entries and queue.is_over_quota:
+                self._drop(next(iter(queue.entries.values())), QUOTA)
             return
-        ready = self._progress.ready
-        while ready and queue.over:
+        ready = self._progress.ready  # excludes what is in flight
+        while ready and queue.is_over_quota:
             entry = queue.entries.get(ready[0])
             if entry is not None:
-                if entry.blocks:
+                if entry.blocks:  # its publisher waits instead
                     return
-                self._remove(entry, QUOTA)
+                self._drop(entry, QUOTA)
             ready.popleft()
 
-    def _remove(self, entry: OwedNotification, reason: str, error: str = "") -> None:
+    def _drop(self, entry: OwedNotification, reason: str, error: str = "") -> None:
+        """Remove a notification and record the loss. It becomes a dead letter, unless the quota is the reason."""
         if reason != QUOTA:
             deliveries = max(1, self._progress.deliveries.get(entry.position, 0))
             self._journal.write(DeadLetter(dead_letter(self._client_id, entry, deliveries, reason, error)))
-        self._losses.removed(entry, reason, sent=self._progress.had(entry.position))
+        self._losses.record_loss(entry, reason, sent=self._progress.may_be_at_client(entry.position))
         self._settle(entry.position)
 
     # Closed subscriptions ---------------------------------------------------------------------------------------------
@@ -213,7 +214,7 @@ class Settlement:
         sent = progress.flight.keys() | progress.deliveries.keys()
         return set(columns.unpack(columns.UINT32, b"".join(entries[position].numbers for position in sent)))
 
-    def keep(self, live: Column, *, keeps_redeliveries: bool) -> None:
+    def purge_closed(self, live: Column, *, keeps_redeliveries: bool) -> None:
         """Remove the unsent notifications of closed subscriptions. `live[n]` is True if subscription n is open.
 
         Args:
@@ -230,17 +231,14 @@ class Settlement:
             if len(kept) < len(numbers):
                 self.narrow(entry, kept.tobytes())
 
-    def only(self, held: Container[int]) -> None:
-        """Keep only the notifications for the subscriptions in `held`.
-
-        Other subscriptions are removed from every notification, even from those in flight.
-        """
+    def narrow_all(self, wanted: Container[int]) -> None:
+        """Narrow every notification to the `wanted` subscriptions, even those in flight."""
         for entry in list(self._queue.entries.values()):
-            self._narrow_to(entry, held)
+            self._narrow_to(entry, wanted)
 
-    def _narrow_to(self, entry: OwedNotification, held: Container[int]) -> None:
+    def _narrow_to(self, entry: OwedNotification, wanted: Container[int]) -> None:
         numbers = columns.unpack(columns.UINT32, entry.numbers)
-        kept = [number for number in numbers if number in held]
+        kept = [number for number in numbers if number in wanted]
         if len(kept) < len(numbers):
             self.narrow(entry, columns.pack(columns.UINT32, kept))
 
@@ -250,5 +248,5 @@ class Settlement:
             self._queue.narrow(entry, numbers)
             return
         if entry.position in self._progress.deliveries:
-            self._losses.unwanted(entry.position)
+            self._losses.record_closed(entry.position)
         self._settle(entry.position)

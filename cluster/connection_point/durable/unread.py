@@ -40,11 +40,11 @@ class UnreadSubscriptions:
         newly_paused = wanted - self._paused.numbers
         if newly_paused:
             self.has_set_aside = True
-            self._paused.add(newly_paused)
+            self._paused.pause(newly_paused)
             for entry in list(self._queue.entries.values()):
                 active, aside = self._paused.split(entry.numbers)
                 if aside and entry.position not in kept:
-                    self._paused.put(entry, aside, again=self._progress.had(entry.position))
+                    self._paused.put(entry, aside, again=self._progress.may_be_at_client(entry.position))
                     self._settlement.narrow(entry, active)
                     moved += 1
         return moved
@@ -54,10 +54,10 @@ class UnreadSubscriptions:
         self._paused.trim(len(self._queue), self._queue.bytes, self._lose)
 
     def trim(self) -> None:
-        self._paused.trim(0, 0, self._lose)
+        self._paused.trim(0, 0, self._lose)  # while paused, they have the whole quota to themselves
 
     def _lose(self, entry: OwedNotification) -> None:
-        self._losses.removed(entry, QUOTA, sent=False)
+        self._losses.record_loss(entry, QUOTA, sent=False)
 
     def _take_back(self, numbers: Collection[int]) -> int:
         """Move the notifications of these paused subscriptions back to the queue, and return their number."""
@@ -66,9 +66,9 @@ class UnreadSubscriptions:
         resumed = self._paused.take_out(numbers)
         for paused, matching, again in resumed:
             entry = self._queue.push(replace(paused, numbers=matching, blocks=self._settlement.blocks(matching)))
-            self._progress.growing().append(entry.position)
+            self._progress.writable_ready().append(entry.position)
             if again:
-                self._progress.flag(entry.position)
+                self._progress.flag_redelivery(entry.position)
         return len(resumed)
 
     def remove_duplicates(self) -> None:
@@ -85,5 +85,5 @@ class UnreadSubscriptions:
             identities = [(entry.run[0], entry.run[1], entry.sequence, number, result) for number in numbers]
             unseen = [number for number, identity in zip(numbers, identities, strict=True) if identity not in seen]
             seen.update(identities)
-            if len(unseen) < len(numbers) and entry.position < ASIDE:
+            if len(unseen) < len(numbers) and entry.position < ASIDE:  # it is in the queue, not paused
                 self._settlement.narrow(entry, columns.pack(columns.UINT32, unseen))

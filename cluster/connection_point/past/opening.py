@@ -20,6 +20,7 @@ from cluster.wire.frames import INITIAL_NONE, SHARED_POLICY, Subscribe
 
 AHEAD_US = 60_000_000
 """How far `since` may be in the future, because the client's clock differs. Such a subscription starts now."""
+NO_GAP = 0, ""  # a gap is (end, cause), so `max` picks the latest one
 
 _cursor_of = msgspec.msgpack.Decoder(Cursor).decode
 
@@ -68,7 +69,7 @@ def checked_cursor(session: Session, past: Past, resume: bytes, now_us: int, clu
 
 
 def missing_rows(cursor: Cursor, read: PastRead) -> tuple[int, str]:
-    """Return the end and the cause of the latest gap in the rows that remain to be read, or (0, "")."""
+    """Return the end and the cause of the latest gap in the rows that remain to be read, or NO_GAP."""
     # `gone_us` is the time of the newest requested row that has expired or cannot be decoded.
     gaps = [(read.gone_us, "earlier rows have been deleted by retention, or are damaged")]
     # `lost_us` is when an exit point last lost any rows, which matters only if the cursor has not passed that time.
@@ -77,22 +78,22 @@ def missing_rows(cursor: Cursor, read: PastRead) -> tuple[int, str]:
         gaps.append((read.lost_us, cause))
     end_us, cause = max(gaps)
     is_new = end_us > cursor.missing_us  # the subscription has already skipped the gaps up to `missing_us`
-    return (end_us, cause) if is_new else (0, "")
+    return (end_us, cause) if is_new else NO_GAP
 
 
 def unstored_time(cursor: Cursor, read: PastRead, stored: StoredSince | None, now_us: int) -> tuple[int, str]:
-    """Return the end and the cause of a time after the cursor in which not all publications were stored, or (0, "")."""
+    """Return the end and the cause of a time after the cursor in which not all publications were stored, or NO_GAP."""
     if stored is None:
         return now_us, "without the setting output.all, only publications that matched a subscription are stored"
     if stored.time_us <= cursor.time_us:  # the cluster has stored everything since before the cursor
-        return 0, ""
+        return NO_GAP
     if not stored.is_creation:
         cause = "the cluster did not store every publication in this output.path earlier, or was restored"
         return stored.time_us, cause
     # The cluster has stored everything since its creation, so there is a gap only if older rows reveal a predecessor.
     if 0 < read.oldest_us < stored.time_us:
         return stored.time_us, "earlier rows are from a cluster whose state was discarded"
-    return 0, ""
+    return NO_GAP
 
 
 def incomplete(end_us: int, cause: str) -> str:

@@ -1,6 +1,14 @@
 """The state of one subscription that reads the matched output, and its stored form.
 
-The package's docstring defines *cursor*, *marks*, *cut* and *backlog*.
+Its position is a *cursor*, an offset in each exit point's log, and *marks*, the last sequence delivered of each
+publisher. A *cut* is a set of offsets below which lies everything that was matched before it was requested. The states:
+
+    waiting   no flag      It needs a cut.
+    cutting   is_cutting   A cut is requested, and live notifications collect in `backlog`.
+    reading   is_reading   It reads the logs up to the cut into `rows`, and delivers those.
+    live      is_live      It delivers from `backlog`, and joins later cuts only to advance its cursor.
+
+If `backlog` is discarded, the subscription finishes any reading and then waits again.
 
 A durable session stores the position among the subscription's rule records, as a snapshot followed by the marks that
 each write has changed. A new snapshot replaces them when they have grown to several times its size.
@@ -102,7 +110,7 @@ class Replay:
     cursor: Cursor
     journal: Journal | None
     """None unless the session is durable."""
-    session: int
+    session: int  # the session's number
     needs_all: bool
     """Whether the first read covers a time at which the subscription was not open, so that it needs `output.all`."""
     opened_ms: int
@@ -132,26 +140,32 @@ class Replay:
     is_cutting: bool = False  # whether it takes part in the pending cut
     cut_ms: int = 0
     """When the subscription last took part in a cut."""
-    end: Offsets | None = None
-    """The cut up to which the subscription is reading."""
-    end_us: int | None = 0  # when that cut was requested; None if it is partial
-    ahead: Cursor | None = None
-    """Where the next read starts; None once the reads have reached `end`."""
-    read_ms: int | None = 0
+    target: Offsets | None = None  # the cut up to which the subscription is reading
+    target_us: int | None = 0  # when that cut was requested; None if it is partial, and so does not allow going live
+    read_cursor: Cursor | None = None
+    """Where the next read starts, which is ahead of `cursor` by `rows`; None once the reads have reached `target`."""
+    next_read_ms: int | None = 0
     """The earliest time for the next read; None while a read is in flight."""
     rows: Buffer = field(default_factory=Buffer)
     """What has been read and not yet delivered."""
     outages: dict[int, int] | None = None
     """The restarts of the cluster that the rule has yet to pass, oldest first, each with the time of the stop."""
 
-    _changed: dict[Key, None] = field(default_factory=dict)  # the publishers whose marks are not saved yet
-    _parts: int = 0  # the stored records, including the snapshot; 0 makes the next write a snapshot
-    _listed: int = 0  # the records and marks written since the snapshot
+    _unsaved_marks: dict[Key, None] = field(default_factory=dict)  # the publishers whose marks are not saved yet
+    _stored_records: int = 0  # including the snapshot; 0 makes the next write a snapshot
+    _written_since_snapshot: int = 0  # counts both records and marks
 
     @property
     def is_behind(self) -> bool:
         """Whether earlier publications remain to be delivered, so that a rule's timers must wait."""
         return not self.is_live or self.backlog is None or bool(self.backlog.items)
+
+    @property
+    def is_reading(self) -> bool:
+        return self.target is not None
+
+    def start_reading(self, cut: Offsets, cut_us: int | None) -> None:
+        self.target, self.target_us, self.read_cursor = cut, cut_us, self.cursor
 
     def interrupt(self) -> None:
         """Discard the live notifications. The subscription will read them from the output instead."""
@@ -165,18 +179,18 @@ class Replay:
         """Write the position with the journal's current batch, including the marks of the publishers in `chunk`."""
         if self.journal is not None and self.is_accepted:
             if chunk is not None:
-                self._changed.update({run[:2]: None for run in chunk.runs})
+                self._unsaved_marks.update({run[:2]: None for run in chunk.runs})
             self.journal.changed(self)
 
     def discard_marks(self, finished: Iterable[Key]) -> None:
         """Delete the marks of these publishers. The next `save` stores the change."""
         for key in finished:
             if self.marks.discard(key) and self.journal is not None:
-                self._changed[key] = None
+                self._unsaved_marks[key] = None
 
     def save_again(self) -> None:
         """Write the whole position, because the subscription's records were deleted or are elsewhere."""
-        self._parts = 0
+        self._stored_records = 0
         self.save()
 
     def erase(self) -> None:
@@ -202,16 +216,16 @@ class Replay:
                 self.marks.discard((publisher, instance))
 
     def gather(self) -> tuple[list[Write], None]:
-        changed, self._changed = self._changed, {}
-        self._listed += 1 + len(changed)
-        if self._parts and self._listed <= 4 * len(self.marks) + SNAPSHOT_SLACK:
+        changed, self._unsaved_marks = self._unsaved_marks, {}
+        self._written_since_snapshot += 1 + len(changed)
+        if self._stored_records and self._written_since_snapshot <= 4 * len(self.marks) + SNAPSHOT_SLACK:
             marks = [(*key, self.marks.upto(key)) for key in changed]
             removed, saved = [], SavedPosition(self.cursor, marks, self.gaps, self.failure)
         else:
-            self._parts = self._listed = 0
+            self._stored_records = self._written_since_snapshot = 0
             removed, saved = [RECORD_KEY], self.position()
-        record = RECORD_KEY, self._parts, msgspec.msgpack.encode(saved)
-        self._parts += 1
+        record = RECORD_KEY, self._stored_records, msgspec.msgpack.encode(saved)
+        self._stored_records += 1
         return [SaveRule(self.session, self.number, removed, [record])], None
 
     def on_disk(self, receipt: None) -> None:

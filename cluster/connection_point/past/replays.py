@@ -2,6 +2,7 @@
 
 A subscription reads stored rows from its *cursor* up to a *cut*, a consistent set of offsets in the exit points' logs.
 Meanwhile, its live notifications collect in a *backlog*. At the cut it goes live, unless the backlog has overflowed.
+A cut is *partial* if later rows wait for disk space. A subscription may read up to it, but cannot go live there.
 """
 
 from __future__ import annotations
@@ -203,7 +204,7 @@ class Replays:
         """Stop a subscription. `discard` must follow once the matchers have removed it."""
         replay = session.subscriptions.replays.get(number)
         if replay is not None and self._sessions.pop(replay, None) is not None:
-            self._answer(session, replay)
+            self._send_reply(session, replay)
             self._ready.pop(replay, None)
             replay.erase()
             if session.durable is not None:
@@ -284,7 +285,7 @@ class Replays:
             matched = chunk.with_hits(numbers == number)
             if replay.is_cutting and not replay.cursor.is_caught_up:
                 # These may be below the first cut, where a read would skip those that were accepted before `since`.
-                is_recent = np.array([run[2] >= replay.cursor.since_us for run in matched.runs], np.bool_)
+                is_recent = np.array([at_us >= replay.cursor.since_us for _, _, at_us in matched.runs], np.bool_)
                 matched = matched.select(np.flatnonzero(is_recent[columns.u32(matched.run)]))
             if not len(matched):
                 continue
@@ -339,7 +340,7 @@ class Replays:
         self._cuts.begin()
 
     def _can_cut(self, session: Session, replay: Replay) -> bool:
-        if replay.end is not None or not self._is_running(session, replay):
+        if replay.is_reading or not self._is_running(session, replay):
             return False
         has_space = not replay.is_accepted or self._feeding.space(session, replay) > 0
         return has_space and self.is_matched(session, replay.number)
@@ -356,18 +357,18 @@ class Replays:
                 # A rule needs the rows of all logs in the order of time, and only durable sessions lose no row.
                 is_ordered = len(end) == 1 or replay.number not in self._sessions[replay].rule_subscriptions
                 if replay.journal is not None and replay.is_accepted and is_ordered and not replay.is_live:
-                    replay.end, replay.end_us, replay.ahead = end, None, replay.cursor
+                    replay.start_reading(end, cut_us=None)
             elif replay.is_live and replay.backlog is not None:
                 replay.backlog.append(_at_cut(replay.cursor, end, self._cuts.time_us))
             else:
-                replay.end, replay.end_us, replay.ahead = end, self._cuts.time_us, replay.cursor
+                replay.start_reading(end, cut_us=self._cuts.time_us)
 
     # Reading ----------------------------------------------------------------------------------------------------------
 
-    def _read(self, session: Session, replay: Replay) -> None:
+    def _request_rows(self, session: Session, replay: Replay) -> None:
         """Request the next rows, unless enough are buffered."""
-        cursor, end = replay.ahead, replay.end
-        if cursor is None or end is None or replay.read_ms is None or self._clock.now_ms < replay.read_ms:
+        cursor, end = replay.read_cursor, replay.target
+        if cursor is None or end is None or replay.next_read_ms is None or self._clock.now_ms < replay.next_read_ms:
             return
         size = self._feeding.batch_bytes
         if replay.rows.count >= READ_AHEAD or replay.rows.size >= size:
@@ -378,13 +379,15 @@ class Replays:
             return  # a read for an earlier subscription with this number is still in flight
         if any(offset > end.get(slot, 0) for slot, offset in cursor.offsets.items()):  # the cursor is beyond the log
             cursor = replace(cursor, since_us=cursor.time_us, offsets={})
-            if not self._skip(session, replay, self._clock.time_us, "the matched output has been replaced"):
+            if not self._skip_gap_or_fail(session, replay, self._clock.time_us, "the matched output has been replaced"):
                 return
         created_us = self.stored.time_us if self.stored is not None and self.stored.is_creation else 0
         since_us, before_us = cursor.since_us, cursor.before_us
-        replay.ahead, replay.read_ms, self._reading[held.subscription] = cursor, None, replay
+        replay.read_cursor, replay.next_read_ms = cursor, None
+        self._reading[held.subscription] = replay
         read = ReadPast(held.subscription, held.normal_form, since_us, before_us, cursor.offsets, end, created_us, size)
         if self.stored is not None and replay.number in session.rule_subscriptions and not cursor.is_caught_up:
+            # The rule must not mistake the cluster's downtime for silence, so the read also finds when it stopped.
             read = read._replace(restarts_us=tuple(sorted(one for one in self.stored.restarts_us if one > since_us)))
             if replay.outages is None:
                 replay.outages = {one: cursor.time_us for one in read.restarts_us if one > cursor.time_us}
@@ -393,8 +396,8 @@ class Replays:
     def was_read(self, read: PastRead) -> None:
         """Buffer the rows that were read for a subscription, unless they reveal a gap that it does not accept."""
         replay = self._reading.pop(read.reader)
-        session, cursor = self._sessions.get(replay), replay.ahead
-        replay.read_ms = self._clock.now_ms + RETRY_MS * bool(read.error)
+        session, cursor = self._sessions.get(replay), replay.read_cursor
+        replay.next_read_ms = self._clock.now_ms + RETRY_MS * bool(read.error)
         if session is None or cursor is None or not self._is_running(session, replay):
             return
         if read.error and read.error != replay.error:
@@ -406,13 +409,18 @@ class Replays:
         if replay.needs_all and not replay.is_accepted:
             gap = max(gap, unstored_time(cursor, read, self.stored, self._clock.time_us))
         gap_end_us, cause = gap
-        if cause and not self._skip(session, replay, gap_end_us, cause):
+        if cause and not self._skip_gap_or_fail(session, replay, gap_end_us, cause):
             return
         if not replay.is_accepted:
             replay.is_accepted = True
             replay.save()
             self._feeding.send_cursor(session, replay)
-            self._answer(session, replay)
+            self._send_reply(session, replay)
+        self._buffer_rows(replay, read, cursor)
+
+    def _buffer_rows(self, replay: Replay, read: PastRead, cursor: Cursor) -> None:
+        """Buffer the rows of a read that started at `cursor`, followed by a checkpoint at their end."""
+        assert read.offsets is not None, "the read has succeeded"
         for restart_us, stop_us in read.stops_us:
             if replay.outages and restart_us in replay.outages:
                 replay.outages[restart_us] = max(replay.outages[restart_us], stop_us)
@@ -422,13 +430,13 @@ class Replays:
             replay.rows.append(Chunk(runs, run, sequence, lengths, b"\1\0\0\0" * count, number * count, payload))
         missing_us = max(cursor.missing_us, read.gone_us, read.lost_us)
         cursor = replace(cursor, offsets=read.offsets, time_us=max(cursor.time_us, read.time_us), missing_us=missing_us)
-        is_last = read.offsets == replay.end
-        replay.ahead = None if is_last else cursor
-        end_us = replay.end_us if is_last else None
+        is_last = read.offsets == replay.target
+        replay.read_cursor = None if is_last else cursor
+        end_us = replay.target_us if is_last else None
         replay.rows.append(Checkpoint(cursor, False) if end_us is None else _at_cut(cursor, read.offsets, end_us))
         self._ready[replay] = None
 
-    def _skip(self, session: Session, replay: Replay, end_us: int, cause: str) -> bool:
+    def _skip_gap_or_fail(self, session: Session, replay: Replay, end_us: int, cause: str) -> bool:
         """Report a gap in the output, and return whether the subscription continues."""
         reason = incomplete(end_us, cause)
         self._counters["past_gaps"] += 1
@@ -473,15 +481,15 @@ class Replays:
         while self._is_running(session, replay):
             buffer = replay.backlog if replay.is_live else replay.rows
             if buffer is None or not buffer.items or (space := self._feeding.space(session, replay)) <= 0:
-                self._read(session, replay)
+                self._request_rows(session, replay)
                 break
             if cost_us >= budget_us:
                 self._ready[replay] = None
-                self._read(session, replay)
+                self._request_rows(session, replay)
                 break
             if isinstance(item := buffer.items[0], Checkpoint):
                 buffer.pop()
-                self._reach(session, replay, item)
+                self._pass_checkpoint(session, replay, item)
             else:
                 cost_us += self._feeding.feed(session, replay, buffer, space, budget_us - cost_us)
         return cost_us
@@ -489,14 +497,14 @@ class Replays:
     def _check_permission(self, session: Session, replay: Replay) -> None:
         """End a replay if it has yet to deliver publications that are older than its user's role now permits."""
         cursor = replay.cursor
-        is_reading = replay.end is not None and not cursor.is_caught_up and replay.past.since != NOW
-        if is_reading and self._is_running(session, replay):
+        reads_past = replay.is_reading and not cursor.is_caught_up and replay.past.since != NOW
+        if reads_past and self._is_running(session, replay):
             try:
                 session.permission.check_past(min(replay.reach_us, self._clock.time_us - cursor.time_us))
             except RefusedError as error:
                 self._fail(session, replay, error.code, error.reason)
 
-    def _reach(self, session: Session, replay: Replay, checkpoint: Checkpoint) -> None:
+    def _pass_checkpoint(self, session: Session, replay: Replay, checkpoint: Checkpoint) -> None:
         """Move the cursor. At a cut, go live if the backlog is complete, or end if `before` has passed."""
         cursor = checkpoint.cursor
         is_over = checkpoint.is_cut and cursor.time_us >= cursor.before_us
@@ -505,9 +513,10 @@ class Replays:
             rule_past.reach_cut(self._rule_runner, session, replay, reached_us, is_over=is_over)
             if replay.is_live:  # otherwise the backlog may still repeat publications from below the cut
                 self._finished.apply(replay, cursor.time_us)
-            replay.end, replay.is_live = None, replay.backlog is not None
-        elif cursor.offsets == replay.end:  # a partial cut
-            replay.end = None
+            replay.target = None
+            replay.is_live = replay.backlog is not None
+        elif cursor.offsets == replay.target:  # a partial cut
+            replay.target = None
         replay.cursor = cursor
         replay.save()
         self._feeding.send_cursor(session, replay)
@@ -516,7 +525,7 @@ class Replays:
             self._end(session, replay, {"code": "expired", "reason": "the time 'before' has passed", "limit": None})
 
     def _is_running(self, session: Session, replay: Replay) -> bool:
-        """Return whether a subscription has not ended, and its session is at home here."""
+        """Return whether a subscription is neither over nor migrating. Discard its backlog if its rule has ended."""
         subscription = session.rule_subscriptions.get(replay.number)
         if subscription is not None and subscription.running_rule is None:
             replay.interrupt()  # its rule has failed, or its lifetime is over
@@ -528,17 +537,17 @@ class Replays:
             if not _is_home(session):
                 continue
             self._report_gaps(session, replay)
-            replay.opened_ms = replay.opened_ms or self._clock.now_ms
+            replay.opened_ms = replay.opened_ms or self._clock.now_ms  # it is 0 if restored before the first tick
             if replay.failure is not None:
                 self._rule_runner.end(session, replay.number, replay.failure)  # it may have ended in another process
             elif not self._is_running(session, replay):
-                self._answer(session, replay)
+                self._send_reply(session, replay)
             elif not self._has_output:
                 self._fail(session, replay, "no_output", "the cluster no longer has an output.path")
             elif replay.reply and not session.is_condition and self._clock.now_ms - replay.opened_ms >= ANSWER_MS:
                 cause = replay.error or "the exit points have not committed their rows; is its storage full or down?"
                 self._fail(session, replay, "unavailable", f"the matched output cannot be read: {cause}")
-            elif replay.end is not None or replay.is_behind:
+            elif replay.is_reading or replay.is_behind:
                 self._ready[replay] = None
         if self._sessions:
             self._cuts.tick()
@@ -552,9 +561,10 @@ class Replays:
             replay.gaps = 0
             replay.save()
 
-    def _answer(self, session: Session, replay: Replay) -> None:
+    def _send_reply(self, session: Session, replay: Replay) -> None:
         """Send the reply that `holds` has held back. A durable session's position must be on disk first."""
-        reply, connection, replay.reply, replay.asked_on = replay.reply, replay.asked_on, None, None
+        reply, connection = replay.reply, replay.asked_on
+        replay.reply = replay.asked_on = None
         if reply is not None and connection == session.connection:
             self._out.write_when_stored(session, reply)
 
@@ -566,8 +576,8 @@ class Replays:
                 return
             replay.reply = reply
         self._out.append(Log(f"a subscription of {session.client_id!r} has ended: {reason}"))
-        replay.is_accepted = True
-        self._answer(session, replay)
+        replay.is_accepted = True  # or `save` would not store the failure
+        self._send_reply(session, replay)
         self._end(session, replay, {"code": code, "reason": reason, "limit": None})
 
     def _end(self, session: Session, replay: Replay, failure: dict[str, Any]) -> None:
@@ -596,4 +606,4 @@ def _at_cut(cursor: Cursor, end: Offsets, time_us: int) -> Checkpoint:
     back would skip a publication that was in flight when it opened, after it has delivered the preceding one.
     """
     time_us = max(time_us, cursor.since_us)
-    return Checkpoint(replace(cursor, since_us=0, offsets=end, time_us=time_us, is_caught_up=True), True)
+    return Checkpoint(replace(cursor, since_us=0, offsets=end, time_us=time_us, is_caught_up=True), is_cut=True)

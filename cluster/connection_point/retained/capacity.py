@@ -1,10 +1,15 @@
 """Applies the limits on the number and size of one connection point's retained messages.
 
-Refusing a new value for a retained key would leave the outdated value in place. A publication with a key may therefore
-exceed the limits, up to RESERVE times, until the connection points have found out whether the key is in use. The
-publication then stays if it replaces another one anywhere in the cluster, or if it fits after all.
+Each message counts for a *sharer*: usually its publisher's user, but all conditions are one sharer, and all shared
+rules another (`sharer_of`). The limits can be exceeded in two ways:
 
-In a cluster with users, both limits also have the reserve of `cluster/helpers/quota.py` for the users who hold little.
+* *Provisionally.* Refusing a new value for a retained key would leave the outdated value in place. The limits are
+  therefore multiplied by PROVISIONAL_FACTOR for a message with a key, until the connection points have found out
+  whether the key is in use. The message then stays if it replaces another one anywhere, or if it fits after all.
+* From the *reserve*. In a cluster with users, each limit has some extra capacity for the sharers who hold little
+  (`cluster/helpers/quota.py`). The sharer "" gets none of it.
+
+The `shortage` methods return why one more message exceeds `factor` times a limit, or None if it fits.
 """
 
 from __future__ import annotations
@@ -14,7 +19,9 @@ from collections import Counter
 from cluster.config import ValidSettings
 from cluster.helpers.quota import may_take
 
-RESERVE = 2  # passed as `times`, which multiplies the limit, to the `shortage` methods below
+PROVISIONAL_FACTOR = 2
+RESULTS_DIVISOR = 4  # the results of conditions may take a quarter of each limit, and those of shared rules another
+FULL_PERCENT = 98  # the byte limit is reported as reached from here on, because messages rarely fill it exactly
 
 
 class Usage:
@@ -23,55 +30,58 @@ class Usage:
     def __init__(self) -> None:
         self.count = 0
         self.bytes = 0
-        self.by_user: Counter[str] = Counter()
-        self.bytes_by_user: Counter[str] = Counter()
-        self._largest = ""
-        """The user with the most bytes, as of that user's last change."""
+        self.count_by_sharer: Counter[str] = Counter()
+        self.bytes_by_sharer: Counter[str] = Counter()
+        self._top_sharer = ""  # the one with the most bytes, as of its last change
 
-    def change(self, user: str, size: int, step: int) -> None:
+    def change(self, sharer: str, size: int, step: int) -> None:
         """Add (`step` 1) or subtract (`step` -1) one publication."""
         self.count += step
         self.bytes += step * size
-        self.by_user[user] += step
-        self.bytes_by_user[user] += step * size
-        if not self.by_user[user]:
-            del self.by_user[user], self.bytes_by_user[user]
-        elif user != self._largest and self.bytes_by_user[user] > self.bytes_by_user.get(self._largest, 0):
-            self._largest = user
+        self.count_by_sharer[sharer] += step
+        self.bytes_by_sharer[sharer] += step * size
+        if not self.count_by_sharer[sharer]:
+            del self.count_by_sharer[sharer], self.bytes_by_sharer[sharer]
+        elif sharer != self._top_sharer and self.bytes_by_sharer[sharer] > self.bytes_by_sharer.get(
+            self._top_sharer, 0
+        ):
+            self._top_sharer = sharer
 
-    def user_shortage(self, user: str, most: int | None, times: int = 1) -> str | None:
-        """Return why the user's role allows no further publication, or None if it does."""
-        if most is not None and self.by_user[user] >= times * most:
+    def user_shortage(self, sharer: str, most: int | None, factor: int = 1) -> str | None:
+        """Check the limit of the user's role, `most`, which is None if the role has none."""
+        if most is not None and self.count_by_sharer[sharer] >= factor * most:
             reason = f"{most} publications of this user are valid at this connection point, as its role allows"
             return f"{reason} (limits.valid_publications)"
         return None
 
-    def count_shortage(self, settings: ValidSettings, user: str, times: int = 1) -> str | None:
-        if may_take(user, limit=times * settings.publications, used=self.count, held=self.by_user.get(user, 0)):
+    def count_shortage(self, settings: ValidSettings, sharer: str, factor: int = 1) -> str | None:
+        held = self.count_by_sharer.get(sharer, 0)
+        if may_take(sharer, limit=factor * settings.publications, used=self.count, held=held):
             return None
         limit = f"the limit is {settings.publications} (valid.publications)"
         return f"{self.count} publications are valid at this connection point, {limit}"
 
-    def byte_shortage(self, settings: ValidSettings, user: str, size: int, times: int = 1) -> str | None:
-        limit, used, by_user = times * settings.bytes, self.bytes, self.bytes_by_user
-        if user and user != self._largest:
-            # One user can exceed the limit by replacing small values with large ones, which must not cost the reserve.
-            used -= max(by_user.get(self._largest, 0) - limit, 0)
-        if may_take(user, size, limit=limit, used=used, held=by_user.get(user, 0)):
+    def byte_shortage(self, settings: ValidSettings, sharer: str, size: int, factor: int = 1) -> str | None:
+        limit, used = factor * settings.bytes, self.bytes
+        if sharer and sharer != self._top_sharer:
+            # Replacements always stay, so one sharer can grow to, say, 180 % of the limit by replacing small values
+            # with large ones. That would use up the reserve and lock everybody else out, so it counts as only 100 %.
+            used -= max(self.bytes_by_sharer.get(self._top_sharer, 0) - limit, 0)
+        if may_take(sharer, size, limit=limit, used=used, held=self.bytes_by_sharer.get(sharer, 0)):
             return None
         taken = f"the retained messages at this connection point take {self.bytes} bytes"
         return f"{taken}, the limit is {settings.bytes} (valid.bytes)"
 
     def fills(self, settings: ValidSettings) -> dict[str, float]:
-        """Return the used fraction of each limit. The bytes count as used up once less than 2 % are free."""
+        """Return the used fraction of each limit, by the name of its setting."""
         return {
             "valid.publications": self.count / settings.publications,
-            "valid.bytes": 50 * self.bytes / (49 * settings.bytes),
+            "valid.bytes": 100 * self.bytes / (FULL_PERCENT * settings.bytes),
         }
 
     def result_fills(self, settings: ValidSettings, sharer: str) -> dict[str, float]:
-        """Return the same for the quarter that the results of conditions, or of shared rules, may take."""
+        """Return how much of their part of each limit the conditions, or the shared rules, have used."""
         return {
-            "valid.publications": 4 * self.by_user[sharer] / settings.publications,
-            "valid.bytes": 4 * self.bytes_by_user[sharer] / settings.bytes,
+            "valid.publications": RESULTS_DIVISOR * self.count_by_sharer[sharer] / settings.publications,
+            "valid.bytes": RESULTS_DIVISOR * self.bytes_by_sharer[sharer] / settings.bytes,
         }

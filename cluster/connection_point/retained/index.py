@@ -25,7 +25,7 @@ from cluster.language.normal import STRING, Conjunction, Kinds, NormalForm, OneO
 from cluster.language.patterns import literal_pieces, split_like
 from cluster.wire.split import readings_in
 
-Key = tuple[str, int, int]
+EntryId = tuple[str, int, int]
 """(publisher, instance, sequence)."""
 
 TOPIC = "topic"
@@ -44,36 +44,36 @@ Each page of a search repeats the merge, so for larger lists one scan of the sto
 """
 
 _NO_TOPIC, _DEEP = 0, LEVELS_MAX + 1  # the depths that stand for no topic, and for more than LEVELS_MAX levels
-_NONE: Set[Key] = frozenset()
+_NONE: Set[EntryId] = frozenset()
 
-Alternatives = list[Set[Key]]
+Alternatives = list[Set[EntryId]]
 """Sets of publication ids whose union contains every match."""
 
 
-class _Postings(dict[int, Key | set[Key]]):
+class _Postings(dict[int, EntryId | set[EntryId]]):
     """Publication ids by term. A single id is stored without a set, because most topics and levels are unique."""
 
     __slots__ = ()
 
-    def add(self, term: int, key: Key) -> None:
-        found = self.setdefault(term, key)
-        if isinstance(found, set):
-            found.add(key)
-        elif found != key:
-            self[term] = {found, key}
+    def add(self, term: int, entry_id: EntryId) -> None:
+        ids = self.setdefault(term, entry_id)
+        if isinstance(ids, set):
+            ids.add(entry_id)
+        elif ids != entry_id:
+            self[term] = {ids, entry_id}
 
-    def discard(self, term: int, key: Key) -> None:
-        found = self.get(term)
-        if isinstance(found, set):
-            found.discard(key)
-            if not found:
+    def discard(self, term: int, entry_id: EntryId) -> None:
+        ids = self.get(term)
+        if isinstance(ids, set):
+            ids.discard(entry_id)
+            if not ids:
                 del self[term]
-        elif found == key:
+        elif ids == entry_id:
             del self[term]
 
-    def of(self, term: int) -> Set[Key]:
-        found = self.get(term)
-        return _NONE if found is None else found if isinstance(found, set) else {found}
+    def of(self, term: int) -> Set[EntryId]:
+        ids = self.get(term)
+        return _NONE if ids is None else ids if isinstance(ids, set) else {ids}
 
 
 @dataclass(slots=True)
@@ -84,14 +84,14 @@ class AttributeIndex:
     used_ms: int = 0
     postings: _Postings = field(default_factory=_Postings)
     is_complete: bool = False
-    built_upto: Key | None = None
+    built_upto: EntryId | None = None
     """The id of the last publication indexed so far, while this index is being built."""
 
-    def add(self, key: Key, attributes: Mapping[str, object]) -> None:
+    def add(self, entry_id: EntryId, attributes: Mapping[str, object]) -> None:
         for reading in readings_in(attributes):
             value = reading.get(self.name)
             if value is not None:
-                self.postings.add(hash(value), key)
+                self.postings.add(hash(value), entry_id)
 
 
 class RetainedIndex:
@@ -101,54 +101,54 @@ class RetainedIndex:
         self._count = 0
         self._attributes = {TOPIC: AttributeIndex(TOPIC, is_complete=True)}
         self._levels = [_Postings() for _ in range(LEVELS_MAX)]  # for each position in a topic, by the level's hash
-        self._depths: list[set[Key]] = [set() for _ in range(_DEEP + 1)]  # by the number of topic levels
+        self._depths: list[set[EntryId]] = [set() for _ in range(_DEEP + 1)]  # by the number of topic levels
         self.building: AttributeIndex | None = None
         """The attribute index to which the store must still add its existing publications."""
 
-    def add(self, key: Key, attributes: Mapping[str, object]) -> None:
+    def add(self, entry_id: EntryId, attributes: Mapping[str, object]) -> None:
         self._count += 1
         for index in self._attributes.values():
-            index.add(key, attributes)
+            index.add(entry_id, attributes)
         depth, levels = _levels_of(attributes.get(TOPIC))
-        self._depths[depth].add(key)
+        self._depths[depth].add(entry_id)
         for postings, level in zip(self._levels, levels, strict=False):
-            postings.add(hash(level), key)
+            postings.add(hash(level), entry_id)
 
-    def remove(self, key: Key, attributes: Mapping[str, object]) -> None:
+    def remove(self, entry_id: EntryId, attributes: Mapping[str, object]) -> None:
         self._count -= 1
         for reading in readings_in(attributes):
             for index in self._attributes.values():
-                index.postings.discard(hash(reading.get(index.name)), key)
+                index.postings.discard(hash(reading.get(index.name)), entry_id)
         depth, levels = _levels_of(attributes.get(TOPIC))
-        self._depths[depth].discard(key)
+        self._depths[depth].discard(entry_id)
         for postings, level in zip(self._levels, levels, strict=False):
-            postings.discard(hash(level), key)
+            postings.discard(hash(level), entry_id)
 
-    def candidates(self, form: NormalForm, now_ms: int) -> list[Set[Key]] | None:
+    def candidates(self, form: NormalForm, now_ms: int) -> list[Set[EntryId]] | None:
         """Look up the publications that may match a filter. Return None if a full scan is as cheap.
 
         The result is a list of id sets, smallest first, and every match is in all of them. The sets belong to the
         index, so the caller must not modify them.
         """
         if len(form) == 1:
-            return self._narrowed(form[0], now_ms)
+            return self._clause_candidates(form[0], now_ms)
         clauses = []
         for conjunction in form:
-            clause = self._narrowed(conjunction, now_ms)
+            clause = self._clause_candidates(conjunction, now_ms)
             if clause is None:
                 return None
-            if clause[0]:
+            if clause[0]:  # its smallest set; if that is empty, the clause matches nothing
                 clauses.append(clause)
         if len(clauses) == 1:
             return clauses[0]
         if sum(len(clause[0]) for clause in clauses) > min(2 * self._count, UNION_MAX):
             return None
-        union: set[Key] = set()
+        union: set[EntryId] = set()
         for clause in clauses:
             union |= intersection(clause)
         return [union]
 
-    def _narrowed(self, conjunction: Conjunction, now_ms: int) -> list[Set[Key]] | None:
+    def _clause_candidates(self, conjunction: Conjunction, now_ms: int) -> list[Set[EntryId]] | None:
         """Look up the publications that may match one AND clause. Return None if the index does not help.
 
         The result has the same form as that of `candidates`.
@@ -182,11 +182,11 @@ class RetainedIndex:
         fewest = _size(tests[0]) if tests else self._count
         # An index that is created here helps only later searches. The current search does not wait for it.
         if unindexed and fewest > FEW:
-            self._build(unindexed, now_ms)
+            self._start_index(unindexed, now_ms)
         clause = [alternatives[0] for alternatives in tests if len(alternatives) == 1]
         # A union is a copy, which pays off only for the most selective test.
         if tests and len(tests[0]) != 1 and fewest <= min(self._count // 2, UNION_MAX):
-            clause.insert(0, set[Key]().union(*tests[0]))
+            clause.insert(0, set[EntryId]().union(*tests[0]))
         return clause or None
 
     def _by_levels(self, patterns: list[Pattern]) -> Iterator[Alternatives]:
@@ -196,7 +196,7 @@ class RetainedIndex:
         depth_min = max((len(shape.levels) for shape in shapes), default=1)
         depth_max = min((len(shape.levels) - 1 for shape in excluded if shape.only_counts_levels), default=_DEEP)
         deep = self._depths[_DEEP] if depth_max >= _DEEP else _NONE
-        yield _occupied([*self._depths[depth_min : min(depth_max, LEVELS_MAX) + 1], deep])
+        yield _nonempty([*self._depths[depth_min : min(depth_max, LEVELS_MAX) + 1], deep])
         for shape in shapes:
             # Each slash that a `%` matches moves the later levels one position to the right.
             slack = depth_max - len(shape.levels)
@@ -204,9 +204,9 @@ class RetainedIndex:
                 if level is not None:
                     last = position if position < shape.anchored else position + slack
                     term = hash(level)
-                    yield _occupied([one.of(term) for one in self._levels[position : last + 1]] + [deep])
+                    yield _nonempty([one.of(term) for one in self._levels[position : last + 1]] + [deep])
 
-    def _build(self, names: list[str], now_ms: int) -> None:
+    def _start_index(self, names: list[str], now_ms: int) -> None:
         """Start building an index for the attribute `names[0]`, if possible.
 
         Nothing happens if another build is running, or if the maximum number of indexes exists and all were used
@@ -221,12 +221,12 @@ class RetainedIndex:
             del self._attributes[oldest.name]
         self.building = self._attributes[names[0]] = AttributeIndex(names[0], now_ms)
 
-    def check(self, publications: Mapping[Key, Mapping[str, object]]) -> None:
+    def check(self, publications: Mapping[EntryId, Mapping[str, object]]) -> None:
         """Assert that the index holds exactly these publications. This is slow and meant for tests."""
         fresh = RetainedIndex()
         fresh._attributes = {name: AttributeIndex(name) for name in self._attributes}
-        for key, attributes in publications.items():
-            fresh.add(key, attributes)
+        for entry_id, attributes in publications.items():
+            fresh.add(entry_id, attributes)
         assert (self._count, self._depths) == (fresh._count, fresh._depths)
         pairs = list(zip(self._levels, fresh._levels, strict=True))
         pairs += [
@@ -249,6 +249,7 @@ class _Shape(NamedTuple):
 
 @lru_cache(maxsize=256)
 def _shape(operator: str, text: str) -> _Shape:
+    """Split a pattern into levels. `like 'a/b/%/d'` gives ("a", "b", None, "d"), of which two are anchored."""
     # The pieces are the literal texts between the wildcards. An empty first or last piece is a wildcard at that end.
     pieces = {"starts_with": [text, ""], "ends_with": ["", text], "contains": ["", text, ""]}.get(operator)
     pieces = pieces or literal_pieces(text)
@@ -269,7 +270,7 @@ def _shape(operator: str, text: str) -> _Shape:
     return _Shape(tuple(levels), anchored, only_counts_levels)
 
 
-def intersection(sets: list[Set[Key]]) -> Set[Key]:
+def intersection(sets: list[Set[EntryId]]) -> Set[EntryId]:
     """Return the intersection of sets that are sorted by size."""
     common = sets[0]
     for other in sets[1:]:
@@ -289,7 +290,7 @@ def _levels_of(topic: object) -> tuple[int, list[str]]:
     return len(levels), levels if len(levels) <= LEVELS_MAX else []
 
 
-def _occupied(postings: Iterable[Set[Key]]) -> Alternatives:
+def _nonempty(postings: Iterable[Set[EntryId]]) -> Alternatives:
     return [one for one in postings if one] or [_NONE]
 
 

@@ -28,7 +28,7 @@ import numpy as np
 
 from cluster.config import ClientLimits
 from cluster.connection_point.delivery.queue.chunk import Chunk
-from cluster.connection_point.retained.store import Key
+from cluster.connection_point.retained.store import OVERHEAD_BYTES, EntryId
 from cluster.language import decode_normal, normal_matches
 from cluster.messages import RetainedPublication
 from cluster.wire import columns
@@ -49,10 +49,10 @@ It exceeds the default `timing.machine_lost_ms`, so that a recovery starts befor
 class PartialAnswer:
     """The progress of a paginated search for retained messages at one connection point."""
 
-    after: Key | None
-    """The key after which the next page starts."""
+    after: EntryId | None
+    """The id after which the next page starts."""
     buffer: deque[RetainedPublication] = field(default_factory=deque)
-    ended: bool = False
+    ended: bool = False  # whether the last page has arrived
     query: int | None = None
     """The id of the pending request, if any."""
     waited_ms: int = 0
@@ -65,33 +65,26 @@ class Initial:
     def __init__(self, number: int, normal_form: bytes) -> None:
         self.number = number
         self.normal_form = normal_form
-        self.upto: Key | None = None
+        self.upto: EntryId | None = None
         """All retained messages up to this (publisher, instance, sequence) have been processed."""
         self.asking = False  # whether the search has started
         self.live_has_gaps = False
-        """Whether the subscription may have missed live publications.
-
-        If so, no retained message is skipped on the assumption that it also arrives live.
-        """
+        """Whether the subscription may have missed live publications, so that no result is skipped in their favour."""
         self.parts: dict[int, PartialAnswer] = {}  # by the connection point's slot
-        self._ended = False  # whether the delivery is complete, so that the search cannot restart
-        self._live_from: dict[Origin, int] = {}
+        self._is_complete = False  # whether the delivery is complete, so that the search cannot restart
+        self._live_from: dict[Origin, int] = {}  # the first sequence that arrived live
         self._given: dict[Origin, set[int]] = {}  # the delivered sequences that may still arrive live
-        self._floors: dict[int, int] = {}  # see `ask`
+        self._floors: dict[int, int] = {}  # by slot, the version below which all replacements are complete
         self._newest: dict[str, int] = {}  # by replacing key, the highest version delivered
 
     def ask(self, slots: Iterable[int], floors: Mapping[int, int] = MappingProxyType({})) -> None:
-        """Start or restart the search for retained messages at these connection points, continuing after `upto`.
-
-        Args:
-            floors: By slot, the version below which all replacements are complete.
-        """
+        """Start or restart the search at these connection points, continuing after `upto`."""
         self.asking = True
         self._floors = dict(floors)
         self.parts = {slot: PartialAnswer(self.upto) for slot in slots}
         assert self.parts, "nobody to ask"
 
-    def due(self) -> list[tuple[int, PartialAnswer]]:
+    def pages_to_request(self) -> list[tuple[int, PartialAnswer]]:
         """Return (slot, progress) for each connection point whose next page should be requested."""
         return [
             (slot, part)
@@ -99,7 +92,7 @@ class Initial:
             if not part.buffer and not part.ended and part.query is None
         ]
 
-    def wait_after(self, part: PartialAnswer) -> Key | None:
+    def wait_after(self, part: PartialAnswer) -> EntryId | None:
         """Return the id after which the next page must wait for publications in flight; None if it must not wait."""
         if part.waited_ms >= WAIT_MS:
             return None
@@ -110,25 +103,25 @@ class Initial:
         publisher, instance, _ = after
         return (publisher, instance, 1 << 63) if self._arrives_live(after) else after  # above every sequence
 
-    def _arrives_live(self, key: Key) -> bool:
+    def _arrives_live(self, entry_id: EntryId) -> bool:
         """Return whether live delivery from this publisher began at or before this sequence, and has had no gap."""
-        publisher, instance, sequence = key
+        publisher, instance, sequence = entry_id
         return not self.live_has_gaps and self._live_from.get((publisher, instance), sequence + 1) <= sequence
 
     def queries(self) -> list[int]:
         """Return the ids of the pending requests for pages of retained messages."""
         return [part.query for part in self.parts.values() if part.query is not None]
 
-    def found(self, slot: int, publications: list[RetainedPublication], upto: Key | None, *, ended: bool) -> None:
+    def add_page(self, slot: int, page: list[RetainedPublication], upto: EntryId | None, *, ended: bool) -> None:
         """Buffer a page of retained messages from a connection point."""
         part = self.parts[slot]
         part.query = None
-        part.buffer.extend(publications)
+        part.buffer.extend(page)
         part.after = upto
         part.ended = ended
 
     @property
-    def over(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether all matching retained messages have been received and consumed."""
         for part in self.parts.values():
             if part.buffer or not part.ended:
@@ -136,7 +129,7 @@ class Initial:
         return self.asking
 
     @property
-    def waits(self) -> bool:
+    def needs_page(self) -> bool:
         """Whether the merge needs another page from some connection point before it can continue."""
         for part in self.parts.values():  # noqa: SIM110 - twice as fast as `any`
             if not part.buffer and not part.ended:
@@ -163,36 +156,28 @@ class Initial:
         parts = self.parts.values()
         while len(chosen) < most and most_bytes > 0:
             heads = [part.buffer[0] for part in parts if part.buffer]
-            # A connection point whose next page is missing may hold a smaller key than all of these.
-            if not heads or (len(heads) < len(parts) and self.waits):
+            # A connection point whose next page is missing may hold a smaller id than all of these.
+            if not heads or (len(heads) < len(parts) and self.needs_page):
                 break
-            first = heads[0] if len(heads) == 1 else min(heads, key=_key)
-            key, count = _key(first), 1
+            first = heads[0] if len(heads) == 1 else min(heads, key=_id_of)
+            entry_id = _id_of(first)
+            readings = 1
             if is_split(first.payload):
                 if takes_original is None or not takes_original(first.payload):
-                    # The readings have their own, smaller keys, so the smallest head must be chosen again.
-                    self._separate(key, string_bytes)
+                    # The readings have their own, smaller ids, so the smallest head must be chosen again.
+                    self._separate(entry_id, string_bytes)
                     continue
-                count = reading_count(first.payload)
-            contested = False  # whether the results may also contain an older version of its replacing key
-            for slot, part in self.parts.items():
-                if part.buffer and _key(part.buffer[0]) == key:
-                    contested = contested or part.buffer[0].version >= self._floors.get(slot, 0)
-                    # Two connection points can have the same publication after a retransmission or during a handover.
-                    other = part.buffer.popleft()
-                    if other.settled and not first.settled:
-                        first = other
-            # The position advances even if the publication is skipped below, so that a restarted search does not return
-            # it again.
-            self.upto = key
+                readings = reading_count(first.payload)
+            first, is_contested = self._pop_copies(entry_id, first)
+            self.upto = entry_id  # even if it is skipped below, or a restarted search would return it again
             # A version that is older than one already seen for its replacing key has been replaced, although its
             # connection point had not deleted it yet.
             if first.key:
                 if first.version < self._newest.get(first.key, 0):
                     continue
-                if contested:
+                if is_contested:
                     self._newest[first.key] = first.version
-            if self._arrives_live(key):
+            if self._arrives_live(entry_id):
                 skipped.append(first)
                 continue
             if wanted is not None and not wanted(first):
@@ -200,19 +185,36 @@ class Initial:
             # A live copy may still be in flight. Record the sequences, one for each reading, so that `admits` drops it.
             # The same goes for the values that it has replaced.
             if not first.settled:
-                self._given.setdefault(key[:2], set()).update(range(key[2] + 1 - count, key[2] + 1), first.older)
+                publisher, instance, last = entry_id
+                sequences = range(last + 1 - readings, last + 1)
+                self._given.setdefault((publisher, instance), set()).update(sequences, first.older)
             chosen.append(first)
-            most_bytes -= len(first.payload) + len(first.publisher) + 24  # with an estimate of the frame's overhead
+            most_bytes -= len(first.payload) + len(first.publisher) + OVERHEAD_BYTES
         return chosen, skipped
 
-    def _separate(self, key: Key, string_bytes: int) -> None:
+    def _pop_copies(self, entry_id: EntryId, head: RetainedPublication) -> tuple[RetainedPublication, bool]:
+        """Remove a publication from all buffers. After a retransmission or during a handover, two can have it.
+
+        Return a settled copy if there is one, and whether the results may also hold a version that it has replaced.
+        """
+        is_contested = False
+        for slot, part in self.parts.items():
+            if part.buffer and _id_of(part.buffer[0]) == entry_id:
+                copy = part.buffer.popleft()
+                is_contested = is_contested or copy.version >= self._floors.get(slot, 0)
+                if copy.settled and not head.settled:
+                    head = copy
+        return head, is_contested
+
+    def _separate(self, entry_id: EntryId, string_bytes: int) -> None:
         """Replace the split message at the head of the buffers by those of its matching readings that are still due."""
         form = decode_normal(self.normal_form)
-        for buffer in (part.buffer for part in self.parts.values() if part.buffer and _key(part.buffer[0]) == key):
+        buffers = [part.buffer for part in self.parts.values() if part.buffer and _id_of(part.buffer[0]) == entry_id]
+        for buffer in buffers:
             message = buffer.popleft()
             for before, payload in enumerate(reversed(publications_of(message.payload, string_bytes))):
                 reading = msgspec.structs.replace(message, sequence=message.sequence - before, payload=payload)
-                is_due = self.upto is None or _key(reading) > self.upto  # a restarted search finds the message again
+                is_due = self.upto is None or _id_of(reading) > self.upto  # a restarted search finds the message again
                 if is_due and normal_matches(form, msgspec.msgpack.decode(payload)):
                     buffer.appendleft(reading)
 
@@ -224,10 +226,7 @@ class Initial:
         return self._live_from
 
     def given(self) -> list[tuple[str, int, list[int]]]:
-        """Return the retained messages that were delivered and may arrive again as live notifications.
-
-        Each entry is (publisher, instance, sequences).
-        """
+        """Return (publisher, instance, sequences) of the delivered messages that may arrive again live."""
         return [(*origin, sorted(sequences)) for origin, sequences in self._given.items()]
 
     def resume(self, given: Iterable[tuple[str, int, list[int]]]) -> None:
@@ -241,7 +240,7 @@ class Initial:
 
     def end(self) -> None:
         """Record that the delivery of retained messages finished before a restart."""
-        self.asking = self._ended = True
+        self.asking = self._is_complete = True
         self.parts = {}
 
     # Live notifications --------------------------------------------------------------------------------------------
@@ -254,7 +253,7 @@ class Initial:
         given = self._given.get(origin)
         if given is not None and sequence in given:
             return False
-        if not self._ended:  # not `over`: a view change can restart the search until `prune` is called
+        if not self._is_complete:  # not `is_exhausted`: a view change can restart the search until `prune` is called
             self._live_from.setdefault(origin, sequence)
         return True
 
@@ -263,7 +262,7 @@ class Initial:
 
         Call this only after initial delivery has finished. `last_live` returns an origin's last live sequence.
         """
-        self._ended = True
+        self._is_complete = True
         for origin in list(self._given):
             last = last_live(origin)
             left = {sequence for sequence in self._given[origin] if sequence > last}
@@ -274,7 +273,7 @@ class Initial:
         return bool(self._given)
 
 
-def _key(publication: RetainedPublication) -> Key:
+def _id_of(publication: RetainedPublication) -> EntryId:
     return publication.publisher, publication.instance, publication.sequence
 
 

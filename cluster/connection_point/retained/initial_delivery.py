@@ -20,7 +20,7 @@ from cluster.connection_point.durable import DurableSession, deduplication
 from cluster.connection_point.journal import Journal, SaveWatermark
 from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial import Initial, frame_of
-from cluster.connection_point.retained.searches import PIECE
+from cluster.connection_point.retained.searches import PAGE_MESSAGES
 from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.rules.conditions.audience import addressed_retained
 from cluster.connection_point.rules.runner import RuleRunner
@@ -97,7 +97,7 @@ class InitialDelivery:
             if not session.outbox.flight.credit:
                 return
             self._retained.searches.ask_more(number, initial)
-            while not initial.waits and (credit := session.outbox.flight.credit):
+            while not initial.needs_page and (credit := session.outbox.flight.credit):
                 if self._write_some(session, initial, credit):
                     self._retained.searches.forget(number, initial)
                     del session.subscriptions.serving[initial.number]
@@ -108,22 +108,22 @@ class InitialDelivery:
 
     def _write_some(self, session: Session, initial: Initial, credit: int) -> bool:
         """Write one frame of buffered retained messages; return whether the subscription now has all of them."""
-        batch, skipped = self._take(session, initial, min(credit, PIECE))
-        self._note_settled((*batch, *skipped))
+        batch, skipped = self._take(session, initial, min(credit, PAGE_MESSAGES))
+        self._raise_watermarks((*batch, *skipped))
         if session.guard is not None:
             batch = session.guard.admitted_retained(batch)
         batch = addressed_retained(session, initial.number, batch)
-        over = initial.over
+        is_last = initial.is_exhausted
         if initial.number in session.rule_subscriptions:
-            self._rule_runner.take_retained(session, initial.number, batch, last=over)
+            self._rule_runner.take_retained(session, initial.number, batch, last=is_last)
             batch = []
-        if batch or over:
-            self._out.write(session, frame_of(initial.number, batch, last=over))
+        if batch or is_last:
+            self._out.write(session, frame_of(initial.number, batch, last=is_last))
         if batch:
             self._counters["valid_given"] += len(batch)
             # as `Chunk.size` counts
             session.outbox.flight.add(len(batch), sum([len(one.payload) + 28 for one in batch]))
-        return over
+        return is_last
 
     def queue(self, number: int, session: Session, durable: DurableSession) -> None:
         """Add retained messages to a durable session's queue while it has capacity, and request further pages."""
@@ -145,11 +145,11 @@ class InitialDelivery:
 
     def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
         """Queue the buffered retained messages; return whether the subscription now has all of them."""
-        while not initial.over and durable.reservations.has_space(initial.number):
-            batch, skipped = self._take(session, initial, PIECE)
+        while not initial.is_exhausted and durable.reservations.has_space(initial.number):
+            batch, skipped = self._take(session, initial, PAGE_MESSAGES)
             if not batch and not skipped:
                 break
-            for key in self._note_settled((*batch, *skipped)):
+            for key in self._raise_watermarks((*batch, *skipped)):
                 # Save the watermark, so that duplicates are detected after a restart.
                 self._journal.write(SaveWatermark(*key, self._watermarks.upto(key)))
             deduplication.received_from(durable, (one.publisher for one in (*batch, *skipped) if not one.is_final))
@@ -164,7 +164,7 @@ class InitialDelivery:
                 batch = []
             durable.reservations.fill(initial.number, batch)
             self._counters["valid_given"] += len(batch)
-        return initial.over
+        return initial.is_exhausted
 
     def _take(
         self, session: Session, initial: Initial, most: int
@@ -176,7 +176,7 @@ class InitialDelivery:
         limits, wanted = self._limits, _wanted(session, initial)
         return initial.take(most, limits.frame_bytes // 2, wanted, takes_original, limits.string_bytes)
 
-    def _note_settled(self, publications: tuple[RetainedPublication, ...]) -> dict[tuple[str, int], None]:
+    def _raise_watermarks(self, publications: tuple[RetainedPublication, ...]) -> dict[tuple[str, int], None]:
         """Advance the deduplication watermarks past the fully delivered publications, and return their publishers.
 
         Retransmissions of these publications are then dropped.

@@ -45,7 +45,7 @@ from functools import partial
 
 import msgspec
 
-from cluster.connection_point.retained.store import Key, RetainedStore
+from cluster.connection_point.retained.store import EntryId, RetainedStore, precedes
 from cluster.messages import AboutRetained, FindKeys, FoundKeys, KeyHolder, ReplacedRetained, ReplaceRetained
 
 SLOT_BITS = 11
@@ -54,14 +54,14 @@ CLAIMED_AT_ONCE = 256  # keys per claim after a restart
 POLL_MS = 1_000  # the interval at which a paused claim asks its peers again
 RETRIES_MAX = 3
 """The maximum number of retries when a retained message changes while it is being replaced."""
-NOBODY: Key = ("", 0, 0)
+NOBODY: EntryId = ("", 0, 0)
 """The placeholder publication id used when a key's retained message is withdrawn rather than replaced."""
 
 Permits = Callable[[KeyHolder], bool]
 """Returns whether a publisher may replace or withdraw this retained message."""
 Deny = Callable[[int, str], None]
 """Called with the sequence and the reason when a publication may not replace the retained one under its key."""
-Fits = Callable[[Key, list[KeyHolder]], bool]
+Fits = Callable[[EntryId, list[KeyHolder]], bool]
 """Returns whether a new publication is within the limits, given the retained messages that it would replace."""
 
 
@@ -70,32 +70,36 @@ class KeyClaim:
     """An attempt to replace the retained messages under a set of keys, at all connection points."""
 
     number: int
-    keys: dict[str, Key]  # by replacing key, the new publication's id: (publisher, instance, sequence)
+    keys: dict[str, EntryId]  # by replacing key, the new publication's id: (publisher, instance, sequence)
     source: int | None = None
     """The slot of the connection point that is handing these publications over; None if they are newly published."""
     permits: Permits | None = None
     deny: Deny | None = None
-    done: Callable[[], None] | None = None
+    done: Callable[[], None] | None = None  # only for a withdrawal
     fits: Fits | None = None
     query: int = 0
     """The id of the pending request; 0 before the first request and during a disk write."""
     asked_ms: int = 0
-    waiting: set[int] = field(default_factory=set)  # the slots that have yet to answer that request
-    found: dict[str, list[tuple[int, KeyHolder]]] = field(default_factory=dict)
+    unanswered: set[int] = field(default_factory=set)  # the slots that have yet to answer that request
+    peer_holders: dict[str, list[tuple[int, KeyHolder]]] = field(default_factory=dict)
     """By key: (slot, publication) of the retained messages that other connection points have reported."""
-    decided: dict[str, int] = field(default_factory=dict)
+    versions: dict[str, int] = field(default_factory=dict)
     """The version assigned to each key's new publication; empty until all connection points have replied."""
     writing: int = 0
     """The number of disk writes that must finish before the peers are asked to delete older versions."""
-    is_late: bool = False
+    must_recheck: bool = False
     """Whether a peer has replaced one of the publications meanwhile, so that permissions must be checked again."""
-    retries: int = 0
+    retries: int = 0  # how often `must_recheck` has restarted it
     contested: set[str] = field(default_factory=set)
     """The keys for which the same publisher has a newer publication pending at another connection point."""
     is_paused: bool = False
     """Whether the claim polls its peers until one has stored the newer publication for a contested key."""
     must_repeat: bool = False
     """Whether a peer has deleted a publication that it may have handed over, so that all peers are asked again."""
+
+    @property
+    def is_decided(self) -> bool:
+        return bool(self.versions)
 
 
 class Replacing:
@@ -124,20 +128,18 @@ class Replacing:
         self._send_written = send_written
         self._when_written = when_written
         self._others: tuple[int, ...] = ()
-        self._count = 0  # the counter of the highest version seen
+        self._version_counter = 0  # the counter of the highest version seen
         self._claims: dict[int, KeyClaim] = {}  # incomplete claims, in ascending order of number
         self._queries: dict[int, KeyClaim] = {}  # by the id of the pending request
         self._restricted: dict[str, set[int]] = {}  # by key, the undecided claims that need a permission check
         # By (key, publisher, instance), the numbers of the incomplete claims, except handovers.
         self._pending: dict[tuple[str, str, int], set[int]] = {}
-        self._waiting: dict[int, list[Callable[[], None]]] = {}  # callbacks, by the number of the claim they wait for
+        self._callbacks: dict[int, list[Callable[[], None]]] = {}  # by the number of the claim they wait for
         self.now_ms = 0
-        self.last = 0
-        """The number of the most recent attempt to replace retained messages (claim)."""
+        self.last = 0  # the number of the latest claim
         self.has_handed_over = False
         """Whether this process has ever sent its retained messages to a peer."""
-        self.withdrawals = 0
-        """The number of incomplete attempts to withdraw a key's retained message."""
+        self.withdrawals = 0  # the number of incomplete claims that withdraw a key
         self.is_watched = False
         """Whether an uplink has asked for removal notices, here or at a peer that has answered FindKeys.
 
@@ -154,13 +156,13 @@ class Replacing:
     def floor(self) -> int:
         """A lower bound on the versions of this connection point's unfinished replacements of retained messages."""
         if not self._claims:
-            return (self._count + 1) << SLOT_BITS
-        pending = [version for claim in self._claims.values() for version in claim.decided.values()]
-        return min(pending, default=(self._count + 1) << SLOT_BITS)
+            return (self._version_counter + 1) << SLOT_BITS
+        pending = [version for claim in self._claims.values() for version in claim.versions.values()]
+        return min(pending, default=(self._version_counter + 1) << SLOT_BITS)
 
     def claim(
         self,
-        keys: dict[str, Key],
+        keys: dict[str, EntryId],
         *,
         source: int | None = None,
         permits: Permits | None = None,
@@ -168,7 +170,7 @@ class Replacing:
         done: Callable[[], None] | None = None,
         fits: Fits | None = None,
     ) -> int:
-        """Start replacing the retained messages under these keys; return the attempt's number for `when`.
+        """Start replacing the retained messages under these keys; return the claim's number for `when`.
 
         Args:
             done: Called when the claim is complete, even after a recovery.
@@ -190,32 +192,32 @@ class Replacing:
             number = self._number()
             claim = KeyClaim(number, {key: entry_id for key, entry_id, _ in batch})
             self._add(claim)
-            claim.decided = {key: version for key, _, version in batch}
-            self._observe_version(max(claim.decided.values()))
+            claim.versions = {key: version for key, _, version in batch}
+            self._observe_version(max(claim.versions.values()))
 
     def when(self, number: int, action: Callable[[], None]) -> None:
-        """Call the action when all replacements up to this number are complete, unless a recovery begins first."""
+        """Call the action when all claims up to this number are complete, unless a recovery begins first."""
         first = next(iter(self._claims), None)
         if first is None or number < first:
             action()
         else:
-            self._waiting.setdefault(number, []).append(action)
+            self._callbacks.setdefault(number, []).append(action)
 
     def drop_callbacks(self) -> None:
         """Discard the pending callbacks at the start of a recovery, which retransmits their requests."""
-        self._waiting.clear()
+        self._callbacks.clear()
 
     def restart_queries(self, others: Iterable[int]) -> None:
-        """Set the peers, and resend the current request of every incomplete replacement."""
+        """Set the peers, and resend the current request of every incomplete claim."""
         self._others = tuple(others)
         for claim in list(self._claims.values()):
-            if not claim.decided:
+            if not claim.is_decided:
                 self._find(claim)
             elif not claim.writing:
                 self._replace(claim)
 
     def tick(self, now_ms: int) -> None:
-        """Retry the paused attempts to replace retained messages."""
+        """Retry the paused claims."""
         self.now_ms = now_ms
         if not self._claims:
             return
@@ -229,45 +231,45 @@ class Replacing:
             self._pending.setdefault(origin, set()).add(claim.number)
 
     def _find(self, claim: KeyClaim) -> None:
-        """Start or restart a replacement's first phase, which asks all peers for their versions of its keys."""
-        claim.found = {}
-        claim.is_late = claim.is_paused = False
+        """Start or restart a claim's first phase, which asks all peers for their versions of its keys."""
+        claim.peer_holders = {}
+        claim.must_recheck = claim.is_paused = False
         claim.contested.clear()
         if not self._start_request(claim):
             self._decide(claim)
 
     def _replace(self, claim: KeyClaim) -> None:
-        """Start a replacement's second phase, in which peers delete older versions. The new ones must be on disk."""
+        """Start a claim's second phase, in which peers delete older versions. The new ones must be on disk."""
         claim.must_repeat = False
         if not self._start_request(claim):
             self._complete(claim)
 
     def _start_request(self, claim: KeyClaim) -> bool:
-        """Send a replacement's current request to all peers under a new id; return False if there are no peers."""
+        """Send a claim's current request to all peers under a new id; return False if there are no peers."""
         self._queries.pop(claim.query, None)
         claim.query = self._number()
-        claim.waiting = set(self._others)
-        if claim.waiting:
+        claim.unanswered = set(self._others)
+        if claim.unanswered:
             self._queries[claim.query] = claim
             self._ask(claim)
-        return bool(claim.waiting)
+        return bool(claim.unanswered)
 
     def _ask(self, claim: KeyClaim) -> None:
         claim.asked_ms = self.now_ms
-        if claim.decided:
-            claims = [(key, version, *claim.keys[key]) for key, version in claim.decided.items()]
-            self._send(sorted(claim.waiting), ReplaceRetained(claim.query, claims))
+        if claim.is_decided:
+            claims = [(key, version, *claim.keys[key]) for key, version in claim.versions.items()]
+            self._send(sorted(claim.unanswered), ReplaceRetained(claim.query, claims))
         else:
             ids = list(claim.keys.values()) if claim.source is None else []
             request = FindKeys(claim.query, list(claim.keys), claim.permits is not None, ids)
-            self._send(sorted(claim.waiting), request)
+            self._send(sorted(claim.unanswered), request)
 
     def _decide(self, claim: KeyClaim) -> None:
         """Assign versions once all peers have replied, and remove the publications that lost or were refused."""
         if self._is_blocked(claim):
             claim.is_paused, claim.asked_ms = True, self.now_ms
             return
-        if claim.is_late and claim.retries < RETRIES_MAX:
+        if claim.must_recheck and claim.retries < RETRIES_MAX:
             claim.retries += 1
             self._find(claim)
             return
@@ -276,47 +278,48 @@ class Replacing:
             if not self._restricted[key]:
                 del self._restricted[key]
         for key, entry_id in claim.keys.items():
-            if entry_id in self._store.followed:  # a later publication of the same publisher has superseded it
-                self._store.followed.remove(entry_id)
+            if entry_id in self._store.superseded:  # a later publication of the same publisher has superseded it
+                self._store.superseded.remove(entry_id)
                 continue
-            version = self._version(claim, key, entry_id)
+            version = self._grant_version(claim, key, entry_id)
             if not version:
                 if self._store.is_undecided(entry_id):
                     self._store.remove(entry_id)
                 continue
-            claim.decided[key] = version
+            claim.versions[key] = version
             if self._store.is_undecided(entry_id):
                 self._store.decide(entry_id, version)
             else:
                 # The publication is absent, withdrawn or expired, but it still removes older versions.
-                self._store.forget(key, version, entry_id)
-        if claim.decided:
+                self._store.remove_replaced(key, version, entry_id)
+        if claim.versions:
             self._write(claim)
-        else:
+        else:  # all of its publications have lost or were refused
             self._complete(claim)
 
     def _is_blocked(self, claim: KeyClaim) -> bool:
+        """Return whether a later publication of the same publisher is pending at a peer, with its outcome unknown."""
         return not all(self._is_superseded(claim, key) for key in claim.contested)
 
     def _is_superseded(self, claim: KeyClaim, key: str) -> bool:
         """Return whether the same publisher is known to have retained a newer publication under this key."""
         entry_id = claim.keys[key]
-        found = claim.found.get(key, ())
-        return entry_id in self._store.followed or any(_precedes(entry_id, _id_of(one)) for _, one in found)
+        found = claim.peer_holders.get(key, ())
+        return entry_id in self._store.superseded or any(precedes(entry_id, _id_of(one)) for _, one in found)
 
-    def _version(self, claim: KeyClaim, key: str, entry_id: Key) -> int:
-        """Return the version to assign to a publication, or 0 if the publication must be dropped."""
-        holders = claim.found.get(key, [])
-        own = self._store.holder(key)
-        if own is not None:
-            holders = [*holders, (self._slot, own)]
+    def _grant_version(self, claim: KeyClaim, key: str, entry_id: EntryId) -> int:
+        """Return a publication's version, or 0 if it must be dropped. `deny` and `fits` report a refusal."""
+        holders = claim.peer_holders.get(key, [])
+        local = self._store.holder(key)
+        if local is not None:
+            holders = [*holders, (self._slot, local)]
         if claim.source is not None:
             version = self._store.version(entry_id)  # 0 if it has been removed
             # A publication that was handed over is kept only if its source, unless that has left, still has it.
             is_at_source = any(slot == claim.source and one.version == version for slot, one in holders)
             is_current = is_at_source or claim.source not in self._others
             return version if is_current and all(one.version <= version for _, one in holders) else 0
-        if any(_precedes(entry_id, _id_of(one)) for _, one in holders):
+        if any(precedes(entry_id, _id_of(one)) for _, one in holders):
             return 0
         if claim.permits is not None and not all(claim.permits(one) for _, one in holders):
             if claim.deny is not None:
@@ -327,13 +330,13 @@ class Replacing:
         return self._next_version()
 
     def _next_version(self) -> int:
-        self._count += 1
-        return self._count << SLOT_BITS | self._slot
+        self._version_counter += 1
+        return self._version_counter << SLOT_BITS | self._slot
 
     def _write(self, claim: KeyClaim) -> None:
-        """Ask the peers to delete older versions, once the replacement's new versions are on disk."""
+        """Ask the peers to delete older versions, once the claim's new versions are on disk."""
         self._queries.pop(claim.query, None)
-        claim.query, claim.waiting = 0, set()
+        claim.query, claim.unanswered = 0, set()
         claim.writing += 1
         self._when_written(partial(self._written, claim))
 
@@ -345,8 +348,8 @@ class Replacing:
     def _complete(self, claim: KeyClaim) -> None:
         self._queries.pop(claim.query, None)
         del self._claims[claim.number]
-        for key, version in claim.decided.items():  # an older publication may have been handed over meanwhile
-            self._store.forget(key, version, claim.keys[key])
+        for key, version in claim.versions.items():  # an older publication may have been handed over meanwhile
+            self._store.remove_replaced(key, version, claim.keys[key])
         for origin in _origins(claim):
             self._pending[origin].remove(claim.number)
             if not self._pending[origin]:
@@ -355,10 +358,10 @@ class Replacing:
             self.withdrawals -= 1
             claim.done()
         first = next(iter(self._claims), None)
-        for number in sorted(self._waiting):
+        for number in sorted(self._callbacks):
             if first is not None and number >= first:
                 break
-            for action in self._waiting.pop(number):
+            for action in self._callbacks.pop(number):
                 action()
 
     def received(self, sender: int, content: FindKeys | FoundKeys | ReplaceRetained | ReplacedRetained) -> None:
@@ -370,47 +373,50 @@ class Replacing:
                 if not payloads:
                     holders = [(key, msgspec.structs.replace(holder, payload=b"")) for key, holder in holders]
                 contested = self._contest(keys, ids) if ids else []
-                self._send([sender], FoundKeys(query, self._count << SLOT_BITS, holders, contested, self.is_watched))
+                highest = self._version_counter << SLOT_BITS
+                self._send([sender], FoundKeys(query, highest, holders, contested, self.is_watched))
             case FoundKeys(query, version, holders, contested, is_watched):
                 self.is_watched |= is_watched
-                # Even a stale reply advances the counter. The next version assigned here must exceed all that the peer
-                # knows.
+                # Even a stale reply counts, because the next version assigned here must exceed all that the peer knows.
                 self._observe_version(version)
-                claim = self._answered(query, sender)
+                claim = self._record_reply(query, sender)
                 if claim is not None:
                     claim.contested.update(contested)
                     for key, holder in holders:
-                        claim.found.setdefault(key, []).append((sender, holder))
-                    if not claim.waiting:
+                        claim.peer_holders.setdefault(key, []).append((sender, holder))
+                    if not claim.unanswered:
                         self._decide(claim)
             case ReplaceRetained(query, claims):
-                higher, count = [], len(self._store)
-                for key, version, publisher, instance, sequence in claims:
-                    self._observe_version(version)
-                    # These local claims may be about to check permissions against the publication that is replaced
-                    # here, so they must query again.
-                    for number in self._restricted.get(key, ()):
-                        self._claims[number].is_late = True
-                    holder = self._resolve_conflict(key, version, (publisher, instance, sequence))
-                    if holder is not None:
-                        higher.append((key, msgspec.structs.replace(holder, payload=b"")))
-                # A publication that was just deleted may live on at the receiver of a handover. The sender then repeats
-                # its request, to reach that copy.
-                may_have_copy = self.has_handed_over and len(self._store) < count
-                # If the reply preceded the disk write, a crash could restore a publication whose replacement has been
-                # acknowledged.
-                self._send_written(sender, ReplacedRetained(query, higher, may_have_copy))
+                self._delete_replaced(sender, query, claims)
             case ReplacedRetained(query, higher, may_have_copy):
-                claim = self._answered(query, sender)
+                claim = self._record_reply(query, sender)
                 if claim is not None:
                     claim.must_repeat |= may_have_copy
                     for key, holder in higher:
                         self._on_newer_version(claim, key, holder)
                     # A raised version clears `query`. The second phase then starts again once that version is on disk.
-                    if claim.query and not claim.waiting:
+                    if claim.query and not claim.unanswered:
                         (self._replace if claim.must_repeat else self._complete)(claim)
 
-    def _contest(self, keys: list[str], ids: list[Key]) -> list[str]:
+    def _delete_replaced(self, sender: int, query: int, claims: Iterable[tuple[str, int, str, int, int]]) -> None:
+        """Delete the local publications that a peer's claim replaces, and reply with those that are newer."""
+        higher, count = [], len(self._store)
+        for key, version, publisher, instance, sequence in claims:
+            self._observe_version(version)
+            # These local claims may be about to check permissions against the publication that is replaced
+            # here, so they must query again.
+            for number in self._restricted.get(key, ()):
+                self._claims[number].must_recheck = True
+            holder = self._resolve_conflict(key, version, (publisher, instance, sequence))
+            if holder is not None:
+                higher.append((key, msgspec.structs.replace(holder, payload=b"")))
+        # A publication that was just deleted may live on at the receiver of a handover. The sender then repeats
+        # its request, to reach that copy.
+        may_have_copy = self.has_handed_over and len(self._store) < count
+        # If the reply preceded the write, a crash could restore a publication whose replacement is acknowledged.
+        self._send_written(sender, ReplacedRetained(query, higher, may_have_copy))
+
+    def _contest(self, keys: list[str], ids: list[EntryId]) -> list[str]:
         """Detect conflicts when one publisher is replacing the same keys both here and at a peer.
 
         Mark the earlier undecided local claims as contested, and return the keys for which a local claim is later.
@@ -422,33 +428,30 @@ class Replacing:
             if any(claim.keys[key][2] > last for claim in claims):
                 contested.append(key)
             for claim in claims:
-                if not claim.decided and sequence > _last_sequence(claim.keys.values()):
+                if not claim.is_decided and sequence > _last_sequence(claim.keys.values()):
                     claim.contested.add(key)
         return contested
 
     def _observe_version(self, version: int) -> None:
-        self._count = max(self._count, version >> SLOT_BITS)
+        self._version_counter = max(self._version_counter, version >> SLOT_BITS)
 
-    def _answered(self, query: int, sender: int) -> KeyClaim | None:
-        """Record a peer's reply, and return the replacement that it belongs to; None if it is stale or a duplicate."""
+    def _record_reply(self, query: int, sender: int) -> KeyClaim | None:
+        """Record a peer's reply, and return the claim that it belongs to; None if it is stale or a duplicate."""
         claim = self._queries.get(query)
-        if claim is None or sender not in claim.waiting:
+        if claim is None or sender not in claim.unanswered:
             return None
-        claim.waiting.discard(sender)
+        claim.unanswered.discard(sender)
         return claim
 
-    def _resolve_conflict(self, key: str, version: int, entry_id: Key) -> KeyHolder | None:
-        """Resolve a conflict between the local retained message for a key and a peer's.
-
-        Delete the local publication if the peer's supersedes it. Return the local one if it is newer.
-        """
+    def _resolve_conflict(self, key: str, version: int, entry_id: EntryId) -> KeyHolder | None:
+        """Delete the key's local publication if a peer's supersedes it. Return the local one if it is newer."""
         holder = self._store.holder(key)
-        if holder is not None and holder.version < version and _precedes(entry_id, _id_of(holder)):
+        if holder is not None and holder.version < version and precedes(entry_id, _id_of(holder)):
             # The same publisher sent the local publication later, so the local one needs the higher version.
             for claim in self._claims.values():
-                if claim.keys.get(key) == _id_of(holder) and key in claim.decided:
+                if claim.keys.get(key) == _id_of(holder) and key in claim.versions:
                     self._raise_version(claim, key)
-        self._store.forget(key, version, entry_id)
+        self._store.remove_replaced(key, version, entry_id)
         holder = self._store.holder(key)
         return holder if holder is not None and holder.version > version else None
 
@@ -459,18 +462,18 @@ class Replacing:
         version instead.
         """
         self._observe_version(holder.version)
-        entry_id, version = claim.keys[key], claim.decided[key]
+        entry_id, version = claim.keys[key], claim.versions[key]
         if version > holder.version or self._store.version(entry_id) != version:
             return
-        if _precedes(_id_of(holder), entry_id):
+        if precedes(_id_of(holder), entry_id):
             self._raise_version(claim, key)
         else:
             self._store.remove(entry_id)
 
     def _raise_version(self, claim: KeyClaim, key: str) -> None:
         """Give the key's publication a version above all known ones, and ask the peers again to delete older ones."""
-        claim.decided[key] = self._next_version()
-        self._store.decide(claim.keys[key], claim.decided[key])
+        claim.versions[key] = self._next_version()
+        self._store.decide(claim.keys[key], claim.versions[key])
         self._write(claim)
 
 
@@ -481,14 +484,9 @@ def _origins(claim: KeyClaim) -> list[tuple[str, str, int]]:
     return [(key, publisher, instance) for key, (publisher, instance, _) in claim.keys.items()]
 
 
-def _last_sequence(ids: Iterable[Key]) -> int:
+def _last_sequence(ids: Iterable[EntryId]) -> int:
     return max(sequence for _, _, sequence in ids)
 
 
-def _id_of(holder: KeyHolder) -> Key:
+def _id_of(holder: KeyHolder) -> EntryId:
     return holder.publisher, holder.instance, holder.sequence
-
-
-def _precedes(one: Key, other: Key) -> bool:
-    """Return whether `other` is a later publication from the same publisher instance as `one`."""
-    return one[:2] == other[:2] and one[2] < other[2]

@@ -5,18 +5,15 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Set
 
-from cluster.connection_point.retained.index import Key, intersection
-from cluster.connection_point.retained.store import RetainedStore, attributes_of, outward
+from cluster.connection_point.retained.index import EntryId, intersection
+from cluster.connection_point.retained.store import OVERHEAD_BYTES, RetainedStore, attributes_of, outward
 from cluster.language import normal_matches
 from cluster.language.normal import NormalForm
 from cluster.messages import RetainedPublication
 from cluster.wire.split import READINGS, readings_in
 
 SORTED_MAX = 2_000
-"""The maximum number of candidate ids that a search sorts.
-
-With more candidates, it picks them from the store's sorted ids, at about 0.1 µs per id.
-"""
+"""The most candidate ids that a search sorts. More are picked from the store's sorted ids, at about 0.1 µs per id."""
 IDS_PER_LOOK = 16
 """Selecting this many candidates costs about as much as evaluating a small filter once."""
 
@@ -28,7 +25,7 @@ class RetainedSearch:
     """
 
     def __init__(
-        self, form: NormalForm, after: Key | None, *, most: int, most_bytes: int, most_looked_at: int, cost: int
+        self, form: NormalForm, after: EntryId | None, *, most: int, most_bytes: int, most_looked_at: int, cost: int
     ) -> None:
         self._form = form
         self.cost = cost
@@ -37,17 +34,14 @@ class RetainedSearch:
         self._most = most
         self._bytes_left = most_bytes
         self._looks_left = most_looked_at  # a look is one test of the filter on one candidate
-        self._sorted: list[Key] | None = None  # the candidates, if they are few
-        self._sets: list[Set[Key]] | None = None  # the sets that all contain each candidate
-        self.wait_after: Key | None = None
-        """See `FindRetained.wait_after`."""
+        self._sorted: list[EntryId] | None = None  # the candidates, if they are few
+        self._sets: list[Set[EntryId]] | None = None  # the sets that all contain each candidate
+        self.wait_after: EntryId | None = None
+        """The page waits for the live copies of its results after this id (`in_flight.py`); None for no wait."""
         self.found: list[RetainedPublication] = []
         self.ended = False
-        self.waits = False
-        """Whether the search is waiting for a publication to be assigned its version.
-
-        Until then, that publication may still be dropped.
-        """
+        self.is_blocked = False
+        """Whether the search waits for a publication that has no version yet, and may therefore still be dropped."""
 
     @property
     def full(self) -> bool:
@@ -61,22 +55,19 @@ class RetainedSearch:
         return [one for one in self.found if after is not None and (one.publisher, one.instance, one.sequence) > after]
 
     def step(self, store: RetainedStore, now_ms: int, looks: int) -> int:
-        """Test up to `looks` more candidates against the filter, and return the cost.
-
-        One unit of cost is one evaluation of a small filter.
-        """
+        """Test up to `looks` more candidates, and return the cost in evaluations of a small filter."""
         selecting = self._select(store, now_ms) if self._sets is None else 0
         count = 0
-        self.waits = False
-        for key, entry in store.entries(self._candidates(store), now_ms):
+        self.is_blocked = False
+        for entry_id, entry in store.entries(self._candidates(store), now_ms):
             if count >= looks or self.full:
                 break
             if not entry.decided:
-                self.waits = True
+                self.is_blocked = True
                 break
             count += 1
             self._looks_left -= 1
-            self.after = key
+            self.after = entry_id
             attributes = attributes_of(entry.payload)
             if READINGS in attributes:
                 readings = readings_in(attributes)
@@ -85,8 +76,9 @@ class RetainedSearch:
             else:
                 is_match = normal_matches(self._form, attributes)
             if is_match:
-                self.found.append(outward(key, entry, now_ms))
-                self._bytes_left -= len(entry.payload) + len(key[0]) + 24  # payload, publisher and estimated overhead
+                self.found.append(outward(entry_id, entry, now_ms))
+                publisher, _, _ = entry_id
+                self._bytes_left -= len(entry.payload) + len(publisher) + OVERHEAD_BYTES
         else:
             self.ended = True
         return max(count, 1) * self.cost + selecting
@@ -100,10 +92,10 @@ class RetainedSearch:
             self._sorted = sorted(intersection(self._sets))
         return len(self._sets[0]) // IDS_PER_LOOK
 
-    def _candidates(self, store: RetainedStore) -> Iterable[Key]:
+    def _candidates(self, store: RetainedStore) -> Iterable[EntryId]:
         if self._sorted is not None:
             return self._sorted if self.after is None else self._sorted[bisect_right(self._sorted, self.after) :]
-        keys = store.keys_after(self.after)
+        ids = store.ids_after(self.after)
         for one in self._sets or ():
-            keys = filter(one.__contains__, keys)
-        return keys
+            ids = filter(one.__contains__, ids)
+        return ids

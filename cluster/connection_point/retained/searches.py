@@ -1,6 +1,7 @@
 """Searches all connection points for the retained messages that match new subscriptions, one page at a time.
 
-Searches share a scan budget in each round, so that a large one does not delay live traffic.
+Searches share a scan budget in each round, so that a large one does not delay live traffic. The budget is counted in
+*looks*: one look tests a small filter on one retained message, and takes about 5 µs.
 """
 
 from __future__ import annotations
@@ -14,31 +15,23 @@ from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.retained.peers import RetainedPeers
 from cluster.connection_point.retained.replacing import Replacing
 from cluster.connection_point.retained.search import RetainedSearch
-from cluster.connection_point.retained.store import (
-    Key,
-    RetainedStore,
-)
+from cluster.connection_point.retained.store import EntryId, RetainedStore
 from cluster.errors import CodecError
 from cluster.language import decode_normal
-from cluster.messages import (
-    FindRetained,
-    FoundRetained,
-    RetainedPublication,
-)
+from cluster.messages import FindRetained, FoundRetained
 from cluster.messages.retained import RetainedSearches
 
-LOOKS = 200
-"""How many retained messages one search step may scan with a small filter, at about 5 us each."""
+LOOKS = 200  # the budget of one round
 DIRECT_LOOKS = 8
 """A local search that scans at most this many retained messages is answered at once instead of being queued."""
 LOOKS_BYTES = 500
 """A filter's search cost grows by 1 for every this many bytes, so that large filters scan less per step."""
 INDEXED_PER_LOOK = 4
 """Adding this many publications to a new attribute index costs about as much as testing one against a filter."""
-PIECE = 256  # the most retained messages in one page (piece) of results
-PIECE_BYTES = 32 << 10
+PAGE_MESSAGES = 256  # the most retained messages in one page of results
+PAGE_BYTES = 32 << 10
 """The payload size at which a page of results is full."""
-PIECE_LOOKS = 20_000
+PAGE_LOOKS = 20_000
 """The number of retained messages scanned after which a page of results is sent even if it is not full."""
 Asker = tuple[int, int]
 """(session number, subscription number)."""
@@ -54,23 +47,23 @@ class Searches:
         self._in_flight = in_flight
         self.now_ms = 0
         self._queries: dict[int, tuple[Asker, Initial, int]] = {}  # by request id; the int is the peer's slot
-        self._asking: dict[Asker, Initial] = {}
-        self._pieces: dict[tuple[int, int], RetainedSearch] = {}  # running searches, by (requester's slot, request id)
-        self._held_up: dict[tuple[int, int], RetainedSearch] = {}  # searches blocked at an undecided publication
+        self._asking: dict[Asker, Initial] = {}  # the local subscriptions whose search has started
+        self._running: dict[tuple[int, int], RetainedSearch] = {}  # by (requester's slot, request id)
+        self._blocked: dict[tuple[int, int], RetainedSearch] = {}  # those that wait for a publication's version
         self._unsent: dict[int, list[FindRetained | FoundRetained]] = {}  # by slot; `step` sends each as one message
         self._direct_looks = LOOKS  # what `ask_more` may still scan in this round
         self._decisions = 0  # `store.decisions` when the blocked searches were last retried
-        self._floors: dict[int, int] = {}  # by slot, the highest `FoundRetained.floor` received
+        self._floors: dict[int, int] = {}  # by slot, the version below which all replacements are complete
         self.found: set[Asker] = set()
         """The subscriptions whose search for retained messages has results or needs a page. Readers clear it."""
 
     def __len__(self) -> int:
-        return len(self._queries) + len(self._pieces) + len(self._held_up)
+        return len(self._queries) + len(self._running) + len(self._blocked)
 
     def drop(self) -> None:
         """Drop the running searches and the unsent messages, because a recovery starts."""
-        self._pieces.clear()
-        self._held_up.clear()
+        self._running.clear()
+        self._blocked.clear()
         self._unsent.clear()
         self._in_flight.clear()
 
@@ -84,9 +77,9 @@ class Searches:
     def received(self, sender: int, content: FindRetained | FoundRetained | RetainedSearches) -> None:
         match content:
             case FindRetained(query, after, normal_form, wait_after):
-                self._pieces[sender, query] = _search(sender, normal_form, after, wait_after)
+                self._running[sender, query] = _search(sender, normal_form, after, wait_after)
             case FoundRetained():
-                self._found(content)
+                self._on_page(content)
             case RetainedSearches(messages):
                 for message in messages:
                     self.received(sender, message)
@@ -103,14 +96,15 @@ class Searches:
         Return whether this connection point's own page is ready, which it is if the round's scan budget allowed.
         """
         is_ready = False
-        for slot, part in () if self._peers.is_silent else initial.due():
+        for slot, part in () if self._peers.is_silent else initial.pages_to_request():
             search, wait_after = None, initial.wait_after(part)
-            if slot == self._peers.slot:
+            if slot == self._peers.slot:  # try to answer at once, and otherwise leave the rest to `step`
                 search = _search(slot, initial.normal_form, part.after, wait_after)
                 if self._direct_looks > 0:
                     self._direct_looks -= search.step(self._store, self.now_ms, max(DIRECT_LOOKS // search.cost, 1))
                 if search.ended and not any(map(self._in_flight.includes, search.awaited)):
-                    self._take_page(initial, slot, search.found, search.after, True, self._replacing.floor)
+                    initial.add_page(slot, search.found, search.after, ended=True)
+                    self._raise_floor(slot, self._replacing.floor)
                     is_ready = True
                     continue
             part.query = self._peers.new_number()
@@ -119,7 +113,7 @@ class Searches:
                 request = FindRetained(part.query, part.after, initial.normal_form, wait_after)
                 self._unsent.setdefault(slot, []).append(request)
             else:
-                self._pieces[slot, part.query] = search
+                self._running[slot, part.query] = search
         return is_ready
 
     def forget(self, session: int, initial: Initial) -> None:
@@ -129,42 +123,40 @@ class Searches:
         for query in initial.queries():
             self._queries.pop(query, None)
 
-    def _found(self, answer: FoundRetained) -> None:
+    def _on_page(self, answer: FoundRetained) -> None:
         asked = self._queries.pop(answer.query, None)
         if asked is not None:
             asker, initial, slot = asked
             initial.parts[slot].waited_ms += answer.waited_ms
-            self._take_page(initial, slot, answer.publications, answer.upto, answer.ended, answer.floor)
+            initial.add_page(slot, answer.publications, answer.upto, ended=answer.ended)
+            self._raise_floor(slot, answer.floor)
             self.found.add(asker)
 
-    def _take_page(
-        self, initial: Initial, slot: int, found: list[RetainedPublication], upto: Key | None, ended: bool, floor: int
-    ) -> None:
-        initial.found(slot, found, upto, ended=ended)
+    def _raise_floor(self, slot: int, floor: int) -> None:
         if floor > self._floors.get(slot, 0):
             self._floors[slot] = floor
 
     @property
     def busy(self) -> bool:
         """Whether `step` has a search to advance, a request to send or an index to build."""
-        return bool(self._pieces or self._unsent or self._store.index.building)
+        return bool(self._running or self._unsent or self._store.index.building)
 
     def step(self) -> None:
         """Advance the searches for retained messages round-robin within a scan budget, and send finished pages."""
-        if self._decisions != self._store.decisions:
+        if self._decisions != self._store.decisions:  # some publication has got its version, or was dropped
             self._decisions = self._store.decisions
-            self._pieces |= self._held_up
-            self._held_up = {}
+            self._running |= self._blocked
+            self._blocked = {}
         if self._store.index.building is not None:
             self._store.build_index(LOOKS * INDEXED_PER_LOOK)
         looks_left = self._direct_looks = LOOKS
-        while self._pieces and looks_left > 0:
-            key = next(iter(self._pieces))
-            search = self._pieces.pop(key)
-            fair_share = looks_left // (search.cost * (1 + len(self._pieces)))
+        while self._running and looks_left > 0:
+            key = next(iter(self._running))
+            search = self._running.pop(key)
+            fair_share = looks_left // (search.cost * (1 + len(self._running)))
             looks_left -= search.step(self._store, self.now_ms, max(fair_share, 1))
             if not search.full:
-                (self._held_up if search.waits else self._pieces)[key] = search  # requeue at the back
+                (self._blocked if search.is_blocked else self._running)[key] = search  # requeue at the back
                 continue
             sender, query = key
             answer = FoundRetained(query, search.found, search.after, search.ended, self._replacing.floor)
@@ -173,20 +165,22 @@ class Searches:
             slot, messages = self._unsent.popitem()
             self._peers.send_all([slot], messages[0] if len(messages) == 1 else RetainedSearches(messages))
 
-    def _answer(self, asker: int, answer: FoundRetained, found_ms: int) -> None:
+    def _answer(self, requester: int, answer: FoundRetained, found_ms: int) -> None:
         answer = msgspec.structs.replace(answer, waited_ms=self.now_ms - found_ms)
-        if asker == self._peers.slot:
-            self._found(answer)
+        if requester == self._peers.slot:
+            self._on_page(answer)
         else:
-            self._unsent.setdefault(asker, []).append(answer)
+            self._unsent.setdefault(requester, []).append(answer)
 
 
-def _search(asker: int, normal_form: bytes, after: Key | None, wait_after: Key | None) -> RetainedSearch:
+def _search(requester: int, normal_form: bytes, after: EntryId | None, wait_after: EntryId | None) -> RetainedSearch:
     try:
         form = decode_normal(normal_form)
     except CodecError as error:
-        raise AssertionError(f"connection point {asker} asks with {error}") from error
+        raise AssertionError(f"connection point {requester} asks with {error}") from error
     cost = 1 + len(normal_form) // LOOKS_BYTES
-    search = RetainedSearch(form, after, most=PIECE, most_bytes=PIECE_BYTES, most_looked_at=PIECE_LOOKS, cost=cost)
+    search = RetainedSearch(
+        form, after, most=PAGE_MESSAGES, most_bytes=PAGE_BYTES, most_looked_at=PAGE_LOOKS, cost=cost
+    )
     search.wait_after = wait_after
     return search

@@ -27,13 +27,7 @@ from cluster.connection_point.retained.in_flight import InFlight
 from cluster.connection_point.retained.peers import RetainedPeers, SendTo
 from cluster.connection_point.retained.replacing import NOBODY, Deny, Permits, Replacing
 from cluster.connection_point.retained.searches import Searches
-from cluster.connection_point.retained.store import (
-    Key,
-    RetainedEntry,
-    RetainedStore,
-    inward,
-    well_formed,
-)
+from cluster.connection_point.retained.store import EntryId, RetainedEntry, RetainedStore, inward, well_formed
 from cluster.errors import NotPermittedError
 from cluster.helpers.empty import NO_DICT
 from cluster.messages import (
@@ -71,7 +65,7 @@ class Withdrawal:
     to all connection points, because the publication may be in transit between two of them.
     """
 
-    session: int  # the number of the connection that gets the reply
+    connection: int  # the number of the connection that gets the reply
     request: int
     publisher: str
     instances: list[int] | None
@@ -88,7 +82,7 @@ class RetainedService:
         self._settings = config.valid
         self._limits = config.client_limits
         self._journal = journal
-        self._written = 0
+        self._last_batch = 0
         """The journal batch that contains the store's latest write."""
         self.store = RetainedStore(config.valid, self._write)
         self.replacing = Replacing(
@@ -99,7 +93,7 @@ class RetainedService:
         self.withdrawn: list[tuple[int, Done | Refused]] = []
         """(connection, reply) for each finished unpublish request. The consumer clears this list."""
         self.report: Callable[[str, bytes, Callable[[], None] | None], None] | None = None
-        """`DetachedPublishers.report`, which is constructed later."""
+        """Publishes a notice for uplinks, and then runs the callback. It is `DetachedPublishers.report`, set later."""
         self.warning = ""
         """A line for the operator's log. The consumer clears it."""
         self._next_warning_ms = 0
@@ -123,13 +117,13 @@ class RetainedService:
         self._journal.write(write)
         if self.store.unnoted:
             self._journal.changed(self.store)
-        self._written = self._journal.present
+        self._last_batch = self._journal.present
 
     def _is_written(self) -> bool:
-        return self._journal.has(self._written)
+        return self._journal.has(self._last_batch)
 
     def _when_written(self, action: Callable[[], None]) -> None:
-        self._journal.when(self._written, action)
+        self._journal.when(self._last_batch, action)
 
     def when(self, batch: int, claim: int, action: Callable[[], None]) -> None:
         """Run a callback once earlier disk writes and replacements of retained messages have finished.
@@ -173,25 +167,24 @@ class RetainedService:
             user_most: The maximum number of retained messages for the publisher's user.
             login: The publisher's user, or "" in a cluster without users.
             is_mqtt: Allows any lifetime, because MQTT requires a retained message to replace the previous one.
-            older: The result of `RecentValues.add`.
+            older: By sequence, the sequences of that key's values that may still arrive live (`RecentValues.add`).
         """
         until_us: int | None = None
         expires_ms: int | None = None
-        reason: str | None = None
+        too_long: str | None = None  # a refusal that applies to the whole batch
         if for_ms != UNTIL_UNPUBLISHED:
             until_us = time_us + 1000 * for_ms
             expires_ms = self.now_ms + for_ms
             if for_ms > self._settings.for_s_max * 1000 and not is_mqtt:
-                reason = f"valid for {for_ms / 1000:g} s, the limit is {self._settings.for_s_max} s"
+                too_long = f"valid for {for_ms / 1000:g} s, the limit is {self._settings.for_s_max} s"
         not_kept: list[tuple[int, str]] = []
         # Without peers, a claim calls `fits` before this method returns, and a refusal is part of the result. With
         # peers, the call comes later, and only `deny` can still report the refusal.
         has_returned = False
 
-        def fits(entry_id: Key, replaced: list[KeyHolder]) -> bool:
-            why_not = (
-                self.store.shortage(entry_id, replaced, user_most, login) if self.store.is_undecided(entry_id) else None
-            )
+        def fits(entry_id: EntryId, replaced: list[KeyHolder]) -> bool:
+            is_provisional = self.store.is_undecided(entry_id)  # it may have been removed meanwhile
+            why_not = self.store.recheck_limits(entry_id, replaced, user_most, login) if is_provisional else None
             self._count_outcome(publisher, why_not)
             if why_not is not None and not has_returned:
                 not_kept.append((entry_id[2], f"not kept as valid: {why_not}"))
@@ -199,23 +192,23 @@ class RetainedService:
                 deny(entry_id[2], why_not)
             return why_not is None
 
-        claimed: dict[str, Key] = {}
+        claimed: dict[str, EntryId] = {}
         for index, payload in enumerate(payloads):
-            entry_id = (publisher, instance, first_sequence + index)
+            entry_id = (publisher, instance, sequence := first_sequence + index)
             if not (is_mqtt and is_split(payload)) and not well_formed(payload, self._limits):
                 continue  # the matchers will reject it
             entry = RetainedEntry(time_us, until_us, expires_ms, False, payload)
             if keys and keys[index]:
-                entry.key, entry.decided, entry.older = keys[index], False, older.get(entry_id[2], ())
-                if self.store.is_followed(entry.key, entry_id):
+                entry.key, entry.decided, entry.older = keys[index], False, older.get(sequence, ())
+                if self.store.has_successor(entry.key, entry_id):
                     continue  # a retransmission of a publication that has been replaced
             is_new = entry_id not in self.store
-            why_not = reason or self.store.add(entry_id, entry, user_most, login)
+            why_not = too_long or self.store.add(entry_id, entry, user_most, login)
             # A publication with a key is only admitted provisionally, so `fits` counts its outcome.
             if why_not is not None or not entry.key:
                 self._count_outcome(publisher, why_not)
             if why_not is not None:
-                not_kept.append((entry_id[2], f"not kept as valid: {why_not}"))
+                not_kept.append((sequence, f"not kept as valid: {why_not}"))
             # A retransmission that is already stored has had its claim. Of several new publications with the same key,
             # only the last is claimed.
             if entry.key and is_new and entry_id in self.store:
@@ -247,7 +240,7 @@ class RetainedService:
         """
         for sequence in rejected:
             self.store.remove((publisher, instance, sequence))
-        return self._written if self.store.settle(publisher, instance, first, last) else 0
+        return self._last_batch if self.store.settle(publisher, instance, first, last) else 0
 
     # Peers --------------------------------------------------------------------------------------------------------
 
@@ -274,11 +267,11 @@ class RetainedService:
         self.replacing.restart_queries(self._peers.others)
         withdrawals, self._withdrawals = self._withdrawals, {}
         for one in withdrawals.values():
-            self._begin(one.session, one.request, one.publisher, one.instances, one.sequence, one.found)
+            self._start_withdrawal(one.connection, one.request, one.publisher, one.instances, one.sequence, one.found)
         self.handover.restart()
 
     def _send_when_written(self, slot: int, content: AboutRetained) -> None:
-        self._journal.when(self._written, partial(self._peers.send_all, [slot], content))
+        self._journal.when(self._last_batch, partial(self._peers.send_all, [slot], content))
 
     # Unpublishing -------------------------------------------------------------------------------------------------
 
@@ -287,10 +280,10 @@ class RetainedService:
         """Whether new unpublish requests must wait because too many are pending."""
         return len(self._withdrawals) + self.replacing.withdrawals >= WITHDRAWALS_IN_FLIGHT
 
-    def unpublish(self, session: int, request: int, publisher: str, instance: int | None, sequence: int) -> None:
+    def unpublish(self, connection: int, request: int, publisher: str, instance: int | None, sequence: int) -> None:
         """Withdraw a publication cluster-wide, then add the reply to `withdrawn`. An instance of None means any."""
         instances = None if instance is None else [instance]
-        self._begin(session, request, publisher, instances, sequence, set())
+        self._start_withdrawal(connection, request, publisher, instances, sequence, set())
 
     def unpublish_key(
         self, connection: int, request: int, key: str, permits: Permits | None, *, is_mqtt: bool = False, by: str = ""
@@ -331,47 +324,37 @@ class RetainedService:
 
         self.replacing.claim({key: NOBODY}, permits=check if permits or report else None, deny=deny, done=done)
 
-    def _report_removal(self, origin: Key, entry: RetainedEntry) -> None:
+    def _report_removal(self, origin: EntryId, entry: RetainedEntry) -> None:
         """Report a publication that is withdrawn by its sequence number, which only the SDK can do."""
         if self.report is not None and self._settings.forwarded and origin[0] != ACKNOWLEDGER:
             for notice in _removal_notices(entry.key, origin, entry.payload):
                 self.report(REMOVALS, notice, None)
 
-    def _begin(
-        self,
-        session: int,
-        request: int,
-        publisher: str,
-        instances: list[int] | None,
-        sequence: int,
-        found: set[int],
+    def _start_withdrawal(
+        self, connection: int, request: int, publisher: str, instances: list[int] | None, sequence: int, found: set[int]
     ) -> None:
         found = found | set(self.store.withdraw(publisher, instances, sequence, self._report_removal))
         others = set(self._peers.others)
-        one = Withdrawal(session, request, publisher, instances, sequence, found, others)
+        one = Withdrawal(connection, request, publisher, instances, sequence, found, others)
         if not others:
-            self._answered(one)
+            self._continue_withdrawal(one)
             return
         query = self._peers.new_number()
         self._withdrawals[query] = one
         self._peers.send_all(sorted(others), WithdrawRetained(query, publisher, instances, sequence))
 
-    def _answered(self, withdrawal: Withdrawal) -> None:
+    def _continue_withdrawal(self, withdrawal: Withdrawal) -> None:
         """Continue an unpublish request after all peers have replied.
 
         If the request named no publisher instance and some were found, repeat it for those. Otherwise finish it.
         """
         if withdrawal.instances is None and withdrawal.found:
-            self._begin(
-                withdrawal.session,
-                withdrawal.request,
-                withdrawal.publisher,
-                sorted(withdrawal.found),
-                withdrawal.sequence,
-                set(),
+            instances = sorted(withdrawal.found)
+            self._start_withdrawal(
+                withdrawal.connection, withdrawal.request, withdrawal.publisher, instances, withdrawal.sequence, set()
             )
         else:
-            self._when_written(partial(self._withdrawn, withdrawal.session, Done(withdrawal.request)))
+            self._when_written(partial(self._withdrawn, withdrawal.connection, Done(withdrawal.request)))
 
     def _withdrawn(self, connection: int, answer: Done | Refused) -> None:
         self.withdrawn.append((connection, answer))
@@ -393,7 +376,7 @@ class RetainedService:
                     withdrawal.waiting.discard(sender)
                     if not withdrawal.waiting:
                         del self._withdrawals[query]
-                        self._answered(withdrawal)
+                        self._continue_withdrawal(withdrawal)
             case TakeRetained():
                 self._adopt(sender, content, leaving=leaving)
             case TakenRetained():
@@ -403,12 +386,12 @@ class RetainedService:
 
     def _adopt(self, sender: int, request: TakeRetained, *, leaving: bool) -> None:
         """Store a departing peer's publications, and acknowledge them once their versions are checked and on disk."""
-        keys: dict[str, Key] = {}
+        keys: dict[str, EntryId] = {}
         for one in () if leaving else request.publications:
             entry_id, entry = inward(one, self.now_ms)
             if not entry.key:
                 self.store.adopt(entry_id, entry)
-            elif self.store.take_undecided(entry_id, entry):
+            elif self.store.adopt_undecided(entry_id, entry):
                 keys[entry.key] = entry_id
         claim = self.replacing.claim(keys, source=sender) if keys else self._peers.last_number
         answer = TakenRetained(request.query, not leaving)
@@ -418,8 +401,8 @@ class RetainedService:
 
     def tick(self, now_ms: int) -> None:
         """Remove expired retained messages, and retry paused replacements and refused handovers."""
-        if not self.now_ms:
-            self.store.begin(now_ms)
+        if not self.now_ms:  # the first tick
+            self.store.start_clock(now_ms)
         self.now_ms = self.searches.now_ms = self.handover.now_ms = now_ms
         self.counters["valid_expired"] += self.store.expire(now_ms)
         self.in_flight.tick(now_ms)
@@ -430,7 +413,7 @@ class RetainedService:
             self.handover.tick()
 
 
-def _removal_notices(key: str, origin: Key, payload: bytes) -> list[bytes]:
+def _removal_notices(key: str, origin: EntryId, payload: bytes) -> list[bytes]:
     """Return a notice for each reading, since any reading of a split message may be the last that crossed a link."""
     publisher, instance, last = origin
     readings = publications_of(payload, string_bytes=1 << 32) if is_split(payload) else [payload]

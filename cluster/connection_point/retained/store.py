@@ -1,7 +1,7 @@
 """Stores the retained messages that were published through one connection point.
 
 A publication is stored under (publisher, instance, sequence) until it expires, is withdrawn or replaced, or the
-matchers reject it. Searches (`search.py`) return pages in that order. Each request carries its start key, so the store
+matchers reject it. Searches (`search.py`) return pages in that order. Each request carries its start id, so the store
 keeps no cursor between pages.
 
 A withdrawal can overtake a copy of the publication that is being retransmitted or handed over. The store therefore
@@ -13,8 +13,8 @@ publisher retransmits it after a crash. Handovers and withdrawals are also persi
 A publication with a replacing key is *undecided* until it has a version (`replacing.py`). A search blocks at an
 undecided publication, because that publication may yet be dropped.
 
-Two kinds of key occur here. The type `Key` is a publication's id. `RetainedEntry.key` and the arguments called `name`
-are replacing keys, whose *holder* is the decided publication. A *note* is an extra row on disk that stores `older`.
+An `EntryId` is (publisher, instance, sequence). The *holder* of a replacing key is its decided publication. A
+publication is *settled* once it is fully delivered. A *note* is an extra row on disk that stores `RetainedEntry.older`.
 
 A split message (`wire/split.py`) is stored as one publication, and is found by any of its readings.
 
@@ -28,7 +28,7 @@ import math
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import filterfalse, islice
+from itertools import filterfalse, islice, takewhile
 
 import msgspec
 from sortedcontainers import SortedDict, SortedList
@@ -45,8 +45,8 @@ from cluster.connection_point.journal import (
     Write,
 )
 from cluster.connection_point.notes import OlderValues, is_note, remove_note, save_note, stored_notes
-from cluster.connection_point.retained.capacity import RESERVE, Usage
-from cluster.connection_point.retained.index import Key as Key
+from cluster.connection_point.retained.capacity import PROVISIONAL_FACTOR, RESULTS_DIVISOR, Usage
+from cluster.connection_point.retained.index import EntryId as EntryId
 from cluster.connection_point.retained.index import RetainedIndex
 from cluster.messages import KeyHolder, RetainedPublication
 from cluster.users.names import sharer_of
@@ -56,8 +56,9 @@ from cluster.wire.results import PUBLISHER_PREFIX, SHARED_PREFIX
 WITHDRAWALS_REMEMBERED = 10_000
 EXPIRED_AT_ONCE = 2_000
 """Maximum expired publications removed per call (about 10 ms). Searches skip those not yet removed."""
-KEPT_BYTES = 400
-"""The approximate memory overhead of one stored publication."""
+KEPT_BYTES = 400  # the approximate memory overhead of one stored publication
+OVERHEAD_BYTES = 24  # the estimated size of a publication in a page or frame, besides its payload and publisher
+_LOWEST = -1  # sorts before every instance and every sequence
 
 attributes_of = msgspec.msgpack.Decoder(dict[str, bool | int | float | str | None]).decode
 
@@ -86,7 +87,7 @@ class RetainedEntry:
     older: Sequence[int] = ()
     """Until it is settled, the sequences of the publisher's values for the key that may still arrive live."""
 
-    def before(self, sequence: int) -> list[int]:
+    def older_than(self, sequence: int) -> list[int]:
         return [one for one in self.older if one < sequence]
 
     @property
@@ -104,31 +105,28 @@ class RetainedStore:
     def __init__(self, settings: ValidSettings, write: Callable[[OfRetained], None]) -> None:
         self._settings = settings
         self._write = write
-        self._entries: SortedDict[Key, RetainedEntry] = SortedDict()
-        self._expiring: SortedList[tuple[int, Key]] = SortedList()
-        self._withdrawn: OrderedDict[Key, None] = OrderedDict()  # the tombstones, oldest first
-        self._holders: dict[str, Key] = {}  # by replacing key, the decided publication
-        self._undecided: dict[str, dict[Key, None]] = {}  # by replacing key, an ordered set of publications
+        self._entries: SortedDict[EntryId, RetainedEntry] = SortedDict()
+        self._expiring: SortedList[tuple[int, EntryId]] = SortedList()
+        self._withdrawn: OrderedDict[EntryId, None] = OrderedDict()  # the tombstones, oldest first
+        self._holders: dict[str, EntryId] = {}  # by replacing key, the decided publication
+        self._undecided: dict[str, dict[EntryId, None]] = {}  # by replacing key, an ordered set of publications
         self._usage = Usage()  # of all entries, including the undecided ones
         self._decided_usage = Usage()
         self.index = RetainedIndex()
-        self.unnoted: dict[Key, RetainedEntry] = {}
+        self.unnoted: dict[EntryId, RetainedEntry] = {}
         """The saved publications whose `older` values `gather` has yet to save."""
         self.refused = 0
         """How many publications `valid.publications` or `valid.bytes` has refused. A role's refusals do not count."""
         self.decisions = 0
         """How many publications have stopped being undecided. A blocked search retries when this grows."""
-        self.followed: set[Key] = set()
-        """The ids of pending publications that were dropped because their publisher sent a newer one for the same key.
-
-        They were still waiting for a version. `Replacing` clears the entries.
-        """
+        self.superseded: set[EntryId] = set()
+        """The undecided publications that a later one of their publisher has removed. `Replacing` clears the ids."""
 
     def __len__(self) -> int:
         return len(self._entries)
 
-    def __contains__(self, key: Key) -> bool:
-        return key in self._entries
+    def __contains__(self, entry_id: EntryId) -> bool:
+        return entry_id in self._entries
 
     @property
     def bytes(self) -> int:
@@ -147,33 +145,34 @@ class RetainedStore:
                 yield *one, f"the results of {kind} (which may take a quarter)"
 
     def count_of(self, user: str) -> int:
-        return self._usage.by_user[user]
+        return self._usage.count_by_sharer[user]
 
     def result_quotas(self) -> Iterator[tuple[str, int, int]]:
         """Yield `SETTING:SUBJECT`, the use and the size of the quarters that the results of rules may take."""
+        usage, settings = self._usage, self._settings
         for sharer, kind in _RESULT_KINDS.items():
-            yield f"valid.publications:{kind}", self.count_of(sharer), self._settings.publications // 4
-            yield f"valid.bytes:{kind}", self._usage.bytes_by_user[sharer], self._settings.bytes // 4
+            yield f"valid.publications:{kind}", self.count_of(sharer), settings.publications // RESULTS_DIVISOR
+            yield f"valid.bytes:{kind}", usage.bytes_by_sharer[sharer], settings.bytes // RESULTS_DIVISOR
 
-    def add(self, key: Key, entry: RetainedEntry, user_most: int | None = None, login: str = "") -> str | None:
+    def add(self, entry_id: EntryId, entry: RetainedEntry, user_most: int | None = None, login: str = "") -> str | None:
         """Store a publication, or return the reason if a limit prevents it. Ignore duplicates and withdrawn ones.
 
-        A client's publication with a replacing key may use the reserve (`capacity.py`); see `shortage`.
+        A client's publication with a replacing key may exceed the limits provisionally (`capacity.py`).
 
         Args:
             user_most: The maximum number of retained messages for the publisher's user.
             login: The publisher's user, or "" if it has none and thus no share of its own.
         """
-        if key in self._entries or key in self._withdrawn:
+        if entry_id in self._entries or entry_id in self._withdrawn:
             return None
-        settings, usage, user = self._settings, self._usage, _sharer(key, entry)
+        settings, usage, user = self._settings, self._usage, _sharer(entry_id, entry)
         # `result_kind` is set if the publisher is the cluster itself, which retains the results of its rules.
-        result_kind = _RESULT_KINDS.get(user) if key[0].startswith(PUBLISHER_PREFIX) else None
-        sharer = user if login or result_kind else ""
+        result_kind = _RESULT_KINDS.get(user) if entry_id[0].startswith(PUBLISHER_PREFIX) else None
+        sharer = user if login or result_kind else ""  # "" may not draw on the users' reserve
         # A client's key may be in use at another connection point, which is not known yet. Such a publication is
-        # admitted into the reserve, and `shortage` checks it again when the peers have replied.
+        # admitted provisionally, and `recheck_limits` checks it again when the peers have replied.
         holder = self._holders.get(entry.key)
-        limit_factor = RESERVE if holder is not None or (entry.key and not result_kind) else 1
+        limit_factor = PROVISIONAL_FACTOR if holder is not None or (entry.key and not result_kind) else 1
         # Each limit applies only if the publication can raise what it counts. Replacing one's own publication leaves
         # the user's count unchanged, replacing any leaves the total count unchanged, and only a larger one adds bytes.
         is_own = holder is not None and sharer_of(holder[0]) == user
@@ -188,213 +187,208 @@ class RetainedStore:
         if holder is None or entry.size > self._entries[holder].size:
             reason = reason or usage.byte_shortage(settings, sharer, entry.size, limit_factor)
         if reason is None:
-            self._put(key, entry)
+            self._put(entry_id, entry)
         else:
             self.refused += 1
         return reason
 
-    def shortage(self, key: Key, replaced: list[KeyHolder], user_most: int | None, login: str) -> str | None:
-        """Check a pending publication against the storage limits. Return the reason to refuse it, or None.
+    def recheck_limits(
+        self, entry_id: EntryId, replaced: list[KeyHolder], user_most: int | None, login: str
+    ) -> str | None:
+        """Check a provisionally admitted publication against the limits. Return the reason to refuse it, or None.
 
         Args:
             replaced: The publications that are retained under its key, at any connection point.
         """
-        settings, usage, user = self._settings, self._decided_usage, _sharer(key, self._entries[key])
+        settings, usage, user = self._settings, self._decided_usage, _sharer(entry_id, self._entries[entry_id])
         is_own = any(sharer_of(one.publisher) == user for one in replaced)
         reason = None if is_own else usage.user_shortage(user, user_most)
         if replaced or reason is not None:
             return reason
-        size, sharer = self._entries[key].size, user if login or key[0].startswith(PUBLISHER_PREFIX) else ""
+        size = self._entries[entry_id].size
+        sharer = user if login or entry_id[0].startswith(PUBLISHER_PREFIX) else ""
         reason = usage.count_shortage(settings, sharer) or usage.byte_shortage(settings, sharer, size)
         if reason is not None:
             self.refused += 1
         return reason
 
-    def adopt(self, key: Key, entry: RetainedEntry) -> None:
+    def adopt(self, entry_id: EntryId, entry: RetainedEntry) -> None:
         """Store a departing peer's retained message. Limits do not apply, because it was already acknowledged."""
-        held = self._entries.get(key)
-        if held is not None:
-            held.settled = held.settled or entry.settled
-            self._save(key, held)
-        elif key not in self._withdrawn:
-            self._put(key, entry)
-            self._save(key, entry)
+        existing = self._entries.get(entry_id)
+        if existing is not None:
+            existing.settled = existing.settled or entry.settled
+            self._save(entry_id, existing)
+        elif entry_id not in self._withdrawn:
+            self._put(entry_id, entry)
+            self._save(entry_id, entry)
 
-    def take_undecided(self, key: Key, entry: RetainedEntry) -> bool:
-        """Store a publication handed over by a departing peer, and return whether it is new here.
-
-        This is for publications with a key. A new one stays undecided until its version has been checked.
-        """
-        if key in self._entries or key in self._withdrawn:
+    def adopt_undecided(self, entry_id: EntryId, entry: RetainedEntry) -> bool:
+        """Store a departing peer's keyed publication until its version is checked. Return whether it is new here."""
+        if entry_id in self._entries or entry_id in self._withdrawn:
             return False
         entry.decided = False
-        self._put(key, entry)
+        self._put(entry_id, entry)
         return True
 
-    def _save(self, key: Key, entry: RetainedEntry) -> None:
+    def _save(self, entry_id: EntryId, entry: RetainedEntry) -> None:
         if not entry.saved and entry.decided:
             entry.saved = True
             if entry.older:
-                self.unnoted[key] = entry
-            self._write(
-                SaveRetained(
-                    *key, entry.time_us, entry.until_us, entry.settled, entry.payload, entry.key, entry.version
-                )
-            )
+                self.unnoted[entry_id] = entry
+            times = entry.time_us, entry.until_us
+            self._write(SaveRetained(*entry_id, *times, entry.settled, entry.payload, entry.key, entry.version))
 
     def gather(self) -> tuple[list[Write], None]:
         """Return the notes for a batch of the journal. Most values of a busy key are replaced before they need one."""
         unnoted, self.unnoted = self.unnoted, {}
-        return [save_note(key, OlderValues(entry.before(key[2]))) for key, entry in unnoted.items()], None
+        older = {entry_id: entry.older_than(sequence=entry_id[2]) for entry_id, entry in unnoted.items()}
+        return [save_note(entry_id, OlderValues(sequences)) for entry_id, sequences in older.items()], None
 
     def on_disk(self, receipt: None) -> None:
         """Do nothing, because a note is in the same batch as its publication."""
 
-    def _remove_note(self, key: Key) -> None:
-        self.unnoted.pop(key, None)
-        self._write(remove_note(key))
+    def _remove_note(self, entry_id: EntryId) -> None:
+        self.unnoted.pop(entry_id, None)
+        self._write(remove_note(entry_id))
 
     def restore(self, recovered: Recovered, now_us: int, now_ms: int) -> None:
         """Load the persisted publications and tombstones. `now_us` is wall-clock time, and `now_ms` is Tick time."""
         for publisher, instance, sequence in recovered.withdrawals:
             self._withdrawn[publisher, instance, sequence] = None
         for row in filterfalse(is_note, recovered.retained):
-            publisher, instance, sequence, time_us, until_us, settled, payload, name, version = row
-            key = (publisher, instance, sequence)
+            publisher, instance, sequence, time_us, until_us, settled, payload, key, version = row
+            entry_id = (publisher, instance, sequence)
             expires_ms = None
             if until_us is not None:
                 left_us = min(until_us - now_us, until_us - time_us)
                 if left_us <= 0:
-                    self._write(RemoveRetained(*key))
+                    self._write(RemoveRetained(*entry_id))
                     continue
                 expires_ms = now_ms + -(-left_us // 1000)  # rounded up
-            self._put(key, RetainedEntry(time_us, until_us, expires_ms, settled, payload, True, name, version))
-        for key, note in stored_notes(recovered, OlderValues).items():
-            if key in self._entries:
-                self._entries[key].older = note.sequences
+            self._put(entry_id, RetainedEntry(time_us, until_us, expires_ms, settled, payload, True, key, version))
+        for entry_id, note in stored_notes(recovered, OlderValues).items():
+            if entry_id in self._entries:
+                self._entries[entry_id].older = note.sequences
             else:
-                self._remove_note(key)
+                self._remove_note(entry_id)
 
-    def begin(self, now_ms: int) -> None:
+    def start_clock(self, now_ms: int) -> None:
         """Shift all expiry times by `now_ms` at the first timer tick. Until then they were counted from 0."""
-        self._expiring = SortedList((expires_ms + now_ms, key) for expires_ms, key in self._expiring)
-        for expires_ms, key in self._expiring:
-            self._entries[key].expires_ms = expires_ms
+        self._expiring = SortedList((expires_ms + now_ms, entry_id) for expires_ms, entry_id in self._expiring)
+        for expires_ms, entry_id in self._expiring:
+            self._entries[entry_id].expires_ms = expires_ms
 
-    def _put(self, key: Key, entry: RetainedEntry) -> None:
-        self._entries[key] = entry
-        self.index.add(key, attributes_of(entry.payload))
-        self._count(key, entry, 1)
+    def _put(self, entry_id: EntryId, entry: RetainedEntry) -> None:
+        self._entries[entry_id] = entry
+        self.index.add(entry_id, attributes_of(entry.payload))
+        self._count(entry_id, entry, 1)
         if entry.expires_ms is not None:
-            self._expiring.add((entry.expires_ms, key))
+            self._expiring.add((entry.expires_ms, entry_id))
         if not entry.decided:
-            self._undecided.setdefault(entry.key, {})[key] = None
+            self._undecided.setdefault(entry.key, {})[entry_id] = None
         elif entry.key:
-            self._holders[entry.key] = key
+            self._holders[entry.key] = entry_id
 
-    def _count(self, key: Key, entry: RetainedEntry, step: int) -> None:
-        user, size = _sharer(key, entry), entry.size
+    def _count(self, entry_id: EntryId, entry: RetainedEntry, step: int) -> None:
+        user, size = _sharer(entry_id, entry), entry.size
         self._usage.change(user, size, step)
         if entry.decided:
             self._decided_usage.change(user, size, step)
 
-    def remove(self, key: Key) -> bool:
+    def remove(self, entry_id: EntryId) -> bool:
         """Remove a publication from memory and disk; return whether it existed."""
-        entry = self._entries.pop(key, None)
+        entry = self._entries.pop(entry_id, None)
         if entry is None:
             return False
-        self.index.remove(key, attributes_of(entry.payload))
-        self._count(key, entry, -1)
+        self.index.remove(entry_id, attributes_of(entry.payload))
+        self._count(entry_id, entry, -1)
         if entry.expires_ms is not None:
-            self._expiring.remove((entry.expires_ms, key))
+            self._expiring.remove((entry.expires_ms, entry_id))
         if not entry.decided:
-            self._decided(key, entry)
-        elif entry.key and self._holders.get(entry.key) == key:
+            self._leave_undecided(entry_id, entry)
+        elif entry.key and self._holders.get(entry.key) == entry_id:
             del self._holders[entry.key]
-        self._unsave(key, entry)
+        self._unsave(entry_id, entry)
         return True
 
     # Replacing keys ---------------------------------------------------------------------------------------------------
 
-    def _decided(self, key: Key, entry: RetainedEntry) -> None:
+    def _leave_undecided(self, entry_id: EntryId, entry: RetainedEntry) -> None:
         undecided = self._undecided[entry.key]
-        del undecided[key]
+        del undecided[entry_id]
         if not undecided:
             del self._undecided[entry.key]
         self.decisions += 1
 
-    def decide(self, key: Key, version: int) -> None:
+    def decide(self, entry_id: EntryId, version: int) -> None:
         """Assign a version to a publication, persist it, and remove the local publication that it replaces."""
-        entry = self._entries[key]
+        entry = self._entries[entry_id]
         if not entry.decided:
-            self._decided(key, entry)
+            self._leave_undecided(entry_id, entry)
             entry.decided = True
-            self._decided_usage.change(_sharer(key, entry), entry.size, 1)
-        self.forget(entry.key, version, key)
+            self._decided_usage.change(_sharer(entry_id, entry), entry.size, 1)
+        self.remove_replaced(entry.key, version, entry_id)
         entry.version, entry.saved = version, False
-        self._holders[entry.key] = key
-        self._save(key, entry)
+        self._holders[entry.key] = entry_id
+        self._save(entry_id, entry)
 
-    def forget(self, name: str, version: int, by: Key) -> None:
-        """Remove a key's retained messages that a newer publication supersedes.
-
-        `name` is the key. `by` and `version` are the id and the version of the newer publication.
-        """
-        holder = self._holders.get(name)
+    def remove_replaced(self, key: str, version: int, by: EntryId) -> None:
+        """Remove the key's retained messages that are replaced by the publication `by`, which has this version."""
+        holder = self._holders.get(key)
         if holder is not None and holder != by and self._entries[holder].version < version:
             self.remove(holder)
-        for key in list(self._undecided.get(name, ())):
-            if key[:2] == by[:2] and key[2] < by[2]:  # an earlier publication of the same publisher instance
-                self.remove(key)
-                self.followed.add(key)
-            elif 0 < self._entries[key].version < version:  # it is being handed over
-                self.remove(key)
+        for entry_id in list(self._undecided.get(key, ())):
+            if precedes(entry_id, by):
+                self.remove(entry_id)
+                self.superseded.add(entry_id)
+            elif 0 < self._entries[entry_id].version < version:  # only a handover is undecided with a version
+                self.remove(entry_id)
 
-    def is_followed(self, name: str, key: Key) -> bool:
-        """Return whether the store has a later publication from the same publisher under the replacing key `name`."""
-        others = (self._holders.get(name), *self._undecided.get(name, ()))
-        return any(other is not None and other[:2] == key[:2] and other[2] > key[2] for other in others)
+    def has_successor(self, key: str, entry_id: EntryId) -> bool:
+        """Return whether the store has a later publication from the same publisher under this replacing key."""
+        others = (self._holders.get(key), *self._undecided.get(key, ()))
+        return any(other is not None and precedes(entry_id, other) for other in others)
 
-    def is_undecided(self, key: Key) -> bool:
-        entry = self._entries.get(key)
+    def is_undecided(self, entry_id: EntryId) -> bool:
+        entry = self._entries.get(entry_id)
         return entry is not None and not entry.decided
 
-    def version(self, key: Key) -> int:
+    def version(self, entry_id: EntryId) -> int:
         """Return a publication's version, or 0 if it has none or is not stored."""
-        entry = self._entries.get(key)
+        entry = self._entries.get(entry_id)
         return 0 if entry is None else entry.version
 
-    def holder(self, name: str) -> KeyHolder | None:
-        """Return the current retained message under the key `name`, ignoring any that await a version."""
-        key = self._holders.get(name)
-        if key is None:
+    def holder(self, key: str) -> KeyHolder | None:
+        """Return the current retained message under this replacing key, ignoring any that await a version."""
+        entry_id = self._holders.get(key)
+        if entry_id is None:
             return None
-        entry = self._entries[key]
-        return KeyHolder(entry.version, *key, entry.payload)
+        entry = self._entries[entry_id]
+        return KeyHolder(entry.version, *entry_id, entry.payload)
 
-    def holders(self) -> list[tuple[str, Key, int]]:
+    def holders(self) -> list[tuple[str, EntryId, int]]:
         """Return (key, publication id, version) for the current retained message under every key."""
-        return [(name, key, self._entries[key].version) for name, key in self._holders.items()]
+        return [(key, entry_id, self._entries[entry_id].version) for key, entry_id in self._holders.items()]
 
-    def handed_over(self, key: Key) -> None:
+    def handed_over(self, entry_id: EntryId) -> None:
         """Delete a publication from disk once another connection point has persisted it. It stays in memory."""
-        entry = self._entries.get(key)
+        entry = self._entries.get(entry_id)
         if entry is not None:
-            self._unsave(key, entry)
+            self._unsave(entry_id, entry)
 
-    def _unsave(self, key: Key, entry: RetainedEntry) -> None:
+    def _unsave(self, entry_id: EntryId, entry: RetainedEntry) -> None:
         if entry.saved:
             entry.saved = False
-            self._write(RemoveRetained(*key))
+            self._write(RemoveRetained(*entry_id))
             if entry.older:
-                self._remove_note(key)
+                self._remove_note(entry_id)
 
     def withdraw(
         self,
         publisher: str,
         instances: list[int] | None,
         sequence: int,
-        on_removed: Callable[[Key, RetainedEntry], None] | None = None,
+        on_removed: Callable[[EntryId, RetainedEntry], None] | None = None,
     ) -> list[int]:
         """Remove a publisher's publications with this sequence and add tombstones; return the affected instances.
 
@@ -402,74 +396,68 @@ class RetainedStore:
             instances: The publisher's instances; None for all that have a stored publication with this sequence.
         """
         if instances is None:
-            known = self._instances(publisher)
-            instances = [instance for instance in known if (publisher, instance, sequence) in self._entries]
+            known = takewhile(lambda origin: origin[0] == publisher, self._origins_from(publisher))
+            instances = [instance for _, instance in known if (publisher, instance, sequence) in self._entries]
         for instance in instances:
-            key = (publisher, instance, sequence)
-            if on_removed is not None and key in self._entries:
-                on_removed(key, self._entries[key])
-            self.remove(key)
-            self._withdrawn[key] = None
-            self._withdrawn.move_to_end(key)
-            self._write(SaveWithdrawal(*key))
+            entry_id = (publisher, instance, sequence)
+            if on_removed is not None and entry_id in self._entries:
+                on_removed(entry_id, self._entries[entry_id])
+            self.remove(entry_id)
+            self._withdrawn[entry_id] = None
+            self._withdrawn.move_to_end(entry_id)
+            self._write(SaveWithdrawal(*entry_id))
             if len(self._withdrawn) > WITHDRAWALS_REMEMBERED:
                 oldest, _ = self._withdrawn.popitem(last=False)
                 self._write(RemoveWithdrawal(*oldest))
         return instances
 
-    def _instances(self, publisher: str) -> list[int]:
-        """Return the ids of a publisher's program runs (instances) that have publications in the store."""
-        known: list[int] = []
-        after: Key = (publisher, -1, 0)  # sorts before all of the publisher's ids
-        while True:
-            following: Key | None = next(self._entries.irange(after), None)
-            if following is None or following[0] != publisher:
-                return known
-            known.append(following[1])
-            after = (publisher, following[1] + 1, -1)  # skip the rest of this instance
+    def _origins_from(self, publisher: str) -> Iterator[tuple[str, int]]:
+        """Yield each stored (publisher, instance) once, in order, starting at this publisher's name."""
+        start = (publisher, _LOWEST, 0)
+        while (first := next(self._entries.irange(start), None)) is not None:
+            publisher, instance, _ = first
+            yield publisher, instance
+            start = (publisher, instance + 1, _LOWEST)  # skip the rest of this instance
 
     def origins(self, prefix: str) -> list[tuple[str, int]]:
         """Return (publisher, instance) for all publishers whose name starts with the prefix."""
-        origins: list[tuple[str, int]] = []
-        following: Key | None = next(self._entries.irange((prefix, -1, 0)), None)
-        while following is not None and following[0].startswith(prefix):
-            origins.append(following[:2])
-            following = next(self._entries.irange((following[0], following[1] + 1, -1)), None)
-        return origins
+        return list(takewhile(lambda origin: origin[0].startswith(prefix), self._origins_from(prefix)))
+
+    def _ids_of(self, publisher: str, instance: int) -> list[EntryId]:
+        return list(self._entries.irange((publisher, instance, 0), (publisher, instance + 1, _LOWEST)))
 
     def of_instance(self, publisher: str, instance: int) -> list[RetainedEntry]:
         """Return the publications of one publisher instance, oldest first."""
-        return [
-            self._entries[key] for key in self._entries.irange((publisher, instance, 0), (publisher, instance + 1, -1))
-        ]
+        return [self._entries[entry_id] for entry_id in self._ids_of(publisher, instance)]
 
     def remove_all(self, publisher: str, instance: int) -> None:
         """Remove all publications of one publisher instance."""
-        for key in list(self._entries.irange((publisher, instance, 0), (publisher, instance + 1, -1))):
-            self.remove(key)
+        for entry_id in self._ids_of(publisher, instance):
+            self.remove(entry_id)
 
     def settle(self, publisher: str, instance: int, first: int, last: int) -> bool:
         """Mark a range of sequences as fully delivered and persist them; return whether any of them is stored."""
         is_any_stored = False
-        for key in self._entries.irange((publisher, instance, first), (publisher, instance, last)):
+        for entry_id in self._entries.irange((publisher, instance, first), (publisher, instance, last)):
             is_any_stored = True
-            entry = self._entries[key]
+            entry = self._entries[entry_id]
             if entry.older:
                 entry.older = ()
-                self._remove_note(key)
+                self._remove_note(entry_id)
             if entry.key and not entry.settled:
                 entry.saved = False  # the record written when it was decided must be updated
             entry.settled = True
-            self._save(key, entry)
+            self._save(entry_id, entry)
         return is_any_stored
 
     def finish(self, publisher: str, instance: int) -> None:
         """Mark the publications of a finished publisher instance, none of which can still be in flight."""
-        for key in self._entries.irange((publisher, instance, 0), (publisher, instance + 1, -1)):
-            entry = self._entries[key]
+        for entry_id in self._ids_of(publisher, instance):
+            entry = self._entries[entry_id]
             # It is unsettled if the acknowledgement arrived after the publisher had disconnected.
             if entry.saved and not entry.settled:  # one that was handed over must not return to the disk
-                self.settle(publisher, instance, key[2], key[2])
+                _, _, sequence = entry_id
+                self.settle(publisher, instance, sequence, sequence)
             entry.settled = entry.is_final = True
 
     def expire(self, now_ms: int) -> int:
@@ -480,71 +468,69 @@ class RetainedStore:
             count += 1
         return count
 
-    def keys_after(self, after: Key | None) -> Iterator[Key]:
+    def ids_after(self, after: EntryId | None) -> Iterator[EntryId]:
         """Return the ids of the stored publications after `after`, in order. Do not modify the store meanwhile."""
-        keys: Iterator[Key] = self._entries.irange(after, inclusive=(False, False))
-        return keys
+        ids: Iterator[EntryId] = self._entries.irange(after, inclusive=(False, False))
+        return ids
 
-    def entries(self, keys: Iterable[Key] | None, now_ms: int) -> Iterator[tuple[Key, RetainedEntry]]:
-        """Yield the unexpired publications with these ids, or all in order if `keys` is None."""
-        for key in self._entries if keys is None else keys:
-            entry = self._entries.get(key)
+    def entries(self, ids: Iterable[EntryId] | None, now_ms: int) -> Iterator[tuple[EntryId, RetainedEntry]]:
+        """Yield the unexpired publications with these ids, or all in order if `ids` is None."""
+        for entry_id in self._entries if ids is None else ids:
+            entry = self._entries.get(entry_id)
             if entry is not None and (entry.expires_ms is None or entry.expires_ms > now_ms):
-                yield key, entry
+                yield entry_id, entry
 
     def build_index(self, most: int) -> None:
         """Add up to `most` more publications to the attribute index that is being built, if there is one."""
         building = self.index.building
         if building is None:
             return
-        keys = list(islice(self.keys_after(building.built_upto), most))
-        for key in keys:
-            building.add(key, attributes_of(self._entries[key].payload))
-            building.built_upto = key
-        if len(keys) < most:
+        ids = list(islice(self.ids_after(building.built_upto), most))
+        for entry_id in ids:
+            building.add(entry_id, attributes_of(self._entries[entry_id].payload))
+            building.built_upto = entry_id
+        if len(ids) < most:
             building.is_complete, self.index.building = True, None
 
     def check(self) -> None:
         """Assert the store's invariants. This is slow and meant for tests."""
         assert self.bytes == sum(entry.size for entry in self._entries.values())
-        expiring = [(entry.expires_ms, key) for key, entry in self._entries.items() if entry.expires_ms is not None]
+        expiring = [(one.expires_ms, entry_id) for entry_id, one in self._entries.items() if one.expires_ms is not None]
         assert sorted(expiring) == list(self._expiring)
-        self.index.check({key: attributes_of(entry.payload) for key, entry in self._entries.items()})
+        self.index.check({entry_id: attributes_of(entry.payload) for entry_id, entry in self._entries.items()})
         assert len(self._withdrawn) <= WITHDRAWALS_REMEMBERED
-        assert self._usage.by_user == Counter(_sharer(*one) for one in self._entries.items())
+        assert self._usage.count_by_sharer == Counter(_sharer(*one) for one in self._entries.items())
         assert self._decided_usage.bytes == sum(entry.size for entry in self._entries.values() if entry.decided)
-        assert not any(key in self._withdrawn for key in self._entries)
-        named = {key: entry for key, entry in self._entries.items() if entry.key}
-        assert self._holders == {entry.key: key for key, entry in named.items() if entry.decided}
-        assert {key for keys in self._undecided.values() for key in keys} == {
-            key for key, entry in named.items() if not entry.decided
-        }
+        assert not any(entry_id in self._withdrawn for entry_id in self._entries)
+        named = {entry_id: entry for entry_id, entry in self._entries.items() if entry.key}
+        assert self._holders == {entry.key: entry_id for entry_id, entry in named.items() if entry.decided}
+        undecided = {entry_id for entry_id, entry in named.items() if not entry.decided}
+        assert {entry_id for ids in self._undecided.values() for entry_id in ids} == undecided
 
 
-def _sharer(key: Key, entry: RetainedEntry) -> str:
+def precedes(one: EntryId, other: EntryId) -> bool:
+    """Return whether both have the same publisher and instance, and `one` has the lower sequence."""
+    return one[:2] == other[:2] and one[2] < other[2]
+
+
+def _sharer(entry_id: EntryId, entry: RetainedEntry) -> str:
     """Return whose share a publication takes. The NGSI server names the user for whom it has stored one."""
-    if key[0] == SERVER_CLIENT_ID:
+    if entry_id[0] == SERVER_CLIENT_ID:
         return f"{SERVER_CLIENT_ID}/{attributes_of(entry.payload).get(NGSI_USER, '')}"
-    return sharer_of(key[0])
+    return sharer_of(entry_id[0])
 
 
-def outward(key: Key, entry: RetainedEntry, now_ms: int) -> RetainedPublication:
+def outward(entry_id: EntryId, entry: RetainedEntry, now_ms: int) -> RetainedPublication:
     """Convert a stored publication to the form sent between connection points."""
     left_ms = None if entry.expires_ms is None else max(entry.expires_ms - now_ms, 0)
     times = entry.time_us, entry.until_us, left_ms
+    older = entry.older_than(entry_id[2]) if entry.older else []
     return RetainedPublication(
-        *key,
-        *times,
-        entry.settled,
-        entry.payload,
-        entry.key,
-        entry.version,
-        entry.is_final,
-        entry.before(key[2]) if entry.older else [],
+        *entry_id, *times, entry.settled, entry.payload, entry.key, entry.version, entry.is_final, older
     )
 
 
-def inward(publication: RetainedPublication, now_ms: int) -> tuple[Key, RetainedEntry]:
+def inward(publication: RetainedPublication, now_ms: int) -> tuple[EntryId, RetainedEntry]:
     """Convert a publication received from another connection point to its stored form."""
     one = publication
     expires_ms = None if one.left_ms is None else now_ms + one.left_ms

@@ -26,10 +26,7 @@ class Retirement:
         self._rule_runner = rule_runner
 
     def retire_for_client(self, session: Session, frame: Define, number: int) -> int:
-        """Handle a client's request to delete a device's state from one of its rules.
-
-        Return the estimated CPU time in microseconds.
-        """
+        """Delete a device's state from one of a client's rules. Return the estimated CPU time in microseconds."""
         subscription = session.rule_subscriptions.get(number)
         try:
             check_device(frame.device)
@@ -45,10 +42,7 @@ class Retirement:
         return cost
 
     def retire_for_coordinator(self, request: RetireDevice) -> None:
-        """Handle the coordinator's request to delete a device's state from rules.
-
-        The request applies to one condition or to all rules. The reply is sent once the change is on disk.
-        """
+        """Delete a device's state from one condition, or from all rules if the request names none."""
         client_id = PUBLISHER_PREFIX + request.condition
         affected = [
             one
@@ -56,6 +50,7 @@ class Retirement:
             if not request.condition or publisher_of(one.session.client_id) == client_id
         ]
         changed = [one for one in affected if not is_migrating(one) and self._retire(one, request.device)]
+        # A divided condition has parts at several connection points. It is reported by name, so that it counts once.
         divided = [
             publisher_of(one.session.client_id)
             for one in changed
@@ -63,7 +58,7 @@ class Retirement:
         ]
         is_complete = not any(map(is_migrating, affected))
         reply = DeviceRetired(request.number, len(changed) - len(divided), is_complete, tuple(divided))
-        self._journal.close_gate()
+        self._journal.close_gate()  # holds the reply back until the current batch is on disk
         self._out.append(Send(COORDINATOR_PEER, reply))
 
     def _retire(self, subscription: RuleSubscription[Session], device: Device) -> bool:

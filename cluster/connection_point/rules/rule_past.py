@@ -56,14 +56,15 @@ def _pass_outages(
     A crash leaves no record of its time, so an outage begins at the last stored publication before the restart.
     """
     results: list[RuleResult] = []
-    passed_us = 0
+    previous_end_us = 0
     outages = replay.outages  # maps the end of each outage to its start
     while subscription.running_rule is not None and outages and (end_us := next(iter(outages))) <= time_us:
-        begin_us, passed_us = max(outages.pop(end_us), passed_us), end_us
+        begin_us = max(outages.pop(end_us), previous_end_us)  # outages must not overlap
+        previous_end_us = end_us
         results += _advance_past(rule_runner, subscription, replay, begin_us)
         subscription.running_rule.pause(begin_us, end_us, min(end_us - begin_us, rule_runner.reconnect_us))
         if subscription.recorder is not None:
-            subscription.recorder.drop_steps()
+            subscription.recorder.drop_steps()  # forces a snapshot, because the logged inputs lack the outage
     return results
 
 
@@ -75,7 +76,7 @@ def _advance_past(
     if subscription.running_rule is None or subscription.running_rule.due_us > clock_us:
         return []
     if subscription.running_rule.gateways is not None:
-        subscription.running_rule.gateways.live_us = clock_us + 1
+        subscription.running_rule.gateways.replay_until_us = clock_us + 1  # no gateway can be asked about the past
     return subscription.running_rule.advance(clock_us)
 
 
@@ -86,10 +87,11 @@ def _push_past(
     rule_runner.schedule(subscription)
     is_past = not replay.cursor.is_caught_up
     if is_past and replay.past.is_warm and results:  # `warm` only builds state, so the past's results are discarded
-        first, results = results[0].number, [one for one in results if one.what == "ended"]
+        first_number = results[0].number
+        results = [one for one in results if one.what == "ended"]
         if subscription.running_rule is not None:
-            subscription.running_rule.emitted = first - 1  # result numbers have no gaps
+            subscription.running_rule.emitted = first_number - 1  # result numbers have no gaps
         for one in results:
-            one.number = first
+            one.number = first_number
     if results:
         rule_runner.push(subscription.session, subscription.number, results, initial=is_past)

@@ -124,7 +124,7 @@ class RuleResumption:
         if initial is not None:
             buffered = [one for one in buffered if initial.admits((one.publisher, one.instance), one.sequence)]
         permitted = [one for one in buffered if guard is None or guard.admits(one.time_us, one.payload)]
-        self._rule_runner.take_all(subscription, permitted)
+        self._rule_runner.apply_and_push(subscription, permitted)
 
 
 def _load(subscription: RuleSubscription[Session], state: MovedRule) -> bool:

@@ -40,7 +40,7 @@ class RuleStore:
         self._journal = journal
         self._changed: dict[RuleSubscription[Session], None] = {}
         self.count = 0  # the number of durable rules
-        self._listening_us = self._saved_us = 0  # the latest heartbeat, and the latest one written
+        self._heartbeat_us = self._saved_us = 0  # the latest heartbeat, and the latest one written
 
     def changed(self, subscription: RuleSubscription[Session]) -> None:
         """Mark a subscription's rule state to be written in the current journal batch, if its session is durable."""
@@ -58,9 +58,9 @@ class RuleStore:
             if (replay := subscription.session.subscriptions.replays.get(subscription.number)) is not None:
                 replay.save_again()  # its position is among the deleted records
 
-    def listens(self, now_us: int) -> None:
+    def heartbeat(self, now_us: int) -> None:
         """Record a heartbeat: this connection point could receive readings at `now_us`."""
-        self._listening_us = now_us
+        self._heartbeat_us = now_us
         if self.count and now_us - self._saved_us >= LISTENING_US:
             self._journal.changed(self)
 
@@ -72,7 +72,7 @@ class RuleStore:
             if key == STATUS:
                 subscription.resume(_status(data))
             elif (backlog := backlogs.get(key[:1])) is not None:
-                backlog.first = int.from_bytes(key[1:]) - len(backlog.readings)
+                backlog.first = int.from_bytes(key[1:]) - len(backlog.readings)  # the indexes are consecutive
                 backlog.add(_arrival(data))
             else:
                 rule_records.append((key, part, data))
@@ -85,8 +85,8 @@ class RuleStore:
     def gather(self) -> tuple[list[Write], None]:
         changed, self._changed = self._changed, {}
         writes: list[Write] = [write for write in map(_changes, changed) if write.removed or write.records]
-        if self._listening_us != self._saved_us:
-            self._saved_us = self._listening_us
+        if self._heartbeat_us != self._saved_us:
+            self._saved_us = self._heartbeat_us
             writes.append(SaveListening(self._saved_us))
         return writes, None
 
@@ -107,11 +107,11 @@ def _changes(subscription: RuleSubscription[Session]) -> SaveRule:
         saved = backlog.saved
         if saved or backlog.readings:
             # The buffer is a FIFO queue: delete the records that have left its front, and write those new at its end.
-            places = backlog.saved = range(backlog.first, backlog.first + len(backlog.readings))
-            removed += [kind + place.to_bytes(8) for place in range(saved.start, min(saved.stop, places.start))]
-            newest_first = zip(reversed(places), reversed(backlog.readings), strict=True)
-            new = islice(newest_first, places.stop - saved.stop)
-            records += [(kind + place.to_bytes(8), 0, _encode(arrival)) for place, arrival in new]
+            indexes = backlog.saved = range(backlog.first, backlog.first + len(backlog.readings))
+            removed += [kind + index.to_bytes(8) for index in range(saved.start, min(saved.stop, indexes.start))]
+            newest_first = zip(reversed(indexes), reversed(backlog.readings), strict=True)
+            new = islice(newest_first, indexes.stop - saved.stop)
+            records += [(kind + index.to_bytes(8), 0, _encode(arrival)) for index, arrival in new]
     return SaveRule(subscription.session.key & SESSION_MASK, subscription.number, removed, records)
 
 

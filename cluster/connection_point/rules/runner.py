@@ -8,6 +8,12 @@ All rules share a clock that lags wall-clock time by `folding.grace_ms`, so that
 clock stops during a recovery, and for one grace period after it. Timers do not fire while a client's queue is full;
 those results are delivered later with their original times. When the wall clock is set, every rule is compensated.
 
+In the code, `_clock.time_us` is the wall clock, and `clock_us` the rules' clock. The monotonic `_clock.now_ms` reveals
+when the wall clock is set. An *outage* lasts from the last heartbeat on disk until readings can arrive after a restart.
+
+A reading passes three steps. `take` unpacks it, `_apply` drops it as a duplicate or buffers it while the rule is not
+ready, and `feed` runs the rule on it.
+
 The rule state of a durable session is persisted (`rule_store.py`), and survives crashes and migrations
 (`rule_resumption.py`). For other sessions it migrates with the client (`migration/rule_moves.py`), but is lost with the
 connection: a client that resubscribes first receives a "restarted" result. Rules also restart when the user's
@@ -69,7 +75,7 @@ HEAP_SLACK = 64
 """The heap of rule timers is compacted when it has more than four entries per rule, plus this many."""
 TIMERS_PER_TICK = 10_000
 """Maximum timers that one rule fires at once. Those of a whole fleet would take longer than `timing.role_lost_ms`."""
-REMEMBERED = 50_000
+LOGGED_READINGS = 50_000
 """The number of recently processed readings logged for `kittiwake why`, across all clients; about 150 bytes each."""
 ROW_US = 5
 """Estimated CPU time to resend a rule's current state for one key, in microseconds."""
@@ -129,8 +135,9 @@ class RuleRunner:
         self._out = out
         self._counters = counters
         settings = config.folding
+        # By default, the lag is long enough for a lost slice to be detected, which stops the clock.
         self.grace_us = 1000 * (settings.grace_ms or max(2000, config.slice_lost_ms + 500))
-        self.reconnect_us = 1_000_000 * settings.reconnect_grace_s  # see `_end_outage`
+        self.reconnect_us = 1_000_000 * settings.reconnect_grace_s  # the most time for devices to return
         self.budgets = RuleBudgets(settings)
         self._limits = self.budgets.limits
         self.retained_fills: Callable[[], Iterable[tuple[str, float, str]]] = tuple
@@ -139,15 +146,15 @@ class RuleRunner:
         """The readings that the conditions whose results leave the site must skip, by client id."""
         self.clock_us = 0
         """The clock that all rules share."""
-        self._steps = StepDetector()
+        self._steps = StepDetector()  # detects jumps of the wall clock
         self._stopped_until_us = 0
         """Rule timers are paused until this wall-clock time."""
         self._due: list[tuple[int, int, RuleSubscription[Session]]] = []
         """The timer heap: (due time, tie-breaker, subscription)."""
-        self._taken: Taken = deque(maxlen=REMEMBERED)
+        self._taken: Taken = deque(maxlen=LOGGED_READINGS)
         self.active: dict[RuleSubscription[Session], None] | None = None
         """The rules that have run since their limits were last checked; None until the first check."""
-        self._pushed = 0  # the last tie-breaker used in `_due`
+        self._tie_breaker = 0  # the last tie-breaker used in `_due`
         self._count = 0  # the number of subscriptions with a rule
 
     # Subscriptions ---------------------------------------------------------------------------------------------------
@@ -183,7 +190,7 @@ class RuleRunner:
         if session.connection is not None:
             if self.away_since_us:
                 self._end_outage()  # do this first, because the outage must not affect the new rule
-            self.store.listens(self._clock.time_us)
+            self.store.heartbeat(self._clock.time_us)
         if session.rules_permission is None:
             self._record_permission(session)
         for_rows, for_backlog = self.budgets.of(session)
@@ -194,8 +201,8 @@ class RuleRunner:
             running_rule = RunningRule(parsed, start_us, self._limits, for_rows, session.context)
             running_rule.side_messages.set_filter(filter)
             running_rule.is_space_short = partial(self._is_space_short, is_retained=session.is_condition)
-        if running_rule is not None and session.is_condition:
-            running_rule.buckets = buckets_in(session.subscription_texts[number].policy)
+            if session.is_condition:  # a part of a divided condition owns only some hash buckets of the keys
+                running_rule.buckets = buckets_in(session.subscription_texts[number].policy)
         backlog, retained = Backlog(for_backlog), Backlog(for_backlog)
         subscription = RuleSubscription(session, number, filter, parsed, running_rule, backlog, retained, self._taken)
         session.rule_subscriptions[number] = subscription
@@ -221,7 +228,7 @@ class RuleRunner:
             subscription.backlog.dropped["", 0] = 1  # fake a dropped reading, so that the migrated state is rejected
         else:
             self._send_restarted(subscription)
-        self.take_all(subscription, [one for one in waiting if session.permission.admits(one.payload)])
+        self.apply_and_push(subscription, [one for one in waiting if session.permission.admits(one.payload)])
         return subscription
 
     def _send_restarted(self, subscription: RuleSubscription[Session]) -> None:
@@ -350,7 +357,7 @@ class RuleRunner:
             ended.number = subscription.running_rule.emitted + 1
         subscription.end(failure)
         self.store.erase(subscription)
-        self.store.changed(subscription)
+        self.store.changed(subscription)  # stores the failure in place of the state
         self.push(session, number, [*results, ended])
 
     # Input -----------------------------------------------------------------------------------------------------------
@@ -409,12 +416,12 @@ class RuleRunner:
                 session.rules.retained[number, one.publisher, one.instance, one.sequence] = self._clock.now_ms
             subscription.retained.add(RuleInput(one.publisher, one.instance, one.sequence, one.time_us, one.payload))
         if last or not subscription.awaits_retained or not subscription.retained.has_capacity:
-            self._take_retained(subscription)
+            self._feed_retained(subscription)
         if last:
             subscription.awaits_retained = False
-            self.take_all(subscription, subscription.backlog.take())
+            self.apply_and_push(subscription, subscription.backlog.take())
 
-    def _take_retained(self, subscription: RuleSubscription[Session]) -> None:
+    def _feed_retained(self, subscription: RuleSubscription[Session]) -> None:
         arrivals = subscription.retained.take()
         if subscription.running_rule is None:
             return
@@ -426,7 +433,7 @@ class RuleRunner:
                 result.late = False  # retained messages predate the rule's clock, so they are not late
             self.push(subscription.session, subscription.number, results, initial=True)
 
-    def take_all(self, subscription: RuleSubscription[Session], arrivals: list[RuleInput]) -> None:
+    def apply_and_push(self, subscription: RuleSubscription[Session], arrivals: list[RuleInput]) -> None:
         """Feed buffered readings to a rule, and queue its results for the client."""
         results = self._apply_all(subscription, arrivals)
         if results:
@@ -456,11 +463,11 @@ class RuleRunner:
         backlog.add(arrival)
         if subscription.awaits_state:
             backlog.trim()  # the oldest readings are the most likely to be in the migrated state already
-        elif len(backlog.readings) >= self._limits.parts or not backlog.has_capacity:
+        elif len(backlog.readings) >= self._limits.parts or not backlog.has_capacity:  # `parts` bounds any buffer
             # Retained messages are arriving too slowly because the client is not reading. Give up ordering instead
             # of dropping readings.
             subscription.awaits_retained = False
-            self._take_retained(subscription)
+            self._feed_retained(subscription)
             return self._apply_all(subscription, backlog.take())
         return []
 
@@ -501,7 +508,7 @@ class RuleRunner:
         except RefusedError as error:
             subscription.end({"code": error.code, "reason": error.reason, "limit": error.limit})
             self.store.erase(subscription)
-            self.store.changed(subscription)
+            self.store.changed(subscription)  # stores the failure in place of the state
             number = running_rule.emitted + 1
             return [RuleResult("ended", self._clock.time_us, number=number, values=subscription.failure)]
         subscription.note(arrival, running_rule.skips.latest or running_rule.last_key)
@@ -517,7 +524,7 @@ class RuleRunner:
             return
         self.clock_us = min(self.clock_us, self._clock.time_us - self.grace_us)
         self._stopped_until_us = min(self._stopped_until_us + step_us, self._clock.time_us + self.grace_us)
-        self._step_all(step_us)
+        self._shift_timers(step_us)
 
     def stalled(self, length_us: int) -> None:
         """Postpone all rule timers after this process has stalled for `length_us`.
@@ -527,16 +534,16 @@ class RuleRunner:
         """
         until_us = self._clock.time_us + length_us + min(self.grace_us, length_us // 2)
         self._stopped_until_us = max(self._stopped_until_us, until_us)
-        self._step_all(length_us, self._clock.time_us)
+        self._shift_timers(length_us, self._clock.time_us)
 
-    def _step_all(self, step_us: int, stalled_us: int | None = None) -> None:
+    def _shift_timers(self, step_us: int, stalled_at_us: int | None = None) -> None:
         if self.away_since_us:
             return  # the step counts as part of the outage
         for subscription in self.running():
             assert subscription.running_rule is not None, "it is running"
             if _is_in_past(subscription):
                 continue
-            subscription.running_rule.step(step_us, stalled_us)
+            subscription.running_rule.step(step_us, stalled_at_us)
             self.store.changed(subscription)
             self.schedule(subscription)
 
@@ -559,11 +566,15 @@ class RuleRunner:
         elif self.away_since_us:
             self._end_outage()
         if not self.away_since_us:
-            self.store.listens(self._clock.time_us)
+            self.store.heartbeat(self._clock.time_us)
         if self._clock.time_us < self._stopped_until_us:
             return
         self.clock_us = max(self.clock_us, self._clock.time_us - self.grace_us)
-        to_reschedule = []
+        self._fire_timers()
+        self.forwarders.tick()
+
+    def _fire_timers(self) -> None:
+        to_reschedule = []  # only after the loop, which would otherwise pop a timer that is still due for ever
         while self._due and self._due[0][0] <= self.clock_us:
             due_us, _, subscription = heappop(self._due)
             rule = subscription.running_rule
@@ -572,19 +583,19 @@ class RuleRunner:
             subscription.due_us = None
             to_reschedule.append(subscription)
             if _is_behind(subscription):
-                continue
+                continue  # `rule_past.py` fires its timers
             if _may_emit(subscription):
                 self.store.changed(subscription)
                 results = rule.advance(self.clock_us, TIMERS_PER_TICK)
                 if results:
                     self.push(subscription.session, subscription.number, results, has_more=rule.due_us <= self.clock_us)
             else:
-                rule.hold(self._clock.time_us)
+                rule.pause_idle_keys(self._clock.time_us)
         for subscription in to_reschedule:
             self.schedule(subscription)
-        self.forwarders.tick()
 
     def _is_space_short(self, *, is_retained: bool) -> bool:
+        """Return whether the limit on keys, or on retained messages if the results are retained, is filling up."""
         fills = [fill for _, fill, _ in self.retained_fills()] if is_retained else []
         return max([self.budgets.rows.key_fill, *fills]) >= SUMMARY_FILL
 
@@ -606,7 +617,7 @@ class RuleRunner:
         """
         begin_us, self.away_since_us = self.away_since_us, 0
         grace_us = min(self._clock.time_us - begin_us, self.reconnect_us)
-        self.store.listens(self._clock.time_us)
+        self.store.heartbeat(self._clock.time_us)
         self._stopped_until_us = self._clock.time_us + self.grace_us
         for subscription in self.running():
             rule = subscription.running_rule
@@ -630,11 +641,12 @@ class RuleRunner:
         due_us = rule.due_us
         if subscription.due_us is None or due_us < subscription.due_us:
             subscription.due_us = due_us
-            self._pushed += 1
-            heappush(self._due, (due_us, self._pushed, subscription))
+            self._tie_breaker += 1
+            heappush(self._due, (due_us, self._tie_breaker, subscription))
             if len(self._due) > 4 * self._count + HEAP_SLACK:
                 # Most heap entries are stale. Drop them, so that they do not keep closed sessions in memory.
-                self._due = [one for one in self._due if one[2].running_rule is not None and one[2].due_us == one[0]]
+                current = ((at_us, order, one) for at_us, order, one in self._due if one.due_us == at_us)
+                self._due = [(at_us, order, one) for at_us, order, one in current if one.running_rule is not None]
                 heapify(self._due)
 
     # Results ---------------------------------------------------------------------------------------------------------

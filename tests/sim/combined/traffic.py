@@ -97,8 +97,8 @@ class Traffic:
             self.faults |= {kind: partial(self._change_users, kind) for kind in kinds}
         if rng.random() < 0.5:  # so that faults meet a search or handover of retained messages between two pages
             for module in (searches, handover, initial_delivery):
-                run.patch(module, "PIECE", 3)
-            run.patch(searches, "PIECE_LOOKS", 10)
+                run.patch(module, "PAGE_MESSAGES", 3)
+            run.patch(searches, "PAGE_LOOKS", 10)
             run.patch(searches, "LOOKS", 4)
 
     def _login(self, name, rights, subject=None):

@@ -94,7 +94,7 @@ def test_retained_delivery_resumes_where_it_was_after_a_crash() -> None:
     assert again.upto == (*P, 5)
     assert again.given() == [(*P, [5])]
     again.ask([0])
-    again.found(0, valid(6, 8, 9), None, ended=True)
+    again.add_page(0, valid(6, 8, 9), None, ended=True)
     given, passed = again.take(10, 1000)
     assert [one.sequence for one in given] == [6]
     assert [one.sequence for one in passed] == [8, 9], "these have come live"
@@ -210,9 +210,9 @@ async def test_who_leaves_in_the_middle_is_owed_the_rest() -> None:
 def test_what_comes_live_between_the_last_answer_and_a_new_view_is_not_given_too():
     initial = Initial(0, b"")
     initial.ask([0])
-    initial.found(0, [], None, ended=True)
+    initial.add_page(0, [], None, ended=True)
     assert initial.admits(P, 3)
     initial.ask([0, 1])
-    initial.found(0, valid(3), (*P, 3), ended=True)
-    initial.found(1, [], None, ended=True)
+    initial.add_page(0, valid(3), (*P, 3), ended=True)
+    initial.add_page(1, [], None, ended=True)
     assert initial.take(10, 1000) == ([], valid(3))

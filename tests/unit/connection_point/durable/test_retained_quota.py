@@ -11,7 +11,7 @@ from tests.support.conversation import simulated
 
 @simulated
 async def test_what_was_found_waits_outside_a_full_queue(monkeypatch):
-    monkeypatch.setattr(initial_delivery, "PIECE", 4)
+    monkeypatch.setattr(initial_delivery, "PAGE_MESSAGES", 4)
     monkeypatch.setattr(reservations, "AHEAD", 8)
     async with LocalCluster(config=Config(durable=Durable(queue_messages=10))) as local, local.connect("p") as sensor:
         await sensor.publish_many(({"n": n} for n in range(40)), valid_for=60)

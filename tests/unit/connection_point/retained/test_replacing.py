@@ -237,8 +237,8 @@ def test_an_older_one_is_not_given_after_a_newer_one() -> None:
     """During a replacement a query can find both publications, and publisher order would put the newer one first."""
     initial = Initial(0, b"")
     initial.ask((0, 1), {0: 5 << 11, 1: 8 << 11})
-    initial.found(0, [keyed(1, 9 << 11, publisher="a"), keyed(2, 3 << 11, publisher="a", key="l")], None, ended=True)
-    initial.found(1, [keyed(1, 7 << 11, publisher="b"), keyed(2, 6 << 11, publisher="b", key="m")], None, ended=True)
+    initial.add_page(0, [keyed(1, 9 << 11, publisher="a"), keyed(2, 3 << 11, publisher="a", key="l")], None, ended=True)
+    initial.add_page(1, [keyed(1, 7 << 11, publisher="b"), keyed(2, 6 << 11, publisher="b", key="m")], None, ended=True)
     given, passed = initial.take(100, 1 << 20)
     assert [(one.publisher, one.sequence) for one in given] == [("a", 1), ("a", 2), ("b", 2)]
     assert passed == []
