@@ -46,7 +46,7 @@ with a durable session.
 """
 
 _QUOTED_OR_NAME = re.compile(rf""""(?:[^"\\]++|\\.)*+"?|'[^']*+'?|`[^`]*+`?|\$({CONTEXT_NAME.pattern})""", re.DOTALL)
-_CHECKED: dict[type, Callable[..., Predicate]] = {
+_CONSTRUCTORS: dict[type, Callable[..., Predicate]] = {
     Comparison: tree.comparison,
     Range: tree.between,
     Membership: tree.member_of,
@@ -99,16 +99,20 @@ def changed_context(context: Context, changes: Mapping[str, object]) -> dict[str
 
 def predicate_of(kind: type[Predicate], *fields: Any) -> Predicate:
     """Build and validate a predicate whose values may be `$names`. Raises FilterError if it can never be valid."""
-    if ContextName not in map(type, fields[1] if kind is Membership else fields):
-        return _CHECKED[kind](*fields)
+    values = fields[1] if kind is Membership else fields  # the fields of a Membership are (attribute, values)
+    if ContextName not in map(type, values):
+        return _CONSTRUCTORS[kind](*fields)
     # Validate the literal values by substituting valid placeholders for the variables.
     placeholders: tuple[object, ...] = ()
     if kind is WithinBox or kind is NearPoint:
         placeholders = (*fields[:2], -90, 0, 90, 0)  # valid as a box's edges, and as a circle's centre and radius
     elif kind is Range:
-        placeholders = (next((one for one in fields[1:] if not isinstance(one, ContextName)), 0),) * 3
+        known_bound = next((one for one in fields[1:] if not isinstance(one, ContextName)), 0)
+        placeholders = (known_bound,) * len(fields)  # equal bounds always have the same type and a valid order
     if placeholders:
-        _CHECKED[kind](*(placeholders[at] if isinstance(one, ContextName) else one for at, one in enumerate(fields)))
+        _CONSTRUCTORS[kind](
+            *(placeholders[at] if isinstance(one, ContextName) else one for at, one in enumerate(fields))
+        )
     return kind(*fields)
 
 
@@ -131,7 +135,7 @@ def bound_predicate(predicate: Predicate, context: Context) -> Predicate | None:
         present = [one for one in values if one is not None]
         return tree.member_of(predicate.attribute, present) if present else None
     try:
-        return None if None in values else _CHECKED[type(predicate)](*values)
+        return None if None in values else _CONSTRUCTORS[type(predicate)](*values)
     except FilterError as error:
         given = ", ".join(f"${name} = {context[name]!r:.40}" for name in names_of(predicate))
         raise FilterError(f"{error.reason} ({given})") from error
@@ -161,9 +165,8 @@ def open_predicates(template: Tree, *, widens: bool = True, negated: bool = Fals
             yield from open_predicates(operand, widens=widens, negated=negated)
     elif isinstance(template, Not | IsNotTrue):
         # `is not true` treats unknown as false regardless of enclosing negations, so it resets `negated`.
-        yield from open_predicates(
-            template.operand, widens=not widens, negated=isinstance(template, Not) and not negated
-        )
+        is_operand_negated = isinstance(template, Not) and not negated
+        yield from open_predicates(template.operand, widens=not widens, negated=is_operand_negated)
     elif names_of(template):
         yield OpenPredicate(template, widens, EVERYTHING if negated else NEVER_TRUE)
 

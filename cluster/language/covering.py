@@ -3,6 +3,7 @@
 A covers B if nothing is left of B after subtracting each conjunction of A. The answer "yes" is always right. "No" means
 "not shown": the test knows only the contradictions that `combine.py` finds, simple relations between string patterns,
 and circles that contain a circle or a box. It also gives up after a fixed amount of work.
+For example, `x < 5 or x > 3` covers `x > 0`: subtracting `x < 5` leaves `x >= 5`, which implies `x > 3`.
 
 A `Draft` is a conjunction whose tests (atoms, `normal.py`) are grouped by attribute.
 
@@ -52,7 +53,7 @@ def covers(wide: NormalForm, narrow: NormalForm) -> bool:
 def remainders(wide: NormalForm, narrow: NormalForm) -> Iterator[Draft]:
     """Yield parts of `narrow` that are not shown to be inside `wide`. Yields nothing if `wide` covers `narrow`."""
     steps = STEPS_MAX
-    pending = [(by_attribute(conjunction), wide) for conjunction in narrow]
+    pending = [(by_attribute(conjunction), wide) for conjunction in narrow]  # (a part, what may still cover it)
     while pending:
         rest, candidates = pending.pop()
         steps -= 1 + len(candidates)
@@ -79,7 +80,7 @@ def roots(conjunctions: Iterable[Conjunction]) -> list[Conjunction]:
         if len(kept) > ROOTS_MAX:
             kept.append((conjunction, known))
         elif not any(implies_all(known, other) for other, _ in kept):
-            kept = [each for each in kept if not implies_all(each[1], conjunction)]
+            kept = [(other, draft) for other, draft in kept if not implies_all(draft, conjunction)]
             kept.append((conjunction, known))
     return [conjunction for conjunction, _ in kept]
 
@@ -95,7 +96,6 @@ def names_of(atom: AnyAtom) -> tuple[str, ...]:
 
 
 def by_attribute(conjunction: Conjunction) -> Draft:
-    """Group a conjunction's atoms by the attribute that they test."""
     grouped: Draft = {}
     for atom in conjunction:
         name = attribute_of(atom)
@@ -133,6 +133,7 @@ def implies(known: Draft, atom: AnyAtom) -> bool:
         return _contains(atom, first)
     if type(atom) is Pattern and any(_pattern_implies(one, atom) for one in atoms if type(one) is Pattern):
         return True
+    # In general, a test is implied if every way to fail it contradicts what is known.
     return all(combine(atom.attribute, (*atoms, other)) is None for other in _complement(atom))
 
 
@@ -218,6 +219,6 @@ def _implies_position(known: Draft, atom: GeoAtom) -> bool:
                 return True
     # The farthest point of a box is one of its corners, if the box is within 90 degrees of the centre's meridian.
     return len(corners) == 4 and all(
-        is_place(lat, lon) and abs(lon - centre[1]) < 90 and metres_between(lat, lon, *centre) <= reach
+        is_place(lat, lon) and abs(lon - atom.centre_longitude) < 90 and metres_between(lat, lon, *centre) <= reach
         for lat, lon in corners
     )

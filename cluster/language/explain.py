@@ -42,7 +42,7 @@ WORDS = {True: "true", False: "false", None: "unknown"}
 _VALUES = {word: value for value, word in WORDS.items()}
 SHOWN = 100  # longer texts are truncated to this many characters
 _KIND_NAMES = {normal.BOOL: "bool", normal.NUMBER: "number", normal.STRING: "string"}
-_OUTCOMES = {"starts_with": "starts with", "ends_with": "ends with", "like": "is like"}
+_VERBS = {"starts_with": "starts with", "ends_with": "ends with", "like": "is like"}
 
 
 class Finding(NamedTuple):
@@ -122,24 +122,19 @@ def explain(tree: Tree, attributes: Mapping[str, object], position: int = 0) -> 
         return Explanation("predicate", True, text, position, reason="always", detail="every publication matches")
     inner = tree.operand if isinstance(tree, Not) else tree
     if isinstance(inner, Predicate):
-        finding = _finding(inner, attributes)
-        return Explanation(
-            "predicate",
-            evaluate(tree, attributes),
-            text,
-            position,
-            reason=finding.code,
-            detail=finding.detail,
-            off_by=finding.off_by,
-        )
+        reason, detail, off_by = _finding(inner, attributes)
+        value = evaluate(tree, attributes)
+        return Explanation("predicate", value, text, position, reason=reason, detail=detail, off_by=off_by)
     if isinstance(tree, Not):
         parentheses = is_joined(tree.operand)
         operand = explain(tree.operand, attributes, position + len("not ") + parentheses)
         value = None if operand.value is None else not operand.value
-        return Explanation("not", value, text, position, (0,), (operand,))
+        return Explanation("not", value, text, position, decided_by=(0,), operands=(operand,))
     if isinstance(tree, IsNotTrue):
         operand = explain(tree.operand, attributes, position + len("("))
-        return Explanation("is not true", operand.value is not True, text, position, (0,), (operand,))
+        return Explanation(
+            "is not true", operand.value is not True, text, position, decided_by=(0,), operands=(operand,)
+        )
     assert isinstance(tree, And | Or), tree
     kind, decisive = ("and", False) if isinstance(tree, And) else ("or", True)
     operands: list[Explanation] = []
@@ -151,7 +146,7 @@ def explain(tree: Tree, attributes: Mapping[str, object], position: int = 0) -> 
         at += len(operand.text) + 2 * parentheses + len(f" {kind} ")
     values = [operand.value for operand in operands]
     value = decisive if decisive in values else None if None in values else not decisive
-    decided_by = tuple(place for place, found in enumerate(values) if found is value)
+    decided_by = tuple(index for index, result in enumerate(values) if result is value)
     return Explanation(kind, value, text, position, decided_by, tuple(operands))
 
 
@@ -177,8 +172,8 @@ def _to_change(node: Explanation, wanted: tuple[bool | None, ...]) -> tuple[Expl
 def _lines(node: Explanation, indent: str, mark: str) -> list[str]:
     described = _short(node.text) + f"  -- {_short(node.detail)}" if node.kind == "predicate" else node.kind
     lines = [f"{indent}{mark}{WORDS[node.value]:<8}{described}"]
-    for place, operand in enumerate(node.operands):
-        lines += _lines(operand, indent + "  ", "* " if place in node.decided_by else "  ")
+    for index, operand in enumerate(node.operands):
+        lines += _lines(operand, indent + "  ", "* " if index in node.decided_by else "  ")
     return lines
 
 
@@ -192,11 +187,11 @@ def _short(text: str) -> str:
 def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
     if isinstance(node, KindTest):
         is_kind = evaluate(node, attributes) is True
-        return Finding("is_kind" if is_kind else "is_other_kind", _held(node.attribute, attributes))
+        return Finding("is_kind" if is_kind else "is_other_kind", _attribute_text(node.attribute, attributes))
     if isinstance(node, GeoPredicate):
-        return _place_finding(node, attributes)
-    # The predicate's constants give the types that it accepts, and "" stands for a string pattern. Once `_unknown` has
-    # ruled out other types, the comparisons below cannot raise.
+        return _geo_finding(node, attributes)
+    # The predicate's constants give the types that it accepts, and "" stands for a string pattern. Once other types
+    # are ruled out, the comparisons below cannot raise.
     expected: tuple[Scalar, ...]
     if isinstance(node, Comparison):
         expected = (node.value,)
@@ -204,16 +199,16 @@ def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
         expected = (node.low,)
     else:
         expected = node.values if isinstance(node, Membership) else ("",)
-    unknown = _unknown(node.attribute, attributes, sorted({kind_of(value) for value in expected}))
+    unknown = _unknown_finding(node.attribute, attributes, sorted({kind_of(value) for value in expected}))
     if unknown is not None:
         return unknown
     value: Any = attributes[node.attribute]
-    described = _held(node.attribute, attributes)
+    described = _attribute_text(node.attribute, attributes)
     if isinstance(node, Membership):
         listed = evaluate(node, attributes) is True
         words = "is" if listed else "is not"
         if not listed:
-            described = _unlike(node.attribute, value, node.values) + described
+            described = _look_alike_note(node.attribute, value, node.values) + described
         return Finding("listed" if listed else "not_listed", f"{described}: {words} among the {len(node.values)}")
     if isinstance(node, StringMatch):
         matches = evaluate(node, attributes) is True
@@ -221,27 +216,24 @@ def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
             # Look for look-alike characters in the part of the value that the operator compares.
             size = len(node.text)
             part = {"starts_with": value[:size], "ends_with": value[-size:]}.get(node.operator, value)
-            described = _unlike(node.attribute, part, (node.text,)) + described
-        verb = _OUTCOMES.get(node.operator, node.operator)
+            described = _look_alike_note(node.attribute, part, (node.text,)) + described
+        verb = _VERBS.get(node.operator, node.operator)
         words = f"it {verb} that" if matches else f"not what {node.operator} asks for"
         return Finding("matched" if matches else "not_matched", f"{described}: {words}")
     # A comparison is treated as a range of one value. The finding says where the value is, whatever the operator.
     low, high = (node.low, node.high) if isinstance(node, Range) else (node.value, node.value)
-    described = _unlike(node.attribute, value, (low, high)) + described
+    described = _look_alike_note(node.attribute, value, (low, high)) + described
     if value < low:
-        return _beside("below", low, value, described)
+        return _missed_bound("below", low, value, described)
     if value > high:
-        return _beside("above", high, value, described)
+        return _missed_bound("above", high, value, described)
     if isinstance(node, Range):
         return Finding("within", f"{described}: within")
     return Finding("equal", f"{described}: equal")
 
 
-def _unlike(name: str, value: Scalar, asked: tuple[Scalar, ...]) -> str:
-    """Explain a mismatch caused by look-alike Unicode characters, or return "" if there is none.
-
-    `value` is the attribute's value, and `asked` holds the filter's values.
-    """
+def _look_alike_note(name: str, value: Scalar, asked: tuple[Scalar, ...]) -> str:
+    """Explain that `value` only looks like one of the filter's values (`asked`), or return "" if it does not."""
     for one in asked:
         described = difference(value, one) if isinstance(value, str) and isinstance(one, str) else None
         if described is not None:
@@ -249,7 +241,7 @@ def _unlike(name: str, value: Scalar, asked: tuple[Scalar, ...]) -> str:
     return ""
 
 
-def _beside(code: str, bound: Scalar, value: Scalar, described: str) -> Finding:
+def _missed_bound(code: str, bound: Scalar, value: Scalar, described: str) -> Finding:
     if isinstance(value, bool):
         return Finding("different", f"{described}: different")
     if isinstance(value, str) or isinstance(bound, str):
@@ -262,9 +254,9 @@ def _beside(code: str, bound: Scalar, value: Scalar, described: str) -> Finding:
     return Finding(code, f"{described}: {off_by:.6g} {code} {literal_text(bound)}", off_by)
 
 
-def _place_finding(node: GeoPredicate, attributes: Mapping[str, object]) -> Finding:
+def _geo_finding(node: GeoPredicate, attributes: Mapping[str, object]) -> Finding:
     for name in (node.latitude, node.longitude):
-        unknown = _unknown(name, attributes, [normal.NUMBER])
+        unknown = _unknown_finding(name, attributes, [normal.NUMBER])
         if unknown is not None:
             return unknown
     latitude: Any = attributes[node.latitude]
@@ -282,17 +274,17 @@ def _place_finding(node: GeoPredicate, attributes: Mapping[str, object]) -> Find
     return Finding("far", f"{place} is {metres:,.6g} m away: {off_by:,.6g} m too far", off_by)
 
 
-def _unknown(name: str, attributes: Mapping[str, object], kinds: list[int]) -> Finding | None:
+def _unknown_finding(name: str, attributes: Mapping[str, object], kinds: list[int]) -> Finding | None:
     """Explain why a predicate is unknown: its attribute is absent, null or of another type. Otherwise return None."""
     kind = kind_of(attributes[name]) if name in attributes else normal.ABSENT
     if kind in kinds:
         return None
     code = {normal.ABSENT: "absent", normal.NULL: "null"}.get(kind, "other_type")
     wanted = " or ".join(f"a {_KIND_NAMES[one]}" for one in kinds)
-    return Finding(code, _held(name, attributes) + (f", not {wanted}" if code == "other_type" else ""))
+    return Finding(code, _attribute_text(name, attributes) + (f", not {wanted}" if code == "other_type" else ""))
 
 
-def _held(name: str, attributes: Mapping[str, object]) -> str:
+def _attribute_text(name: str, attributes: Mapping[str, object]) -> str:
     if name not in attributes:
         return f"{name_text(name)} is absent"
     value = attributes[name]

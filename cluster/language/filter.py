@@ -141,7 +141,7 @@ def parse(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
     tree = tree_of_text(text, limits)
     canonical = None
     try:
-        if len(text) * 4 * _GROWTH > limits.text_bytes:
+        if len(text) * 4 * _GROWTH > limits.text_bytes:  # a character has up to 4 bytes
             canonical = _canonical(tree, limits)
         return Filter(tree, normal_form(tree, limits), canonical)
     except FilterError as error:

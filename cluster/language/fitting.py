@@ -126,9 +126,8 @@ class Misfit(msgspec.Struct, frozen=True):
     def __str__(self) -> str:
         name, count = name_text(self.attribute), f"{self.readings:,}"
         if not self.having:
-            described = (
-                f"of {count} readings none has {name}" if self.readings > 1 else f"the only reading has no {name}"
-            )
+            subject = f"of {count} readings none has" if self.readings > 1 else "the only reading has no"
+            described = f"{subject} {name}"
             return f"{described}. Did you mean {name_text(self.alike)}?" if self.alike else described
         if not self.wanted:
             return f"all of {count} readings have {name}, and the filter asks for those without it"

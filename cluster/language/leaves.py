@@ -148,11 +148,11 @@ def _compared(attribute: str, operator: str, value: bool | int | float | str) ->
         if value == "" and operator == ">=":
             return _single(Kinds(attribute, STRING))
         if upper:
-            return _single(StringInterval(attribute, None, value, False, is_open))
-        return _single(StringInterval(attribute, value, None, is_open, False))
+            return _single(StringInterval(attribute, None, value, low_open=False, high_open=is_open))
+        return _single(StringInterval(attribute, value, None, low_open=is_open, high_open=False))
     if upper:
-        return _single(Interval(attribute, None, value, False, is_open))
-    return _single(Interval(attribute, value, None, is_open, False))
+        return _single(Interval(attribute, None, value, low_open=False, high_open=is_open))
+    return _single(Interval(attribute, value, None, low_open=is_open, high_open=False))
 
 
 def _closed(attribute: str, low: int | float | str, high: int | float | str) -> Interval | StringInterval | OneOf:
@@ -160,9 +160,9 @@ def _closed(attribute: str, low: int | float | str, high: int | float | str) -> 
         return OneOf(attribute, (low,))
     if isinstance(low, str):
         assert isinstance(high, str)
-        return StringInterval(attribute, low, high, False, False)
+        return StringInterval(attribute, low, high, low_open=False, high_open=False)
     assert not isinstance(high, str)
-    return Interval(attribute, low, high, False, False)
+    return Interval(attribute, low, high, low_open=False, high_open=False)
 
 
 def _matched(node: StringMatch, *, negated: bool) -> list[Draft]:
@@ -187,7 +187,7 @@ def _inside_box(node: WithinBox) -> list[list[AnyAtom]]:
     ranges = geo.longitude_ranges(node.west, node.east)
     latitudes = _span(node.latitude, node.south, node.north)
     conjunctions: list[list[AnyAtom]] = [[latitudes, _span(node.longitude, *each)] for each in ranges]
-    if ranges != ((-180, 180),):
+    if ranges != ((-180, 180),):  # a pole in the box matches with any longitude
         conjunctions.extend([OneOf(node.latitude, (pole,)), _span(node.longitude, -180, 180)] for pole in _poles(node))
     return conjunctions
 
@@ -195,12 +195,12 @@ def _inside_box(node: WithinBox) -> list[list[AnyAtom]]:
 def _outside_box(node: WithinBox) -> list[Draft]:
     number = Kinds(node.longitude, NUMBER)
     conjunctions: list[list[AnyAtom]] = [
-        [Interval(node.latitude, None, node.south, False, True), number],
-        [Interval(node.latitude, node.north, None, True, False), number],
+        [Interval(node.latitude, None, node.south, low_open=False, high_open=True), number],
+        [Interval(node.latitude, node.north, None, low_open=True, high_open=False), number],
     ]
     poles = _poles(node)
     # Within the box's latitudes, except at a pole, a point is outside if its longitude is outside the box's ranges.
-    latitudes = Interval(node.latitude, node.south, node.north, -90 in poles, 90 in poles)
+    latitudes = Interval(node.latitude, node.south, node.north, low_open=-90 in poles, high_open=90 in poles)
     ranges = geo.longitude_ranges(node.west, node.east)
     conjunctions.extend([latitudes, gap] for gap in _gaps(node.longitude, ranges))
     for pole in poles:
@@ -220,20 +220,14 @@ def _gaps(attribute: str, ranges: geo.Ranges) -> list[Interval]:
         edges += [low, high]
     edges.append(None)
     return [
-        Interval(attribute, low, high, low is not None, high is not None)
+        Interval(attribute, low, high, low_open=low is not None, high_open=high is not None)
         for low, high in zip(edges[::2], edges[1::2], strict=True)
     ]
 
 
 def _near(node: NearPoint, *, negated: bool) -> Near:
-    return Near(
-        node.latitude,
-        node.longitude,
-        float(node.centre_latitude),
-        float(node.centre_longitude),
-        float(node.metres),
-        negated,
-    )
+    centre = float(node.centre_latitude), float(node.centre_longitude)
+    return Near(node.latitude, node.longitude, *centre, float(node.metres), negated)
 
 
 def _inside_circle(node: NearPoint) -> list[Draft]:

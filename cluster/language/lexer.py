@@ -12,6 +12,7 @@ ASCII letters, digits and `_`, joined by dots. Other names go in backticks, wher
 from __future__ import annotations
 
 import re
+from typing import Final
 
 from cluster.errors import FilterError
 from cluster.language.context import CONTEXT_NAME
@@ -19,6 +20,9 @@ from cluster.language.limits import FilterLimits, counted_bytes
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Scalar
 
 Token = tuple[str, Scalar, int]
+KIND: Final = 0
+VALUE: Final = 1
+POSITION: Final = 2
 
 # `number`, `string` and `bool` are special only after `is`, so they remain usable as attribute names.
 KEYWORDS = frozenset(
@@ -43,6 +47,7 @@ _TOKEN = re.compile(
     )""",
     re.VERBOSE | re.DOTALL,
 )
+_WORD, _NUMBER, _SYMBOL, _STRING, _RAW_STRING, _QUOTED_NAME, _CONTEXT = range(1, 8)  # the groups of _TOKEN
 SYNONYMS = {"=": "==", "<>": "!="}
 _WORDS: dict[str, tuple[str, Scalar]] = {word: (word, word) for word in KEYWORDS}
 _WORDS["true"] = ("literal", True)
@@ -78,27 +83,27 @@ def tokens_of(text: str, limits: FilterLimits) -> list[Token]:
         group = match.lastindex  # the numbered alternative of _TOKEN that has matched
         assert group is not None
         value = match[group]
-        position = match.start(group) - (3 < group < 7)  # a string or quoted name starts at its quote
+        position = match.start(group) - (_STRING <= group <= _QUOTED_NAME)  # these start at their quote
         try:
-            if group == 1:
+            if group == _WORD:
                 word = _WORDS.get(value.lower())
                 if word is not None:
                     add((word[0], word[1], position))
                 else:
                     add(("name", value if len(value) <= limits.name_bytes else _checked_name(value, limits), position))
-            elif group == 2:
+            elif group == _NUMBER:
                 add(("literal", _number(value), position))
-            elif group == 3:
+            elif group == _SYMBOL:
                 value = SYNONYMS.get(value, value)
                 add((value, value, position))
-            elif group == 4:
+            elif group == _STRING:
                 plain = _unescaped(value, position + 1) if "\\" in value else value
                 add(("literal", plain, position))
-            elif group == 5:
+            elif group == _RAW_STRING:
                 add(("literal", value.replace("''", "'"), position))
-            elif group == 6:
+            elif group == _QUOTED_NAME:
                 add(("quoted", _checked_name(value.replace("``", "`"), limits), position))
-            elif group == 7:
+            elif group == _CONTEXT:
                 add(("context", value[1:], position))
             else:
                 raise FilterError(_complaint(text, position))
@@ -118,11 +123,8 @@ def _check_size(text: str, limits: FilterLimits) -> None:
         raise FilterError("a lone surrogate is not a character", position=error.start) from None
     size, fits = len(encoded), len(encoded[: limits.text_bytes].decode(errors="ignore"))
     if counted_bytes(text, limits) > limits.text_bytes:
-        raise FilterError(
-            f"the text has {size} bytes, more than {limits.text_bytes}",
-            position=fits,
-            limit=limits.text_bytes,
-        )
+        reason = f"the text has {size} bytes, more than {limits.text_bytes}"
+        raise FilterError(reason, position=fits, limit=limits.text_bytes)
 
 
 def _checked_name(name: str, limits: FilterLimits) -> str:

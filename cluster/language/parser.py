@@ -28,7 +28,7 @@ from typing import Any, ClassVar, Generic, TypeVar
 from cluster.errors import FilterError
 from cluster.language import patterns, tree
 from cluster.language.context import ContextName, predicate_of
-from cluster.language.lexer import Token
+from cluster.language.lexer import KIND, POSITION, VALUE, Token
 from cluster.language.limits import FilterLimits
 from cluster.language.tree import Predicate, Scalar
 
@@ -68,8 +68,16 @@ class Parser(Generic[Node]):
     # Tokens --------------------------------------------------------------------------------------------------------
 
     @property
+    def kind(self) -> str:
+        return self.tokens[self.at][KIND]
+
+    @property
+    def following_kind(self) -> str:
+        return self.tokens[self.at + 1][KIND]
+
+    @property
     def position(self) -> int:
-        return self.tokens[self.at][2]
+        return self.tokens[self.at][POSITION]
 
     @property
     def operator(self) -> str:
@@ -78,13 +86,13 @@ class Parser(Generic[Node]):
         return patterns.MATCHES if kind == "name" and str(value).lower() == patterns.MATCHES else kind
 
     def accept(self, kind: str) -> bool:
-        if self.tokens[self.at][0] != kind:
+        if self.tokens[self.at][KIND] != kind:
             return False
         self.at += 1
         return True
 
     def expect(self, kind: str) -> None:
-        if self.tokens[self.at][0] != kind:
+        if self.tokens[self.at][KIND] != kind:
             raise self.error(f"expected {kind!r}", found=True)
         self.at += 1
 
@@ -99,7 +107,7 @@ class Parser(Generic[Node]):
         """Return an error at the next token, quoting the token if `found` is set. A lexer error takes precedence."""
         kind, value, position = self.tokens[self.at]
         if kind == "error":  # the lexer puts the exceeded limit, or 0, into the following token
-            return FilterError(str(value), position=position, limit=int(self.tokens[self.at + 1][1]) or None)
+            return FilterError(str(value), position=position, limit=int(self.tokens[self.at + 1][VALUE]) or None)
         return FilterError(f"{reason}, found {self._quote(kind, value)}" if found else reason, position=position)
 
     def _quote(self, kind: str, value: Scalar) -> str:
@@ -114,9 +122,9 @@ class Parser(Generic[Node]):
 
     def _chain(self, depth: int, word: str = "or") -> Node:
         """Parse a disjunction, or a conjunction if `word` is "and". Nested chains of the same kind are flattened."""
-        position = self.tokens[self.at][2]
+        position = self.tokens[self.at][POSITION]
         node = self._chain(depth, "and") if word == "or" else self._negation(depth)
-        if self.tokens[self.at][0] != word:
+        if self.tokens[self.at][KIND] != word:
             return node
         chain = self.connectives[word]
         operands: list[Node] = []
@@ -125,11 +133,11 @@ class Parser(Generic[Node]):
             operands += operand.operands if type(operand) is chain else (operand,)
             if not self.accept(word):
                 return operands[0] if len(operands) == 1 else chain(tuple(operands))
-            position = self.tokens[self.at][2]
+            position = self.tokens[self.at][POSITION]
             node = self._chain(depth, "and") if word == "or" else self._negation(depth)
 
     def _negation(self, depth: int) -> Node:
-        if self.tokens[self.at][0] != "not":
+        if self.tokens[self.at][KIND] != "not":
             return self._predicate(depth)
         position = self._descend(depth)
         negation: Node = self.connectives["not"](self._condition(self._negation(depth + 1), position))
@@ -138,7 +146,7 @@ class Parser(Generic[Node]):
     def _parenthesised(self, depth: int) -> Node:
         self._descend(depth)
         inside = self._chain(depth + 1)
-        if self.tokens[self.at][0] == "is":
+        if self.tokens[self.at][KIND] == "is":
             raise self.error("'is not true' needs its expression in parentheses")
         self.expect(")")
         return inside
@@ -146,7 +154,7 @@ class Parser(Generic[Node]):
     def _accept_is_not_true(self) -> bool:
         words = self.tokens[self.at : self.at + 3]
         # The literal's value is compared with 1, which equals True, so `is not 1` is accepted too.
-        if [kind for kind, _, _ in words] != ["is", "not", "literal"] or words[2][1] != 1:
+        if [kind for kind, _, _ in words] != ["is", "not", "literal"] or words[2][VALUE] != 1:
             return False
         self.at += 3
         return True
@@ -168,7 +176,7 @@ class Parser(Generic[Node]):
             if kind == "in":
                 return negated, predicate_of(tree.Membership, attribute, self._list(self._argument))
             if self.blames_operand:
-                position = self.tokens[self.at][2]
+                position = self.tokens[self.at][POSITION]
             first = self._argument()
             if kind != "between":
                 if kind not in ("like", patterns.MATCHES) and type(first) is str:  # the lexer has validated both
@@ -193,10 +201,9 @@ class Parser(Generic[Node]):
 
     def _list(self, parse: Callable[[], Item]) -> tuple[Item, ...]:
         self.expect("(")
-        if self.tokens[self.at][0] == ")":
-            raise self.error(
-                "the list of in must not be empty" if self.tokens[self.at - 2][0] == "in" else "an empty list"
-            )
+        if self.tokens[self.at][KIND] == ")":
+            follows_in = self.tokens[self.at - 2][KIND] == "in"
+            raise self.error("the list of in must not be empty" if follows_in else "an empty list")
         values = [parse()]
         while self.accept(","):
             if len(values) == self.limits.list_values:
@@ -234,7 +241,7 @@ class Parser(Generic[Node]):
     def _area_arguments(self) -> list[Any]:
         arguments = self._position_names()
         self.expect(",")
-        if self.tokens[self.at][0] == "(":
+        if self.tokens[self.at][KIND] == "(":
             arguments.append([self._corner()])
             while self.accept(","):
                 arguments[-1].append(self._corner())
@@ -262,7 +269,7 @@ class Parser(Generic[Node]):
         arguments = self._position_names()
         for _ in range(numbers):
             self.expect(",")
-            position = self.tokens[self.at][2]
+            position = self.tokens[self.at][POSITION]
             arguments.append(self._argument())
             if isinstance(arguments[-1], (str, bool)):
                 raise FilterError(f"{function} needs numbers here", position=position)
@@ -280,7 +287,7 @@ class Parser(Generic[Node]):
         if depth >= (limit := self.limits.depth):
             raise FilterError(f"more than {limit} levels deep", position=self.position, limit=limit)
         self.at += 1
-        return self.tokens[self.at][2]
+        return self.tokens[self.at][POSITION]
 
 
 def predicate_at(position: int, kind: type[Predicate], *fields: Any) -> Predicate:

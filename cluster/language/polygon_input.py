@@ -12,6 +12,7 @@ from cluster.errors import FilterError
 from cluster.language.limits import VERTICES_MAX
 from cluster.language.polygon import IndexedRing, Point, Polygon, Ring, read_wkt, side, wkt_of
 
+_LON, _LAT = 0, 1  # the indexes of a Point
 _NESTING_MAX = 8
 _PAIRS_PER_EDGE = 32
 """The search for crossing edges compares at most this many pairs per edge, which bounds its time."""
@@ -107,12 +108,12 @@ def _coordinate_problem(ring: Ring, order: str) -> str:
         if abs(x) <= 90 < abs(y) <= 180:
             return f"has the latitude {y:g}, so its coordinates seem to be swapped: {order}"
         if not (abs(x) <= 180 and abs(y) <= 90):
-            return f"has a vertex at {_place((x, y))}: use WGS 84 degrees, at most 90 and 180"
+            return f"has a vertex at {_point_text((x, y))}: use WGS 84 degrees, at most 90 and 180"
     for start, end in pairwise(ring):
-        if 180 < abs(start[0] - end[0]) < 360:
+        if 180 < abs(start[_LON] - end[_LON]) < 360:
             return (
-                f"has an edge over more than 180 degrees of longitude, from {_place(start)}: add a vertex between its"
-                " ends or, to cross the antimeridian, split the polygon there"
+                f"has an edge over more than 180 degrees of longitude, from {_point_text(start)}: add a vertex"
+                " between its ends or, to cross the antimeridian, split the polygon there"
             )
     return ""
 
@@ -126,23 +127,29 @@ def _shape_problem(ring: Ring) -> str:
     if not any(side(*corners[0], *corners[1], *corner) for corner in corners[2:]):
         return "has no area: all its vertices are on one line"
     crossing = _crossing_edge(ring)
-    return "" if crossing is None else f"crosses itself on the edge from {_place(crossing)}: list its vertices in order"
+    return (
+        ""
+        if crossing is None
+        else f"crosses itself on the edge from {_point_text(crossing)}: list its vertices in order"
+    )
 
 
 def _crossing_edge(ring: Ring) -> Point | None:
     """Return an endpoint of an edge that crosses another, or None if none is found."""
     # Sweep from south to north. Each edge is (southern end, northern end), and `active` has those on the sweep line.
-    edges = sorted(((a, b) if a[1] <= b[1] else (b, a) for a, b in pairwise(ring)), key=lambda edge: edge[0][1])
+    edges = [(a, b) if a[_LAT] <= b[_LAT] else (b, a) for a, b in pairwise(ring)]
+    edges.sort(key=lambda edge: edge[0][_LAT])
     pairs_left = _PAIRS_PER_EDGE * len(edges)
     active: list[tuple[Point, Point]] = []
     for a, b in edges:
-        active = [edge for edge in active if edge[1][1] > a[1]]
+        active = [(south, north) for south, north in active if north[_LAT] > a[_LAT]]
         pairs_left -= len(active)
         if pairs_left < 0:
             break
-        west, east = sorted((a[0], b[0]))
+        west, east = sorted((a[_LON], b[_LON]))
         for c, d in active:
-            if (c[0] <= west and d[0] <= west) or (c[0] >= east and d[0] >= east) or c in (a, b) or d in (a, b):
+            is_beside = (c[_LON] <= west and d[_LON] <= west) or (c[_LON] >= east and d[_LON] >= east)
+            if is_beside or c in (a, b) or d in (a, b):
                 continue
             # Two edges cross if the ends of each lie on opposite sides of the other.
             if side(*a, *b, *c) * side(*a, *b, *d) < 0 and side(*c, *d, *a) * side(*c, *d, *b) < 0:
@@ -151,5 +158,5 @@ def _crossing_edge(ring: Ring) -> Point | None:
     return None
 
 
-def _place(point: Point) -> str:
-    return f"latitude {point[1]:.10g}, longitude {point[0]:.10g}"
+def _point_text(point: Point) -> str:
+    return f"latitude {point[_LAT]:.10g}, longitude {point[_LON]:.10g}"

@@ -20,7 +20,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple, NewType
 
 from cluster.errors import FilterError, PolicyError
-from cluster.language.lexer import KEYWORDS, tokens_of
+from cluster.language.lexer import KEYWORDS, VALUE, tokens_of
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.printer import name_text
 
@@ -75,16 +75,13 @@ def policy_of(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Policy:
     try:
         tokens = tokens_of(rest, limits)
     except FilterError as error:
-        raise PolicyError(
-            f"policy {name}: {error.reason}",
-            position=None if error.position is None else at + error.position,
-            limit=error.limit,
-        ) from error
+        offset = None if error.position is None else at + error.position
+        raise PolicyError(f"policy {name}: {error.reason}", position=offset, limit=error.limit) from error
     attribute: str | None = None
     for expected_kind, (kind, value, place) in zip(("attribute", ")", "end"), tokens, strict=False):
         position = at + place
         if kind == "error":
-            limit = tokens[-1][1]
+            limit = tokens[-1][VALUE]  # the lexer's last token has the exceeded limit, or 0
             raise PolicyError(f"policy {name}: {value}", position=position, limit=int(limit) or None)
         if expected_kind == "attribute":
             if kind not in ("name", "quoted"):

@@ -15,10 +15,7 @@ from cluster.language.tree import NearPoint, Tree, WithinBox
 
 SLACK = 0.5
 LOOSEST = 3
-"""The maximum size ratio between a padded shape in the index and the client's exact circle or box.
-
-Beyond this ratio, the shape is re-indexed.
-"""
+"""A shape is indexed again when its size and that of the padded shape in the index differ by more than this factor."""
 _ROUNDING_METRES = 0.5
 """Safety margin that exceeds the combined rounding error of three distance calculations."""
 _AROUND_THE_EARTH_METRES = 2 * math.pi * geo.EARTH_RADIUS_METRES

@@ -15,7 +15,7 @@ from typing import Any, ClassVar
 from cluster.errors import FilterError
 from cluster.language import tree
 from cluster.language.context import ContextName
-from cluster.language.lexer import Token, tokens_of
+from cluster.language.lexer import POSITION, Token, tokens_of
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
 from cluster.language.parser import BUILTINS, TESTS, Parser, predicate_at
 from cluster.language.patterns import topic_pattern_fault
@@ -65,7 +65,7 @@ class _FilterParser(Parser[Tree]):
         self._text = text
 
     def parse(self, *, allows_rule: bool) -> tuple[Tree, int | None]:
-        if self.tokens[0][0] == "end":
+        if self.kind == "end":
             raise self.error("an empty filter")
         try:
             found = self._chain(0)
@@ -98,7 +98,7 @@ class _FilterParser(Parser[Tree]):
             return self._builtin()
         if kind == "(":
             inside = self._parenthesised(depth)
-            if self.tokens[self.at][0] != "is":
+            if self.kind != "is":
                 return inside
             if self._accept_is_not_true():
                 return tree.IsNotTrue(inside)
@@ -106,18 +106,18 @@ class _FilterParser(Parser[Tree]):
             raise self.error("only 'is not true' can follow parentheses")
         if kind not in ("literal", "context"):
             raise self.error("expected a predicate", found=True)
-        if value is True and (self.tokens[self.at + 1][0] in ("end", "and", "or", ")") or self._is_then(self.at + 1)):
+        if value is True and (self.following_kind in ("end", "and", "or", ")") or self._is_then(self.at + 1)):
             self.at += 1
             return tree.EVERYTHING
         raise self.error("the attribute must be on the left of the operator, and the value on the right")
 
     def _on_attribute(self, attribute: str) -> Tree:
-        kind = self.tokens[self.at][0]
+        kind, _, _ = self.tokens[self.at]
         if kind in tree.COMPARISONS:
             self.at += 1
             value = self._argument()
             if isinstance(value, (bool, ContextName)):
-                return predicate_at(self.tokens[self.at - 1][2], tree.Comparison, attribute, kind, value)
+                return predicate_at(self.tokens[self.at - 1][POSITION], tree.Comparison, attribute, kind, value)
             return tree.Comparison(attribute, kind, value)  # the lexer has validated the name and the value
         if self.operator not in TESTS:
             raise self.error(f"expected an operator after {attribute!r} (a bool is compared: == true)", found=True)

@@ -58,13 +58,7 @@ class DeliveryOutcome(NamedTuple):
 
 def judged(facts: WhyFacts, attributes: Mapping[str, Any], sequence: int | None) -> WhyAnswer:
     """Build the result of `Admin.why` from the connection points' replies. `sequence` is None without a publisher."""
-    document: WhyAnswer = {
-        "matches": None,
-        "filter": None,
-        "explanation": None,
-        "permission": None,
-        "delivery": None,
-    }
+    document: WhyAnswer = {"matches": None, "filter": None, "explanation": None, "permission": None, "delivery": None}
     document.update(cast(WhyAnswer, facts))
     missing = absent(facts)
     if missing is not None:

@@ -26,7 +26,7 @@ from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reasons import ViolationError
 from cluster.mqtt.topics import check_topic_filter, filter_of_topics, is_topic, topic_matches, topic_of_client
 from cluster.uplink.destination import PublishingDestination
-from cluster.uplink.ends import Destination, Source
+from cluster.uplink.ends import RECONNECT, Destination, Source
 from cluster.uplink.forms import Route
 from cluster.uplink.reading import Reading
 from cluster.uplink.source import WANTED, SubscribingSource
@@ -96,7 +96,7 @@ class LinkOptions:
             except ViolationError as error:
                 raise ConfigError(f"the topic filter {topic!r} is invalid: {error.text}") from error
         try:
-            _text(_within(self.filter, () if from_mqtt else self.topics))
+            _text(_scope_of(self.filter, () if from_mqtt else self.topics))
         except FilterError as error:
             hint = "; a reading crosses only one link" if self.filter and ORIGIN_CLUSTER in self.filter.text else ""
             raise ConfigError(f"--filter and --topic: {error.reason}{hint}") from error
@@ -139,7 +139,7 @@ class Link:
         value, because it misses the updates while nobody there subscribes.
         """
         options = self.options
-        scope = _within(options.filter, options.topics)
+        scope = _scope_of(options.filter, options.topics)
         retained, sends_all = options.retained, options.sends_all
         always: list[Tree] = []  # what is forwarded even if nobody wants it
         if sends_all:
@@ -166,7 +166,7 @@ class Link:
         """Forward to an MQTT broker. With `is_back`, forward `back_topics`, and undo the prefixes."""
         options = self.options
         topics = options.back_topics if is_back else options.topics
-        scope = _within(None if is_back else options.filter, topics)
+        scope = _scope_of(None if is_back else options.filter, topics)
         source = self._source(scope, [scope])
         route = self._route(lambda one: one if _may_cross(one, topics, self.cluster) else None, key_by_topic, is_back)
         client_id = self._mqtt_id("out", is_back)
@@ -229,7 +229,7 @@ class _LinkSource(SubscribingSource):
         elif isinstance(frame, frames.Bye) and frame.code in ("login", "expired", "permission"):
             self.permitted = None
             if frame.code == "permission":
-                self.closing = ""  # nothing has failed
+                self.closing = RECONNECT
 
     def _subscribe_frame(self, request: int, number: int, text: str, *, wakes: bool) -> frames.Subscribe:
         """Ask for no retained readings when the interest changes, because they would arrive as live ones again."""
@@ -251,13 +251,11 @@ class _LinkDestination(PublishingDestination):
             super()._handle(frame, uptime_us)
 
 
-def _within(scope: Filter | None, topics: Sequence[str]) -> Tree:
+def _scope_of(scope: Filter | None, topics: Sequence[str]) -> Tree:
     """Return the filter for the readings that a link may take from its own cluster."""
-    trees = [
-        NOT_FORWARDED,
-        *([scope.tree] if scope else []),
-        *([any_of([*map(filter_of_topics, topics)])] if topics else []),
-    ]
+    trees = [NOT_FORWARDED, scope.tree] if scope else [NOT_FORWARDED]
+    if topics:
+        trees.append(any_of([filter_of_topics(topic) for topic in topics]))
     return all_of(trees)
 
 
@@ -296,4 +294,4 @@ def _overlap(one: list[str], other: list[str]) -> bool:
             return True
         if left != right and "+" not in (left, right):
             return False
-    return one[len(other) :] + other[len(one) :] in ([], ["#"])
+    return one[len(other) :] + other[len(one) :] in ([], ["#"])  # the longer one's rest; `a/#` also matches `a`

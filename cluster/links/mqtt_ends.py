@@ -78,7 +78,7 @@ class _MqttEnd(End):
         self._login = login
         self._version = login.version
         self._reader = PacketReader(PACKET_BYTES, version=login.version)
-        self._granted = NO_PROPERTIES  # the limits and features in the broker's CONNACK
+        self._broker_limits = NO_PROPERTIES  # the limits and features in the broker's CONNACK
         self._keep_alive_us = self._heard_us = self._pinged_us = 0
 
     def connected(self, user: str, password: str, uptime_us: int) -> None:
@@ -108,7 +108,7 @@ class _MqttEnd(End):
                 hint = "; try --mqtt-version 3.1.1" if is_old and self._version == 5 else ""
                 self.closing = f"the login is refused: {_text(packet.reason, packet.properties)}{hint}"
             else:
-                self.is_open, self._granted = True, packet.properties
+                self.is_open, self._broker_limits = True, packet.properties
                 self._keep_alive_us = 1_000_000 * min(packet.properties.server_keep_alive or KEEP_ALIVE_S, KEEP_ALIVE_S)
                 self._opened(packet)
 
@@ -179,7 +179,7 @@ class MqttSource(_MqttEnd, Source):
             refused = [f"{topic} ({_text(reason)})" for topic, reason in answers if reason >= Reason.UNSPECIFIED_ERROR]
             self.problem = f"the broker refuses the subscription to {', '.join(refused)}" if refused else ""
             self.is_subscribed = not refused
-            self.owes_retained &= packet.packet_id != self._request
+            self.owes_retained &= packet.packet_id != self._request  # only the latest SUBSCRIBE fulfils it
 
     def _add_reading(self, packet: PublishPacket, uptime_us: int) -> None:
         if len(self.arrivals) >= ARRIVALS_MAX or self._bytes > ARRIVAL_BYTES_MAX:
@@ -256,7 +256,7 @@ class MqttDestination(_MqttEnd, Destination):
 
     @property
     def credit(self) -> int:
-        window = min(self._granted.receive_maximum or WINDOW, WINDOW)
+        window = min(self._broker_limits.receive_maximum or WINDOW, WINDOW)
         return window - len(self._in_flight) if self.is_open and self.closing is None else 0
 
     def send(self, first_sequence: int, readings: Sequence[Reading | None]) -> int:
@@ -267,21 +267,21 @@ class MqttDestination(_MqttEnd, Destination):
                 self.refused[sequence] = "it may no longer leave"
             elif not reading.is_withdrawal:  # which `withdraw` sends
                 packet = self._packet_of(reading)
-                if packet.retain and self._granted.retain_available == 0:
+                if packet.retain and self._broker_limits.retain_available == 0:
                     packet, self.not_retained[sequence] = replace(packet, retain=False), "the broker retains nothing"
                 if reason := self._publish(packet, sequence):
                     self.refused[sequence] = reason
-        self._advance()
+        self._advance_window()
         return len(readings)
 
     def withdraw(self, key: str) -> None:
-        if is_topic(key) and self._granted.retain_available != 0:
+        if is_topic(key) and self._broker_limits.retain_available != 0:
             self._withdrawals.append(key)
-            self._advance()
+            self._advance_window()
         else:
             self.withdrawn[key] = ""
 
-    def _publish(self, packet: PublishPacket, label: int | str) -> str:
+    def _publish(self, packet: PublishPacket, sequence_or_key: int | str) -> str:
         """Send a message and return "", or return why the broker would not take it."""
         while (packet_id := self._packet_id % _PACKET_IDS + 1) in self._in_flight:
             self._packet_id = packet_id
@@ -289,27 +289,28 @@ class MqttDestination(_MqttEnd, Destination):
             data = encode(replace(packet, packet_id=packet_id), self._version)
         except ViolationError as error:
             return error.text
-        if (limit := self._granted.maximum_packet_size) is not None and len(data) > limit:
+        if (limit := self._broker_limits.maximum_packet_size) is not None and len(data) > limit:
             return f"the message has {len(data)} bytes, and the broker takes {limit}"
-        self._packet_id, self._in_flight[packet_id] = packet_id, label
+        self._packet_id, self._in_flight[packet_id] = packet_id, sequence_or_key
         self.output.append(data)
         return ""
 
     def _handle(self, packet: Packet, uptime_us: int) -> None:
         del uptime_us
-        if isinstance(packet, PubackPacket) and (label := self._in_flight.pop(packet.packet_id, None)) is not None:
+        if isinstance(packet, PubackPacket) and packet.packet_id in self._in_flight:
+            sequence_or_key = self._in_flight.pop(packet.packet_id)
             reason = _text(packet.reason, packet.properties) if packet.reason >= Reason.UNSPECIFIED_ERROR else ""
-            if isinstance(label, str):
-                self.withdrawn[label] = reason
+            if isinstance(sequence_or_key, str):
+                self.withdrawn[sequence_or_key] = reason
             elif reason:
-                self.refused[label] = reason
-            self._advance()
+                self.refused[sequence_or_key] = reason
+            self._advance_window()
 
-    def _advance(self) -> None:
+    def _advance_window(self) -> None:
         """Send the withdrawals that fit into the window, and update `acknowledged`."""
         while self._withdrawals and self.credit:
             key = self._withdrawals.popleft()
-            empty = PublishPacket(key, b"", 1, True, properties=Properties(user_property=(self._origin,)))
+            empty = PublishPacket(key, b"", qos=1, retain=True, properties=Properties(user_property=(self._origin,)))
             if reason := self._publish(empty, key):
                 self.withdrawn[key] = reason
         oldest = next((one for one in self._in_flight.values() if isinstance(one, int)), self._sent + 1)
@@ -328,7 +329,7 @@ class MqttDestination(_MqttEnd, Destination):
             correlation_data=content.correlation_data,
             user_property=(*(pair for pair in content.user_property if pair != self._origin), self._origin),
         )
-        return PublishPacket(topic, content.payload, 1, bool(valid_ms), properties=properties)
+        return PublishPacket(topic, content.payload, qos=1, retain=bool(valid_ms), properties=properties)
 
 
 def key_by_topic(reading: Reading) -> None:

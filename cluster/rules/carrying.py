@@ -47,23 +47,25 @@ class CarriedState:
     ) -> None:
         self._old, self._new, self._now_us = former.parsed, parsed, now_us
         self._admits, self._keeps_history = admits, keeps_history
-        self._old_rule, self._rule = (
-            None if one.when is None else ConditionRule(one, former.limits, NO_CONTEXT)
-            for one in (former.parsed, parsed)
-        )
-        self._has_other_values = value_needs(former.parsed) != value_needs(parsed)
-        self._alarms = _alarms(former)
-        state = self._state = former.head()
+        self._old_when = None if self._old.when is None else ConditionRule(self._old, former.limits, NO_CONTEXT)
+        self._new_when = None if parsed.when is None else ConditionRule(parsed, former.limits, NO_CONTEXT)
+        self._reads_other_values = value_needs(former.parsed) != value_needs(parsed)
+        self._former_alarms = _active_alarms(former)
+        state = self._state = former.head()  # the saved state without the keys' state (rows), which is added below
         fresh = RunningRule(parsed, now_us - state.skew_us, former.limits)  # it has a row for each key in `expect`
         state.query, state.timelines = parsed.text, dict(former.timelines)
-        state.waiting = [one for one in former.waiting() if self._is_admitted(one[1])]
+        state.waiting = [(at_us, reading) for at_us, reading in former.waiting() if self._is_admitted(reading)]
         state.clocks = dict(former.clocks)
         for key, row in former.rows.items():
-            carried = self._row(row, former.time_of_key(key, now_us), is_expected=key in fresh.rows)
+            carried = self._convert_row(row, former.time_of_key(key, now_us), is_expected=key in fresh.rows)
             # A row whose alarm has ended stays until the key's next reading, so that undoing the edit restores the
             # alarm. A rule that reads other attributes may skip that reading, and its row would become stale.
-            if carried is not None and not (self._has_other_values and fresh.table.rule.is_empty(carried)):
+            if carried is not None and not (self._reads_other_values and fresh.table.rule.is_empty(carried)):
                 state.rows[key] = carried
+        self._add_expected_keys(former, fresh)
+
+    def _add_expected_keys(self, former: RunningRule, fresh: RunningRule) -> None:
+        state = self._state
         retired = set(former.parsed.expected_keys()) - former.rows.keys()  # expected keys whose rows were removed
         for key, row in fresh.rows.items():
             is_own = former.buckets is None or former.buckets & bucket_bit(key)  # a divided rule has only some keys
@@ -79,7 +81,7 @@ class CarriedState:
         With `restates`, the alarms that still hold also end and start again. `note` is the reason given in each end.
         """
         rule.resume(self._state, {})
-        before, after = self._alarms, _alarms(rule)
+        before, after = self._former_alarms, _active_alarms(rule)
         ends = [self._end_of(one, note) for name, one in before.items() if restates or name not in after]
         starts = [one for name, one in after.items() if restates or name not in before]
         for one in (*ends, *starts):
@@ -98,22 +100,23 @@ class CarriedState:
     def _is_admitted(self, arrival: RuleInput) -> bool:
         return self._admits is None or bool(self._admits(decode_attributes(arrival.payload)))
 
-    def _row(self, row: AnyRow, now_us: int, *, is_expected: bool) -> AnyRow | None:
+    def _convert_row(self, row: AnyRow, now_us: int, *, is_expected: bool) -> AnyRow | None:
         """Convert a key's row, or return None to drop the key. `now_us` is on the key's timeline."""
+        # An edit may add or remove `when` or `silent`, so build the state of both, and keep what the new rule needs.
         if isinstance(row, WatchedRow):
             condition, silence = row.condition, row.silence
         elif isinstance(row, SilenceRow):
             condition, silence = ConditionRow(newest=row.newest), row
         else:
             assert isinstance(row, ConditionRow), "only alarms are carried"
-            condition, silence = row, SilenceRow(row.time_us, row.time_us, heard_us=row.time_us, newest=row.newest)
+            condition, silence = row, SilenceRow(due_us=row.time_us, heard_us=row.time_us, newest=row.newest)
         readings = {one for one in (condition.newest, silence.newest) if one is not None}
         # A key without any reading stays only if the new rule lists it in `expect`.
         if not (all(map(self._is_admitted, readings)) if readings else is_expected):
             return None
         condition.time_us = silence.time_us = row.time_us
-        if self._rule is not None:
-            self._convert_condition(self._rule, condition)
+        if self._new_when is not None:
+            self._convert_condition(self._new_when, condition)
         if self._new.silent is None:
             return condition
         silence.is_expected = is_expected
@@ -123,24 +126,24 @@ class CarriedState:
         elif silence.is_silent and longer_us > 0 and silence.heard_us + self._new.silent > now_us:
             silence.is_silent = False  # the silence is too short for the new limit
             silence.due_us = silence.heard_us + self._new.silent
-        if self._rule is None:
+        if self._new_when is None:
             return silence
         return WatchedRow(row.time_us, min(condition.due_us, silence.due_us), condition=condition, silence=silence)
 
     def _convert_condition(self, rule: ConditionRule, row: ConditionRow) -> None:
         old, new = self._old, self._new
         if row.state == PENDING:
-            row.state_us += (new.lasting or 0) - (old.lasting or 0)
+            row.report_us += (new.lasting or 0) - (old.lasting or 0)
         elif row.state == ENDING:
-            row.state_us += (new.ended_for or 0) - (old.ended_for or 0)
+            row.report_us += (new.ended_for or 0) - (old.ended_for or 0)
         if self._keeps_history:
-            rule.adopt(row, self._old_rule, needs_proof=self._has_other_values)
+            rule.adopt(row, self._old_when, needs_proof=self._reads_other_values)
         else:
             row.since_us = row.time_us
             rule.adopt(row, None, needs_proof=True)
 
 
-def _alarms(rule: RunningRule) -> dict[tuple[Key | None, str], RuleResult]:
+def _active_alarms(rule: RunningRule) -> dict[tuple[Key | None, str], RuleResult]:
     emitted = rule.emitted
     alarms = {(one.key, one.what): one for one in rule.current()}
     rule.emitted = emitted  # `current` has numbered these results, but they are not sent

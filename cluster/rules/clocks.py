@@ -3,7 +3,7 @@
 A key's clock relates two timelines: the timestamps of the key's readings, and the *rule time*, which is the broker's
 time without clock steps and outages. Between readings, the key's time advances at the pace of the rule time.
 
-`own_us` is a reading's timestamp, `now_us` the rule time, and `wall_us` the time on the broker's wall clock.
+`stamp_us` is a reading's timestamp, `now_us` the rule time, and `wall_us` the time on the broker's wall clock.
 """
 
 from __future__ import annotations
@@ -22,10 +22,7 @@ CONFIRMED_US = 30 * SECOND
 EVEN_INTERVALS = 4
 """The number of about equal intervals after which a key's readings count as evenly spaced."""
 STEP_US = SECOND
-"""A change of the broker's wall clock by more than this counts as a clock jump.
-
-The grace period absorbs smaller corrections.
-"""
+"""A larger change of the broker's wall clock counts as a jump. The grace period absorbs smaller corrections."""
 
 OWN, ASSUMED, INHERITED = range(3)
 """The possible sources of a key's event time.
@@ -61,78 +58,77 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
     shift_us: int = 0
     """The correction that is added to the device's timestamps, after the key has adopted a wrong clock."""
     suspect: tuple[int, int] | None = None
-    """The first reading in the current run of implausible timestamps: (timestamp, arrival time).
-
-    The timestamp is uncorrected, and the arrival time is in rule time.
-    """
+    """The first reading in the current run of implausible timestamps: (uncorrected timestamp, arrival in rule time)."""
     gap: tuple[int, int] | None = None
     """(start, length) of a gap in the readings that was caused by an outage or a clock jump."""
     interval_us: int = 0
     intervals: int = 0
     """How many of the latest readings in a row were about `interval_us` apart."""
     uneven_us: int = _LONG_AGO_US
-    """The timestamp at which the spacing of the readings last changed.
-
-    A reading may be missing before it.
-    """
+    """The timestamp at which the spacing of the readings last changed. A reading may be missing before it."""
 
     @property
-    def excused_us(self) -> int:
+    def outage_us(self) -> int:
         """The total outage time since the key's newest reading.
 
         A device's clock runs on during an outage, whereas rule time does not.
         """
-        return self.gap[1] if self.gap is not None and self.gap[0] == self.newest_us else 0
+        if self.gap is None:
+            return 0
+        start_us, length_us = self.gap
+        return length_us if start_us == self.newest_us else 0
 
     def expected_us(self, now_us: int) -> int:
         """Return the timestamp that a reading should have if it arrives at the rule time `now_us`."""
         return self.newest_us + now_us - self.arrived_us if now_us > self.arrived_us else self.newest_us
 
-    def corrected_us(self, own_us: int, expected_us: int, wall_us: int) -> int:
+    def corrected_us(self, stamp_us: int, expected_us: int, wall_us: int) -> int:
         """Correct a timestamp from a device whose clock is known to be off.
 
         The timestamp is returned unchanged if the device's or the broker's clock is right again.
         """
-        shifted_us = own_us + self.shift_us
-        if self.is_live and own_us > shifted_us and abs(own_us - wall_us) <= JITTER_US:  # right again
-            return own_us
-        if abs(shifted_us - expected_us) < abs(own_us - expected_us):  # the correction still fits better
+        shifted_us = stamp_us + self.shift_us
+        if self.is_live and stamp_us > shifted_us and abs(stamp_us - wall_us) <= JITTER_US:  # right again
+            return stamp_us
+        if abs(shifted_us - expected_us) < abs(stamp_us - expected_us):  # the correction still fits better
             return shifted_us
-        is_backfill = self.newest_us < shifted_us < expected_us and abs(own_us - expected_us) > JITTER_US
-        return shifted_us if is_backfill else own_us
+        is_backfill = self.newest_us < shifted_us < expected_us and abs(stamp_us - expected_us) > JITTER_US
+        return shifted_us if is_backfill else stamp_us
 
-    def confirms(self, own_us: int, now_us: int, *, may_stand: bool) -> bool:
+    def record_implausible(self, stamp_us: int, now_us: int, *, may_have_stopped: bool) -> bool:
         """Record an implausible timestamp, and return whether the device's clock is now confirmed to be wrong.
 
         Args:
-            may_stand: Whether a repeated timestamp shows a stopped clock, rather than a duplicated old reading.
+            may_have_stopped: Whether a repeated timestamp shows a stopped clock, rather than a duplicated old reading.
         """
         if self.suspect is not None:
-            advanced_us, elapsed_us = own_us - self.suspect[0], now_us - self.suspect[1]
+            first_stamp_us, first_arrived_us = self.suspect
+            advanced_us, elapsed_us = stamp_us - first_stamp_us, now_us - first_arrived_us
             # A clock that was set runs at the right pace, within 10 % or the jitter. Corrupt timestamps do not.
-            if abs(advanced_us - elapsed_us) <= max(JITTER_US, elapsed_us // 10) or (may_stand and not advanced_us):
+            keeps_pace = abs(advanced_us - elapsed_us) <= max(JITTER_US, elapsed_us // 10)
+            if keeps_pace or (may_have_stopped and not advanced_us):
                 return elapsed_us >= CONFIRMED_US
-        self.suspect = own_us, now_us
+        self.suspect = stamp_us, now_us
         return False
 
-    def advance(self, own_us: int, now_us: int) -> None:
+    def advance(self, stamp_us: int, now_us: int) -> None:
         """Advance the key's clock to the timestamp of a new reading."""
         elapsed_us = now_us - self.arrived_us
-        error_us = abs(own_us - self.newest_us - elapsed_us)
+        error_us = abs(stamp_us - self.newest_us - elapsed_us)
         self.is_live = error_us < JITTER_US and error_us < elapsed_us // 2 and self.origin == OWN
-        self.newest_us, self.origin = own_us, OWN
+        self.newest_us, self.origin = stamp_us, OWN
         if elapsed_us > 0:
             self.arrived_us = now_us
 
-    def note_spacing(self, own_us: int) -> None:
+    def note_spacing(self, stamp_us: int) -> None:
         """Compare a reading's distance from the newest timestamp with the key's earlier intervals."""
-        interval_us = own_us - self.newest_us
+        interval_us = stamp_us - self.newest_us
         if interval_us <= 0:
             self.intervals, self.uneven_us = 0, self.newest_us
         elif self.intervals and 4 * abs(interval_us - self.interval_us) <= self.interval_us:  # within 25 %
             self.intervals += 1
         else:
-            self.uneven_us = own_us if self.intervals else self.uneven_us
+            self.uneven_us = stamp_us if self.intervals else self.uneven_us
             self.interval_us, self.intervals = interval_us, 1
 
     def is_complete(self, watermark_us: int) -> bool:
@@ -145,9 +141,10 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
         That is `at_us`, less any gap caused by an outage or a clock jump. The reading can thus still cancel the timers
         that became due only because of the gap.
         """
-        if self.gap is None or at_us <= self.gap[0]:
+        if self.gap is None:
             return at_us
-        return max(self.gap[0], at_us - self.gap[1])
+        start_us, length_us = self.gap
+        return at_us if at_us <= start_us else max(start_us, at_us - length_us)
 
 
 class StepDetector:

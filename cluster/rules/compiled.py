@@ -2,7 +2,7 @@
 
 Evaluation uses the three-valued logic of filters: None means unknown, and results from an absent, null or mistyped
 attribute. A compiled function takes the reading's attributes and `memory`, the key's list of accumulators, which
-`RowMemory` updates.
+`RowMemory` updates. For `mean(x, 5m) > last(y)`, for example, it is [SlidingWindow, NewestValue].
 """
 
 from __future__ import annotations
@@ -90,25 +90,26 @@ class RowMemory:
         self._context = context
         self._limit = limit
         self._functions: list[RowFunction] = []  # the distinct stateful calls; a key's memory has one item for each
-        self._places: dict[str, int] = {}  # the index in `_functions`, by the call's repr
+        self._index_of: dict[str, int] = {}  # the index in `_functions`, by `_accumulator_name`
         for node in expression.walk(*nodes):
             if isinstance(node, RowFunction):
-                # Deduplicate by repr, because the nodes for `x == 1` and `x == true` are equal in Python.
-                name = repr(LastValue(node.name) if isinstance(node, LastTold) else node)
-                if name not in self._places:
-                    self._places[name] = len(self._functions)
+                name = _accumulator_name(node)
+                if name not in self._index_of:
+                    self._index_of[name] = len(self._functions)
                     self._functions.append(node)
         self._operands = [self._operand(function) for function in self._functions]
-        windowed = [(place, node) for place, node in enumerate(self._functions) if isinstance(node, Aggregate)]
-        self._all_windows = [(place, node.function, length_of(node.span)) for place, node in windowed if node.span]
-        self._windows = [(place, node.function, node.span) for place, node in windowed if isinstance(node.span, int)]
-        """(place in a key's memory, function, length) of the time windows. `_all_windows` adds those by count."""
-        self.longest_us = max((span_us for _, _, span_us in self._windows), default=0)
-        self.is_unbounded = len(self._windows) < len(self._functions) or any(
+        windowed = [(index, node) for index, node in enumerate(self._functions) if isinstance(node, Aggregate)]
+        self._all_windows = [(index, node.function, length_of(node.span)) for index, node in windowed if node.span]
+        self._time_windows = [
+            (index, node.function, node.span) for index, node in windowed if isinstance(node.span, int)
+        ]
+        """(index in a key's memory, function, length) of the time windows. `_all_windows` adds those by count."""
+        self.longest_us = max((span_us for _, _, span_us in self._time_windows), default=0)
+        self.is_unbounded = len(self._time_windows) < len(self._functions) or any(
             node.function == "increase" for _, node in windowed
         )
         """Whether a reading can affect results for ever, as with `last(x)`, rather than only during a time window."""
-        self.used = bool(self._functions)  # whether the expressions need any state
+        self.is_stateful = bool(self._functions)
         self.told_names = tuple(one.name for one in expression.walk(*nodes) if isinstance(one, LastTold))
 
     def _operand(self, function: RowFunction) -> Evaluator | None:
@@ -119,12 +120,12 @@ class RowMemory:
         return None
 
     def new(self) -> Memory:
-        return [_new(function) for function in self._functions]
+        return [_new_accumulator(function) for function in self._functions]
 
-    def inherit(self, memory: Memory, former: RowMemory, its_memory: Memory) -> None:
+    def inherit(self, memory: Memory, former: RowMemory, former_memory: Memory) -> None:
         """Take over a key's state of the functions that an earlier version of the rule had too."""
-        for name in self._places.keys() & former._places.keys():
-            memory[self._places[name]] = its_memory[former._places[name]]
+        for name in self._index_of.keys() & former._index_of.keys():
+            memory[self._index_of[name]] = former_memory[former._index_of[name]]
 
     def add(self, memory: Memory, attributes: Attributes, at_us: int) -> None:
         """Update a key's windows, totals and last values with a reading. Raises RefusedError if `how_many` is full."""
@@ -167,14 +168,14 @@ class RowMemory:
 
     def expire(self, memory: Memory, at_us: int) -> None:
         """Evict expired values from the sliding windows. A value with timestamp t expires at t + span."""
-        for place, function, span_us in self._windows:
-            _window(memory[place]).expire(function, at_us - span_us)
+        for index, function, span_us in self._time_windows:
+            _window(memory[index]).expire(function, at_us - span_us)
 
     def next_us(self, memory: Memory) -> int:
         """Return the time at which the next value expires from a window, or NEVER if all windows are empty."""
         soonest = NEVER
-        for place, _, span_us in self._windows:
-            soonest = min(soonest, _window(memory[place]).oldest_us + span_us)
+        for index, _, span_us in self._time_windows:
+            soonest = min(soonest, _window(memory[index]).oldest_us + span_us)
         return soonest
 
     def record_result(self, memory: Memory) -> None:
@@ -193,8 +194,8 @@ class RowMemory:
     def summarise(self, memory: Memory) -> bool:
         """Summarise a key's long windows to save memory, and return whether any window changed."""
         changed = False
-        for place, function, length in self._all_windows:
-            changed |= _window(memory[place]).summarise(function, length)
+        for index, function, length in self._all_windows:
+            changed |= _window(memory[index]).summarise(function, length)
         return changed
 
     def retire(self, memory: Memory, name: str, value: Scalar) -> bool:
@@ -242,26 +243,26 @@ class RowMemory:
         return self._row_function(node)
 
     def _row_function(self, node: RowFunction) -> Evaluator:
-        place = self._places[repr(LastValue(node.name) if isinstance(node, LastTold) else node)]
+        index = self._index_of[_accumulator_name(node)]
         if isinstance(node, LastValue):
-            return lambda attributes, memory: memory[place].newest  # type: ignore[union-attr]
+            return lambda attributes, memory: memory[index].newest  # type: ignore[union-attr]
         if isinstance(node, LastTold):
-            return lambda attributes, memory: memory[place].told  # type: ignore[union-attr]
+            return lambda attributes, memory: memory[index].told  # type: ignore[union-attr]
         if isinstance(node, HowMany):
             if node.condition is None:
-                return lambda attributes, memory: len(memory[place].satisfied)  # type: ignore[union-attr]
-            return lambda attributes, memory: memory[place].count  # type: ignore[union-attr]
+                return lambda attributes, memory: len(memory[index].satisfied)  # type: ignore[union-attr]
+            return lambda attributes, memory: memory[index].count  # type: ignore[union-attr]
         function = node.function
         if function == "previous":
-            return lambda attributes, memory: memory[place].previous  # type: ignore[union-attr]
+            return lambda attributes, memory: memory[index].previous  # type: ignore[union-attr]
         if function == "increase":
-            return lambda attributes, memory: memory[place].steps.result("sum")  # type: ignore[union-attr]
+            return lambda attributes, memory: memory[index].steps.result("sum")  # type: ignore[union-attr]
         if function == "count" and isinstance(node.span, ReadingCount):
             length = node.span.count  # a summarised window holds a few values too many
-            return lambda attributes, memory: min(len(_window(memory[place])), length)
+            return lambda attributes, memory: min(len(_window(memory[index])), length)
         if function in ("first", "last") and node.span is None:
-            return lambda attributes, memory: memory[place].newest  # type: ignore[union-attr]
-        return lambda attributes, memory: memory[place].result(function)  # type: ignore[union-attr]
+            return lambda attributes, memory: memory[index].newest  # type: ignore[union-attr]
+        return lambda attributes, memory: memory[index].result(function)  # type: ignore[union-attr]
 
     def _condition(self, node: ConditionNode) -> Evaluator:
         if isinstance(node, Compared):
@@ -294,7 +295,12 @@ class RowMemory:
         return _joined([self._condition(one) for one in node.operands], decisive=isinstance(node, AnyOf))
 
 
-def _new(function: RowFunction) -> Accumulator:
+def _accumulator_name(call: RowFunction) -> str:
+    """`told(x)` shares the state of `last(x)`. The name is a repr, because the nodes `1` and `true` compare equal."""
+    return repr(LastValue(call.name) if isinstance(call, LastTold) else call)
+
+
+def _new_accumulator(function: RowFunction) -> Accumulator:
     if isinstance(function, LastValue | LastTold):
         return NewestValue()
     if isinstance(function, HowMany):

@@ -42,7 +42,7 @@ OFF, PENDING, ON, ENDING = range(4)
 
 class ConditionRow(SavedRow, array_like=True, tag=10):
     state: int = OFF
-    state_us: int = NEVER
+    report_us: int = NEVER
     """When the pending start or end of the alarm is due to be reported, after `lasting` or `ended_for`."""
     since_us: int = 0
     """When the condition started."""
@@ -68,7 +68,7 @@ class ConditionRule(ExpressionRule):
 
     def take(self, row: ConditionRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         row.newest = arrival
-        if self._memory.used:
+        if self._memory.is_stateful:
             self._memory.expire(row.memory, at_us)
             self._memory.add(row.memory, attributes, at_us)
         return self._evaluate(row, attributes, at_us)
@@ -83,7 +83,7 @@ class ConditionRule(ExpressionRule):
             # If both conditions hold, each expiring value would otherwise start or end the alarm again.
             if row.state != OFF or self._until is None or self._until(attributes, row.memory) is not True:
                 return results + self._evaluate(row, attributes, at_us)
-        row.due_us = min(row.state_us, self._memory.next_us(row.memory))
+        row.due_us = min(row.report_us, self._memory.next_us(row.memory))
         return results
 
     def adopt(self, row: ConditionRow, former: ConditionRule | None, *, needs_proof: bool) -> None:
@@ -101,30 +101,30 @@ class ConditionRule(ExpressionRule):
         if former is not None:
             self._memory.inherit(row.memory, former._memory, memory)
         if needs_proof and self._when(attributes, row.memory) is not True:
-            row.state, row.state_us = OFF, NEVER
+            row.state, row.report_us = OFF, NEVER
         self._evaluate(row, attributes, row.time_us)
 
     def _evaluate(self, row: ConditionRow, attributes: Attributes, at_us: int) -> list[RuleResult]:
         results: list[RuleResult] = []
         if row.state == OFF:
             if self._when(attributes, row.memory) is True:
-                row.state, row.state_us, row.since_us = PENDING, self.deadline(at_us, self._lasting_us), at_us
+                row.state, row.report_us, row.since_us = PENDING, self.deadline(at_us, self._lasting_us), at_us
                 results = self._report_if_due(row, at_us)
         elif row.state == PENDING:
             if self._when(attributes, row.memory) is False or (
                 self._until is not None and self._until(attributes, row.memory) is True
             ):
-                row.state, row.state_us = OFF, NEVER
+                row.state, row.report_us = OFF, NEVER
         elif row.state == ON:
-            if self._is_over(attributes, row.memory):
-                row.state, row.state_us, row.ended_us = ENDING, self.deadline(at_us, self._ended_for_us), at_us
+            if self._has_ended(attributes, row.memory):
+                row.state, row.report_us, row.ended_us = ENDING, self.deadline(at_us, self._ended_for_us), at_us
                 results = self._report_if_due(row, at_us)
-        elif self._is_over(attributes, row.memory) is False:  # in ENDING; an unknown result changes nothing
-            row.state, row.state_us = ON, NEVER
-        row.due_us = min(row.state_us, self._memory.next_us(row.memory)) if self._memory.used else row.state_us
+        elif self._has_ended(attributes, row.memory) is False:  # in ENDING; an unknown result changes nothing
+            row.state, row.report_us = ON, NEVER
+        row.due_us = min(row.report_us, self._memory.next_us(row.memory)) if self._memory.is_stateful else row.report_us
         return results
 
-    def _is_over(self, attributes: Attributes, memory: list[Accumulator]) -> bool | None:
+    def _has_ended(self, attributes: Attributes, memory: list[Accumulator]) -> bool | None:
         """Return whether the alarm's end condition holds, or None if that is unknown.
 
         If `until` is unknown, a true `when` still shows that the alarm goes on.
@@ -142,30 +142,30 @@ class ConditionRule(ExpressionRule):
 
     def add_to_windows(self, row: ConditionRow, attributes: dict[str, Any], at_us: int) -> None:
         self._memory.add(row.memory, attributes, at_us)
-        row.due_us = min(row.state_us, self._memory.next_us(row.memory))
+        row.due_us = min(row.report_us, self._memory.next_us(row.memory))
 
     def is_urgent(self, row: ConditionRow | None, attributes: dict[str, Any]) -> bool:
-        if self._memory.used or self._lasting_us or self._ended_for_us:
+        if self._memory.is_stateful or self._lasting_us or self._ended_for_us:
             return False
         if row is None or row.state == OFF:
             return self._when(attributes, []) is True
-        return self._is_over(attributes, []) is True
+        return self._has_ended(attributes, []) is True
 
     def _report_if_due(self, row: ConditionRow, at_us: int) -> list[RuleResult]:
-        if row.state_us > at_us:
+        if row.report_us > at_us:
             return []
         entered = row.state == PENDING
-        row.state, row.state_us = (ON, NEVER) if entered else (OFF, NEVER)
+        row.state, row.report_us = (ON, NEVER) if entered else (OFF, NEVER)
         self._memory.record_result(row.memory)
         since_us = row.since_us if entered else row.ended_us or row.since_us
         return [RuleResult("entered" if entered else "left", at_us, row.newest, since_us=since_us)]
 
     def postpone(self, row: ConditionRow, by_us: int) -> bool:
         """Extend the delay before the condition's start or end is reported. Window values still expire on time."""
-        if row.state_us == NEVER:
+        if row.report_us == NEVER:
             return False
-        row.state_us += by_us
-        row.due_us = min(row.state_us, self._memory.next_us(row.memory))
+        row.report_us += by_us
+        row.due_us = min(row.report_us, self._memory.next_us(row.memory))
         return True
 
     def retire(self, row: ConditionRow, device: Mapping[str, Scalar], at_us: int) -> list[RuleResult] | None:
@@ -176,7 +176,7 @@ class ConditionRule(ExpressionRule):
         return results + self._evaluate(row, decode_attributes(row.newest.payload), at_us)
 
     def is_empty(self, row: ConditionRow) -> bool:
-        return row.state == OFF and not self._memory.used
+        return row.state == OFF and not self._memory.is_stateful
 
     def is_evictable(self, row: ConditionRow) -> bool:
         """Return whether the condition is off. A key with an active condition is never evicted for being idle."""
@@ -184,7 +184,7 @@ class ConditionRule(ExpressionRule):
 
     def describe(self, row: ConditionRow, now_us: int) -> str:
         since_us = row.ended_us if row.state == ENDING and row.ended_us else row.since_us
-        since, due = seconds_text(now_us - since_us), seconds_text(row.state_us - now_us)
+        since, due = seconds_text(now_us - since_us), seconds_text(row.report_us - now_us)
         return {
             OFF: "its condition does not hold",
             PENDING: f"its condition has held for {since}, and will be reported in {due} if it lasts",
@@ -196,7 +196,6 @@ class ConditionRule(ExpressionRule):
         return ROW_SIZE + size_of(row.newest) + self._memory.size(row.memory)
 
     def current(self, row: ConditionRow) -> list[RuleResult]:
-        """Return an "entered" result if the key's condition is active."""
         if row.state not in (ON, ENDING):
             return []
         return [RuleResult("entered", row.time_us, row.newest, since_us=row.since_us)]

@@ -86,7 +86,7 @@ class ExpressionParser(Parser[Node]):
     def aggregate(self) -> Aggregate:
         """Parse an aggregate that has no window argument, such as `mean(no2)`."""
         kind, name, _ = self.tokens[self.at]
-        if kind != "name" or name not in AGGREGATES or self.tokens[self.at + 1][0] != "(":
+        if kind != "name" or name not in AGGREGATES or self.following_kind != "(":
             raise self.error(f"expected one of {', '.join(AGGREGATES)} with parentheses", found=True)
         position = self._begin()
         found = self._factor(0)
@@ -120,7 +120,7 @@ class ExpressionParser(Parser[Node]):
 
     def _counted_unit(self) -> str | None:
         """Return the unit if the next two tokens are a literal and one of COUNTED_UNITS, else None."""
-        if self.tokens[self.at][0] != "literal" or self.tokens[self.at + 1][0] != "name":
+        if self.kind != "literal" or self.following_kind != "name":
             return None
         unit = str(self.tokens[self.at + 1][1]).lower().removesuffix("s")
         return unit if unit in COUNTED_UNITS else None
@@ -146,7 +146,6 @@ class ExpressionParser(Parser[Node]):
         return tree.literal(-value)
 
     def literals(self) -> tuple[Scalar, ...]:
-        """Parse a parenthesised list of literals."""
         return self._list(self.literal)
 
     def number(self, what: str) -> float:
@@ -163,7 +162,7 @@ class ExpressionParser(Parser[Node]):
 
     @property
     def ended(self) -> bool:
-        return self.tokens[self.at][0] == "end"
+        return self.kind == "end"
 
     def _begin(self) -> int:
         """Reset the per-expression counters, and return the offset at which the expression starts."""
@@ -192,7 +191,7 @@ class ExpressionParser(Parser[Node]):
         if kind in BUILTINS:
             return Placed(self._builtin())
         left = self._arithmetic(depth)
-        kind = self.tokens[self.at][0]
+        kind = self.kind
         if self.operator in TESTS and isinstance(left, ValueNode):
             self._count_predicate(position)
             negated, predicate = self._test(TESTED)
@@ -213,7 +212,7 @@ class ExpressionParser(Parser[Node]):
         """Parse a sum, or a product if `signs` is `("*", "/")`."""
         position = self.position
         left = self._arithmetic(depth, ("*", "/")) if "+" in signs else self._factor(depth)
-        while (sign := self.tokens[self.at][0]) in signs:
+        while (sign := self.kind) in signs:
             self.at += 1
             right_at = self.position
             right = self._arithmetic(depth, ("*", "/")) if "+" in signs else self._factor(depth)
@@ -227,14 +226,14 @@ class ExpressionParser(Parser[Node]):
         self._values += 1
         if self._values > MAX_VALUES:
             raise FilterError(f"more than {MAX_VALUES} values in one expression", position=position, limit=MAX_VALUES)
-        if kind == "-" and self.tokens[self.at + 1][0] != "literal":
+        if kind == "-" and self.following_kind != "literal":
             position = self._descend(depth)
             return Arithmetic("-", Constant(0), _numeric(self._factor(depth + 1), position))
         if kind in ("-", "literal"):
             return Constant(self.literal())
         if self.accept("context"):
             return ContextName(str(value))
-        if kind == "name" and self.tokens[self.at + 1][0] == "(":
+        if kind == "name" and self.following_kind == "(":
             self._descend(depth)
             return self._function(str(value), position, depth + 1)
         if kind in ("name", "quoted"):
@@ -247,7 +246,7 @@ class ExpressionParser(Parser[Node]):
         position = self.tokens[self.at + 1][2]
         inside = self._parenthesised(depth)
         is_condition = isinstance(inside, ConditionNode) or (isinstance(inside, Constant) and inside.value is True)
-        if self.tokens[self.at][0] != "is" or not is_condition:
+        if self.kind != "is" or not is_condition:
             return inside
         if not self._accept_is_not_true():
             raise self.error("only 'is not true' can follow a condition in parentheses")
@@ -278,9 +277,9 @@ class ExpressionParser(Parser[Node]):
             condition = self._condition(self._chain(depth), position)
             _check_stateless(condition, position)
             return HowMany(counted, condition)
-        if name == "count" and (self.tokens[self.at][0] in (")", "time") or self._counted_unit()):
+        if name == "count" and (self.kind in (")", "time") or self._counted_unit()):
             # count() and count(10m) count all readings, whatever their attributes.
-            return Aggregate(name, None, None if self.tokens[self.at][0] == ")" else self._window(name))
+            return Aggregate(name, None, None if self.kind == ")" else self._window(name))
         position = self.position
         operand = _value(self._arithmetic(depth), position)
         if name == "abs":

@@ -14,7 +14,10 @@ A device can move to another gateway, which then overtakes the first one's backl
 the one on which an alarm rests therefore does not end that alarm.
 
 A forwarded key keeps its own timeline. The first broker went on while this one was down or stalled, so that timeline
-has no outages.
+has no outages. Three scales of time therefore meet here. They are equal until the wall clock jumps or the broker stops:
+
+    rule time    = wall-clock time - `skew_us`              the scale of the rule's timers, and of returned results
+    a key's time = wall-clock time - `Timeline.shift_us`    the scale of the key's state (its row)
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ from cluster.wire.results import SCOPE_ATTRIBUTE
 
 TIMELINE_SIZE, TIME_SIZE = 300, 120
 """Estimated memory in bytes of a key's timeline, and of the time of a key without a row."""
-REMEMBER_FILL = 1 / 4
+ROWLESS_FILL = 1 / 4
 """The times of keys without a row are dropped at this share of the budget, before they displace any state."""
 NO_OUTAGES = Outages()
 
@@ -67,10 +70,7 @@ def accepted_us(arrival: RuleInput) -> int:
 
 
 class ForwardedKeys:
-    """The keys of one rule that have had a forwarded reading since their row was created.
-
-    `skew_us` is always wall-clock time minus rule time. The times of returned results are in rule time.
-    """
+    """The keys of one rule that have had a forwarded reading since their row was created."""
 
     def __init__(self, parsed: ParsedRule, table: RowTable) -> None:
         self._table = table
@@ -83,7 +83,7 @@ class ForwardedKeys:
         self.waiting: dict[str, dict[Key, None]] = {}
         """The keys with a timer that is due but lacks proof, by forwarder."""
         self._is_alarm = parsed.when is not None
-        self._newest_us: dict[Key, int] = {}
+        self._rowless_newest_us: dict[Key, int] = {}
         """The wall-clock time of the newest reading of keys that need no row. It only sets `late`, and is not saved."""
 
     def take(
@@ -101,20 +101,20 @@ class ForwardedKeys:
         if first_us is not None and newest_us - reading_us > SKEW_US:  # newer readings have overtaken it
             age_us = self._rule.evidence_us(row, lambda reading: accepted_us(reading) - shift_us) - reading_us
             if age_us > SKEW_US:
-                self._take_outdated(key, attributes, age_us)
+                self._add_outdated(key, attributes, age_us)
                 return []
-        # Whole seconds, so that the jitter of live readings does not cause a write for each.
         offset_us = shift_us - skew_us  # rule time minus the key's time
-        lag_us = offset_us + max(arrived_us - newest_us - offset_us, 0) // SECOND * SECOND
+        latency_us = max(arrived_us - newest_us - offset_us, 0)
+        lag_us = offset_us + latency_us // SECOND * SECOND  # whole seconds, so that jitter causes no write per reading
         if former is None and row is not None:
-            self._table.rewrite(key)  # its logged steps were taken with the rule's outages
+            self._table.mark_for_snapshot(key)  # a replay of its logged inputs would now ignore the outages
         self._remove_wait(key)
-        self.put(key, Timeline(forwarder, shift_us, lag_us))
-        is_late = reading_us < newest_us and reading_us + offset_us < clock_us
-        is_late = is_late or self._newest_us.get(key, 0) - SKEW_US > reading_us + shift_us
+        self.set_timeline(key, Timeline(forwarder, shift_us, lag_us))
+        is_behind_row = reading_us < newest_us and reading_us + offset_us < clock_us
+        is_late = is_behind_row or self._rowless_newest_us.get(key, 0) - SKEW_US > reading_us + shift_us
         # In a report, the reading keeps its time and fires no timer. In other rules, a key's time never goes back.
         at_us, until_us = (reading_us, -NEVER) if self._rule.by_clock else (newest_us, newest_us)
-        results = self._run(
+        results = self._on_timeline(
             key,
             skew_us,
             lambda: self._table.take(key, at_us, arrival, attributes, is_late=is_late, fire_until_us=until_us),
@@ -123,23 +123,23 @@ class ForwardedKeys:
             if result.what == "back":  # the first reading of a backlog is older than the `silent` that the cut caused
                 result.at_us = max(result.at_us, result.since_us + self._silent_us)
         if self._is_alarm and key not in self._table.rows:
-            self._remember(key, reading_us + shift_us)
+            self._record_rowless(key, reading_us + shift_us)
         return results
 
-    def _remember(self, key: Key, wall_us: int) -> None:
-        if key not in self._newest_us:
-            if len(self._newest_us) >= self._table.limits.parts or self._table.budget.fill >= REMEMBER_FILL:
-                self._table.charge(-sum(TIME_SIZE + len(one) for one in self._newest_us))
-                self._newest_us.clear()
+    def _record_rowless(self, key: Key, wall_us: int) -> None:
+        if key not in self._rowless_newest_us:
+            if len(self._rowless_newest_us) >= self._table.limits.parts or self._table.budget.fill >= ROWLESS_FILL:
+                self._table.charge(-sum(TIME_SIZE + len(one) for one in self._rowless_newest_us))
+                self._rowless_newest_us.clear()
             self._table.charge(TIME_SIZE + len(key))
-        self._newest_us[key] = max(self._newest_us.get(key, 0), wall_us)
+        self._rowless_newest_us[key] = max(self._rowless_newest_us.get(key, 0), wall_us)
 
-    def _take_outdated(self, key: Key, attributes: dict[str, Any], age_us: int) -> None:
+    def _add_outdated(self, key: Key, attributes: dict[str, Any], age_us: int) -> None:
         """Count a reading in the windows that still cover it, or skip it. The key's alarm and forwarder stay."""
         row = self._table.rows[key]
         if age_us < self._reach_us and not self._table.is_half_full:
             self._rule.add_to_windows(row, attributes, row.time_us)
-            self._table.changed(key)
+            self._table.record_edit(key)
         else:
             self._table.skips.add("late", f"it is {seconds_text(age_us)} older than the reading behind its key's alarm")
 
@@ -159,12 +159,12 @@ class ForwardedKeys:
         """Fire the key's next timer, which is due at the rule time `now_us`, or make it wait for proof."""
         row, timeline = self._table.rows[key], self.timelines[key]
         if not timeline.forwarder or row.due_us <= row.time_us:  # a later reading is proof, but has fired no report
-            return self._run(key, skew_us, lambda: self._table.fire(key))
+            return self._on_timeline(key, skew_us, lambda: self._table.fire(key))
         self._remove_wait(key)
         if self._rule.silence_due_us(row) + timeline.lag_us <= now_us:
             # The row's time stays, so that a backlog still counts at its own times.
-            self._table.rewrite(key)
-            return self._run(key, skew_us, lambda: self._table.keyed(key, self._rule.fire_silence(row)))
+            self._table.mark_for_snapshot(key)
+            return self._on_timeline(key, skew_us, lambda: self._table.with_key(key, self._rule.fire_silence(row)))
         self.waiting.setdefault(timeline.forwarder, {})[key] = None
         return []
 
@@ -173,10 +173,10 @@ class ForwardedKeys:
         self._remove_wait(key)
         results: list[RuleResult] = []
         while key in self.timelines and self._table.rows[key].due_us + self.timelines[key].shift_us <= until_us:
-            results += self._run(key, skew_us, lambda: self._table.fire(key))
+            results += self._on_timeline(key, skew_us, lambda: self._table.fire(key))
         return results
 
-    def _run(self, key: Key, skew_us: int, action: Callable[[], list[RuleResult]]) -> list[RuleResult]:
+    def _on_timeline(self, key: Key, skew_us: int, action: Callable[[], list[RuleResult]]) -> list[RuleResult]:
         """Change a key's row on its own timeline."""
         outages = self._rule.outages
         self._rule.set_outages(NO_OUTAGES)
@@ -210,7 +210,7 @@ class ForwardedKeys:
             if not self.waiting[forwarder]:
                 del self.waiting[forwarder]
 
-    def put(self, key: Key, timeline: Timeline) -> None:
+    def set_timeline(self, key: Key, timeline: Timeline) -> None:
         former = self.timelines.get(key)
         if former is None:
             self._table.charge(TIMELINE_SIZE)

@@ -50,16 +50,12 @@ from cluster.rules.subscription import read_subscription
 from cluster.wire.results import NAME_ATTRIBUTE
 
 Linear = dict[ValueNode | None, Fraction]
-"""The nonzero coefficients of a linear combination, by term. The constant is stored under None."""
+"""The nonzero coefficients of a linear combination, by term. For example, `2*x - 5` is {x: 2, None: -5}."""
 _FLIPPED = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "==": "==", "!=": "!="}
 
 
 def subscription_hints(text: str, conditions: Collection[str] | None = None) -> list[str]:
-    """Return the warnings about a valid filter and its optional rule.
-
-    Args:
-        conditions: The names of the conditions that exist, or None if they are not known.
-    """
+    """Return the warnings about a valid subscription. `conditions` names the defined conditions, if known."""
     written, rule = read_subscription(text, WIDEST_LIMITS)
     filter = filter_tree(written)
     hints = filter_hints(filter, conditions)
@@ -163,7 +159,7 @@ def _readings_with(node: ConditionNode, outcome: bool) -> Tree:
 def never_true(parsed: ParsedRule) -> str:
     """Return a hint if one of a rule's expressions, or one alternative of it, can never be true. Otherwise ""."""
     for condition in (parsed.when, parsed.until, parsed.only, parsed.urgent):
-        if condition is not None and (hint := _hint(condition)):
+        if condition is not None and (hint := _never_true_hint(condition)):
             return hint
     if parsed.when is not None and _needs_told(parsed.when):
         when = expression_text(parsed.when)
@@ -171,9 +167,9 @@ def never_true(parsed: ParsedRule) -> str:
     return ""
 
 
-def _hint(node: ConditionNode) -> str:
+def _never_true_hint(node: ConditionNode) -> str:
     if isinstance(node, AllOf | AnyOf):
-        hint = next(filter(None, map(_hint, node.operands)), "")
+        hint = next(filter(None, map(_never_true_hint, node.operands)), "")
         if not hint and isinstance(node, AllOf) and _contradicts(node):
             return f"{expression_text(node)} is never true: its comparisons contradict each other"
         return hint
@@ -181,14 +177,14 @@ def _hint(node: ConditionNode) -> str:
         return ""
     hint = f"{expression_text(node)} is never true"
     for one in expression.walk(node):
-        if (name := _follows(one)) in _current_names(node):
+        if (name := _tracked_attribute(one)) in _current_names(node):
             assert isinstance(one, LastValue | Aggregate)
             advice = f"includes the current reading; previous({name_text(name)}) is the value before it"
             return f"{hint}: {expression_text(one)} {advice}"
     return hint
 
 
-def _follows(node: object) -> str:
+def _tracked_attribute(node: object) -> str:
     """Return the attribute of `last(x)`, `min(x)` or `max(x)`, with or without a window; "" for any other node."""
     if isinstance(node, LastValue):
         return node.name
@@ -198,10 +194,7 @@ def _follows(node: object) -> str:
 
 
 def _current_names(node: expression.Node) -> set[str]:
-    """Return the attributes that a comparison needs from the current reading.
-
-    If one of them is missing, the comparison evaluates to unknown.
-    """
+    """Return the attributes of the current reading without which a comparison evaluates to unknown."""
     if isinstance(node, PresentValue):
         return {node.name}
     if isinstance(node, Compared | Arithmetic | Absolute):
@@ -215,10 +208,10 @@ def _difference(node: Compared) -> Linear:
 
 def _linear(node: ValueNode, current: set[str]) -> Linear:
     if isinstance(node, Constant) and isinstance(node.value, int | float) and not isinstance(node.value, bool):
-        return _sum({}, {None: Fraction(1)}, Fraction(node.value))
+        return _add_scaled({}, {None: Fraction(1)}, Fraction(node.value))
     # `last(x)`, `min(x)` and `max(x)` include the current x only if the reading has one. That is certain for the names
     # in `current`, without which the comparison is unknown.
-    if (name := _follows(node)) in current:
+    if (name := _tracked_attribute(node)) in current:
         if isinstance(node, Aggregate) and node.function != "last":
             # The term `node` now stands for the distance from the current value to the extreme, which is not negative.
             return {PresentValue(name): Fraction(1), node: Fraction(1 if node.function == "max" else -1)}
@@ -229,19 +222,19 @@ def _linear(node: ValueNode, current: set[str]) -> Linear:
     if isinstance(node, Arithmetic):
         left, right = _linear(node.left, current), _linear(node.right, current)
         if node.operator in "+-":
-            return _sum(left, right, Fraction(1 if node.operator == "+" else -1))
+            return _add_scaled(left, right, Fraction(1 if node.operator == "+" else -1))
         # 0 / x is 0, and x / x is 1. The case x = 0 can be ignored, because it makes the comparison unknown.
         if node.operator == "/" and (not left or left == right):
             return {None: Fraction(1)} if left else {}
         if right.keys() == {None}:
-            return _sum({}, left, right[None] if node.operator == "*" else 1 / right[None])
+            return _add_scaled({}, left, right[None] if node.operator == "*" else 1 / right[None])
         if node.operator == "*" and left.keys() <= {None}:
-            return _sum({}, right, left.get(None, Fraction(0)))
+            return _add_scaled({}, right, left.get(None, Fraction(0)))
     # Anything that is not linear becomes a term of its own, which can still cancel against an identical one.
     return {node: Fraction(1)}
 
 
-def _sum(one: Linear, other: Linear, factor: Fraction) -> Linear:
+def _add_scaled(one: Linear, other: Linear, factor: Fraction) -> Linear:
     total = {term: one.get(term, 0) + factor * other.get(term, 0) for term in one | other}
     return {term: coefficient for term, coefficient in total.items() if coefficient}
 
@@ -255,7 +248,7 @@ def _is_possible(node: Compared) -> bool:
     highest = lowest
     for term, coefficient in terms.items():
         is_count = isinstance(term, HowMany) or (isinstance(term, Aggregate) and term.function in ("count", "increase"))
-        may_be_negative = not (is_count or isinstance(term, Absolute) or _follows(term) in current)
+        may_be_negative = not (is_count or isinstance(term, Absolute) or _tracked_attribute(term) in current)
         if coefficient > 0 or may_be_negative:
             highest = math.inf
         if coefficient < 0 or may_be_negative:
@@ -286,6 +279,8 @@ def _contradicts(node: AllOf) -> bool:
             lower[term] = max(lower.get(term, (-math.inf, False)), (bound.value, operator == ">"))
         if operator in ("<", "<=", "=="):
             upper[term] = max(upper.get(term, (-math.inf, False)), (-bound.value, operator == "<"))
-    return any(  # the lower bound exceeds the upper one, or they are equal and one of them is strict
-        (lower[term][0], lower[term][1] or upper[term][1]) > (-upper[term][0], False) for term in lower.keys() & upper
-    )
+    for term in lower.keys() & upper:
+        (low, is_low_strict), (negated_high, is_high_strict) = lower[term], upper[term]
+        if low > -negated_high or (low == -negated_high and (is_low_strict or is_high_strict)):
+            return True
+    return False

@@ -15,10 +15,7 @@ from cluster.rules.top import TopRule
 
 
 def states_of(parsed: ParsedRule) -> list[str]:
-    """Return the result types that describe a key's current state, such as "entered" or "silent".
-
-    Retiring a key withdraws each of them.
-    """
+    """Return the result types that describe a key's state, such as "entered". Retiring the key withdraws each."""
     states = ["entered"] * (parsed.when is not None) + ["silent"] * (parsed.silent is not None)
     return states or ["report" if parsed.rule == "show" else "reading"]
 
@@ -30,9 +27,8 @@ def rule_of(parsed: ParsedRule, limits: RuleLimits, context: Context) -> RuleTyp
             return ConditionRule(parsed, limits, context)
         return WatchedConditionRule(parsed, limits, context)
     if parsed.rule == "show":
-        return (
-            RunningReportRule(parsed, limits, context) if parsed.every is None else ReportRule(parsed, limits, context)
-        )
+        report_type = RunningReportRule if parsed.every is None else ReportRule
+        return report_type(parsed, limits, context)
     rules: dict[str, type[RuleType]] = {
         "silent": SilenceRule,
         "top": TopRule,

@@ -24,6 +24,7 @@ _LONGEST = 1e12
 _UNIT = "|".join(sorted(UNITS, key=len, reverse=True))
 _NUMBER = r"(?:0|[1-9][0-9]*)(?:\.[0-9]+)?"
 _TIME_PART = re.compile(rf"([0-9]+(?:\.[0-9]+)?)({_UNIT})")
+_TIME_GROUP, _SIGN_GROUP = 1, 3
 _TOKEN = re.compile(
     rf"""
     [ \t\r\n]*+ (?:
@@ -53,9 +54,9 @@ def rule_tokens(text: str, limits: FilterLimits) -> list[Token]:
         assert group is not None
         value = match[group]
         position = match.start(group)
-        if group == 1:  # a time
+        if group == _TIME_GROUP:
             tokens.append(("time", microseconds(value), position))
-        elif group == 3:  # a sign
+        elif group == _SIGN_GROUP:
             sign = SYNONYMS.get(value, value)
             tokens.append((sign, sign, position))
         else:

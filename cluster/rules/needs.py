@@ -90,7 +90,8 @@ def _reads(node: Node, kinds: int) -> Iterator[tuple[str, int]]:
             constants = [_KINDS[type(one.value)] for one in (node.left, node.right) if isinstance(one, Constant)]
             is_equality = node.operator in ("==", "!=")
             is_plain = all(isinstance(one, PresentValue | LastValue | LastTold | ContextName) for one in children(node))
-            kinds = constants[0] if constants else VALUE if is_equality or is_plain else NUMBER
+            untyped = VALUE if is_equality or is_plain else NUMBER
+            kinds = constants[0] if constants else untyped
         case Tested(_, KindTest() as test):
             kinds = {"number": NUMBER, "string": STRING, "bool": BOOL}.get(test.kind, ANY_KIND)
         case Tested(_, Range() as between):
@@ -126,10 +127,11 @@ def fit_with_rule(fit: Fit, parsed: ParsedRule, seen: Seen) -> Fit:
     has_alternatives = parsed.rule in ("show", "every") or any(
         isinstance(node, AnyOf | NotTrue) for node in walk(*expressions_of(parsed))
     )
-    is_usable = has_alternatives and not unfit & required.keys() and (parsed.rule == "every" or values.keys() - unfit)
+    has_value = parsed.rule == "every" or bool(values.keys() - unfit)  # batching needs no value
+    is_usable = has_alternatives and has_value and unfit.isdisjoint(required)
     known = {one.attribute for one in fit.misfits}
     more = tuple(one for one in misfits if one.attribute not in known)
-    return Fit(fit.possible and bool(not unfit or is_usable), fit.misfits + more, fit.readings)
+    return Fit(fit.possible and (not unfit or is_usable), fit.misfits + more, fit.readings)
 
 
 class ValueCheck:

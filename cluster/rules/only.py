@@ -18,9 +18,7 @@ from cluster.rules.windows import Accumulator, NewestValue
 
 
 class OnlyRow(SavedRow, array_like=True, tag=16):
-    """The per-key state of an `only` rule. `has_told` is set once a reading has been passed."""
-
-    has_told: bool = False
+    has_emitted: bool = False
     memory: list[Accumulator] = msgspec.field(default_factory=list)
 
 
@@ -37,7 +35,7 @@ class OnlyRule(ExpressionRule):
         return OnlyRow(time_us=at_us, memory=self._memory.new())
 
     def take(self, row: OnlyRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
-        if self._memory.used:
+        if self._memory.is_stateful:
             self._memory.expire(row.memory, at_us)
             self._memory.add(row.memory, attributes, at_us)
         holds = self._only(attributes, row.memory)
@@ -45,8 +43,8 @@ class OnlyRule(ExpressionRule):
             holds = self._is_baseline(row, attributes)
         if holds is not True:
             return []
-        if self._memory.used:
-            row.has_told = True
+        if self._memory.is_stateful:
+            row.has_emitted = True
             self._memory.record_result(row.memory)
         return [RuleResult("reading", at_us, arrival)]
 
@@ -54,7 +52,7 @@ class OnlyRule(ExpressionRule):
         values = [attributes.get(name) for name in self._told_names]
         if None in values:
             return False
-        if row.has_told:
+        if row.has_emitted:
             return any(
                 isinstance(one, NewestValue) and _is_number(one.newest) and not _is_number(one.told)
                 for one in row.memory
@@ -64,8 +62,7 @@ class OnlyRule(ExpressionRule):
         return all(map(_is_number, values)) or self._only(attributes, trial) is not None
 
     def is_empty(self, row: OnlyRow) -> bool:
-        """Return whether the condition ignores earlier readings, so that no state needs to be kept for the key."""
-        return not self._memory.used
+        return not self._memory.is_stateful
 
     def describe(self, row: OnlyRow, now_us: int) -> str:
         return "its condition does not hold for this reading"

@@ -75,10 +75,7 @@ class ExpectedBox(msgspec.Struct, frozen=True):
 
 
 class ParsedRule(msgspec.Struct, frozen=True, kw_only=True):
-    """A parsed rule with its options. Durations are in microseconds.
-
-    Create one with `parse_rule` or `query_of`, which validate it.
-    """
+    """A rule with its options, as `parse_rule` and `query_of` create and validate it. Durations are in microseconds."""
 
     rule: str
     """The rule type, one of RULES, or "lifetime" if there is no rule. The field with that name holds its argument."""

@@ -31,26 +31,26 @@ from cluster.rules.rows import (
 from cluster.rules.spans import Calendar, Months
 from cluster.rules.windows import NEVER, Accumulator
 
-PUBLISHER_SIZE, HELD_SIZE, NAME_SIZE = 300, 80, 180
+PUBLISHER_SIZE, ENTRY_SIZE, NAME_SIZE = 300, 80, 180
 """Estimated bytes of buffer overhead per publisher, per reading, and per distinct value of the `latest` attribute."""
 
 
 class PeriodRow(SavedRow, array_like=True, tag=15):
     """The buffer of an `every` rule: the readings that wait for the end of the period."""
 
-    held: dict[str, dict[int, RuleInput]] = msgspec.field(default_factory=dict)
+    buffered: dict[str, dict[int, RuleInput]] = msgspec.field(default_factory=dict)
     """The buffered readings, by publisher and then by arrival index."""
-    places: dict[Key, tuple[str, int]] = msgspec.field(default_factory=dict)
+    newest_of: dict[Key, tuple[str, int]] = msgspec.field(default_factory=dict)
     """With `latest station`, for example, maps each station to its newest reading: (publisher, arrival index)."""
-    next_place: int = 0  # the arrival index of the next reading
+    next_index: int = 0  # the arrival index of the next reading
     count: int = 0  # the number of buffered readings
     bytes: int = 0
-    """The estimated memory of the buffered readings, and of the keys of `places`."""
+    """The estimated memory of the buffered readings, and of the keys of `newest_of`."""
     memory: list[Accumulator] = msgspec.field(default_factory=list)  # the state of the functions in `urgent`
 
     def __post_init__(self) -> None:
-        self.bytes = sum(map(len, self.places))
-        self.bytes += sum(size_of(arrival) for held in self.held.values() for arrival in held.values())
+        self.bytes = sum(map(len, self.newest_of))
+        self.bytes += sum(size_of(arrival) for buffered in self.buffered.values() for arrival in buffered.values())
 
 
 class PeriodRule(ExpressionRule):
@@ -69,7 +69,7 @@ class PeriodRule(ExpressionRule):
 
     def take(self, row: PeriodRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Buffer a reading, or emit it if it is urgent. A full buffer is flushed early, so nothing is lost."""
-        if self._memory.used:
+        if self._memory.is_stateful:
             self._memory.expire(row.memory, at_us)
             self._memory.add(row.memory, attributes, at_us)
         if self._urgent is not None and self._urgent(attributes, row.memory) is True:
@@ -80,61 +80,57 @@ class PeriodRule(ExpressionRule):
         if self._latest is not None:
             if self._is_superseded(row, attributes):
                 return []
-            self._replace(row, arrival, attributes.get(self._latest))
-        row.held.setdefault(arrival.publisher, {})[row.next_place] = arrival
-        row.next_place += 1
+            self._drop_superseded(row, arrival, attributes.get(self._latest))
+        row.buffered.setdefault(arrival.publisher, {})[row.next_index] = arrival
+        row.next_index += 1
         row.count += 1
         row.bytes += size_of(arrival)
         if row.count >= self._limit and self._latest is None:
-            return self._release(row, list(row.held), at_us)
+            return self._release(row, list(row.buffered), at_us)
         if row.due_us == NEVER:
             row.due_us = self._calendar.end_us(at_us)
         return []
 
     def is_urgent(self, row: PeriodRow | None, attributes: dict[str, Any]) -> bool:
-        return self._urgent is not None and not self._memory.used and self._urgent(attributes, []) is True
+        return self._urgent is not None and not self._memory.is_stateful and self._urgent(attributes, []) is True
 
     def _is_superseded(self, row: PeriodRow, attributes: dict[str, Any]) -> bool:
-        """Return whether a newer reading from the same source is already buffered.
-
-        The source is the value of the attribute that `latest` names. This applies only to a rule with both `at` and
-        `latest`.
-        """
+        """With `at` and `latest station`, for example: return whether a newer reading of this station is buffered."""
         if self._at is None or self._latest is None:
             return False
         name: Any = attributes.get(self._latest)
-        publisher, place = row.places.get(key_of_values((name,)), ("", -1))  # the default finds no reading
-        held = row.held.get(publisher, {}).get(place)
-        if held is None:
+        publisher, index = row.newest_of.get(key_of_values((name,)), ("", -1))  # the default finds no reading
+        buffered = row.buffered.get(publisher, {}).get(index)
+        if buffered is None:
             return False
-        held_s = seconds_at(msgspec.msgpack.decode(held.payload)[self._at]) or 0
-        return (seconds_at(attributes[self._at]) or 0) < held_s
+        buffered_s = seconds_at(msgspec.msgpack.decode(buffered.payload)[self._at]) or 0
+        return (seconds_at(attributes[self._at]) or 0) < buffered_s
 
-    def _replace(self, row: PeriodRow, arrival: RuleInput, name: Any) -> None:
+    def _drop_superseded(self, row: PeriodRow, arrival: RuleInput, name: Any) -> None:
         """Drop the buffered reading that a new one supersedes: with `latest station`, the one from the same station."""
         key = key_of_values((name,))
-        before = row.places.get(key)
-        if before is None:
+        if key not in row.newest_of:
             row.bytes += len(key)
-        elif old := row.held.get(before[0], {}).pop(before[1], None):
-            row.count -= 1
-            row.bytes -= size_of(old)
-        row.places[key] = arrival.publisher, row.next_place
+        else:
+            publisher, index = row.newest_of[key]
+            if old := row.buffered.get(publisher, {}).pop(index, None):  # an urgent reading may have released it
+                row.count -= 1
+                row.bytes -= size_of(old)
+        row.newest_of[key] = arrival.publisher, row.next_index
 
     def _release(self, row: PeriodRow, publishers: list[str], at_us: int) -> list[RuleResult]:
         """Emit the buffered readings of these publishers, in arrival order."""
-        released = [one for publisher in publishers for one in row.held.pop(publisher, {}).items()]
+        released = [one for publisher in publishers for one in row.buffered.pop(publisher, {}).items()]
         if len(publishers) > 1:
             released.sort(key=lambda one: one[0])
         row.count -= len(released)
         row.bytes -= sum(size_of(arrival) for _, arrival in released)
         if not row.count:
-            row.due_us, row.held, row.places, row.bytes = NEVER, {}, {}, 0
+            row.due_us, row.buffered, row.newest_of, row.bytes = NEVER, {}, {}, 0
         return [RuleResult("reading", at_us, arrival) for _, arrival in released]
 
     def fire(self, row: PeriodRow, at_us: int) -> list[RuleResult]:
-        """Flush the buffer at the end of the period."""
-        return self._release(row, list(row.held), at_us)
+        return self._release(row, list(row.buffered), at_us)
 
     def shed(self, row: PeriodRow, at_us: int) -> list[RuleResult]:
         """Flush the buffer before the end of the period."""
@@ -144,7 +140,7 @@ class PeriodRule(ExpressionRule):
         return [notice, *self.fire(row, at_us)]
 
     def is_empty(self, row: PeriodRow) -> bool:
-        return not row.count and not self._memory.used
+        return not row.count and not self._memory.is_stateful
 
     def is_evictable(self, row: PeriodRow) -> bool:
         return not row.count
@@ -153,5 +149,5 @@ class PeriodRule(ExpressionRule):
         return f"{row.count} readings are held, for {seconds_text(row.due_us - now_us)} more"
 
     def size(self, row: PeriodRow) -> int:
-        entries = PUBLISHER_SIZE * len(row.held) + HELD_SIZE * row.count + NAME_SIZE * len(row.places)
+        entries = PUBLISHER_SIZE * len(row.buffered) + ENTRY_SIZE * row.count + NAME_SIZE * len(row.newest_of)
         return ROW_SIZE + row.bytes + entries + self._memory.size(row.memory)

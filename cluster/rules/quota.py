@@ -12,9 +12,9 @@ from cluster.rules.windows import NEVER
 
 
 class QuotaRow(SavedRow, array_like=True, tag=14):
-    """The per-key state of an `at_most` rule. `given` counts the readings passed in the period ending at `due_us`."""
+    """The per-key state of an `at_most` rule. `passed` counts the readings passed in the period ending at `due_us`."""
 
-    given: int = 0
+    passed: int = 0
 
 
 class QuotaRule(RuleType):
@@ -30,24 +30,22 @@ class QuotaRule(RuleType):
 
     def take(self, row: QuotaRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         if row.due_us == NEVER:
-            row.given, row.due_us = 0, self._calendar.end_us(at_us)
-        if row.given == self._at_most:
+            row.passed, row.due_us = 0, self._calendar.end_us(at_us)
+        if row.passed == self._at_most:
             return []
-        row.given += 1
+        row.passed += 1
         return [RuleResult("reading", at_us, arrival)]
 
     def fire(self, row: QuotaRow, at_us: int) -> list[RuleResult]:
-        row.given, row.due_us = 0, NEVER
+        row.passed, row.due_us = 0, NEVER
         return []
 
     def is_empty(self, row: QuotaRow) -> bool:
-        """Return whether no reading was passed in the current period."""
-        return not row.given
+        return not row.passed
 
     def describe(self, row: QuotaRow, now_us: int) -> str:
-        return (
-            f"{row.given} of {self._at_most} delivered; the next period begins in {seconds_text(row.due_us - now_us)}"
-        )
+        remaining = seconds_text(row.due_us - now_us)
+        return f"{row.passed} of {self._at_most} delivered; the next period begins in {remaining}"
 
     def size(self, row: QuotaRow) -> int:
         return ROW_SIZE

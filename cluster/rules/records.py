@@ -37,16 +37,16 @@ MAX_STEPS = 1000
 RuleRecord = tuple[bytes, int, bytes]
 
 _encode = msgspec.msgpack.Encoder().encode
-_head = msgspec.msgpack.Decoder(SavedRuleState).decode
-_row = msgspec.msgpack.Decoder(AnyRow).decode
-_clock = msgspec.msgpack.Decoder(KeyClock).decode
-_timeline = msgspec.msgpack.Decoder(Timeline).decode
-_steps = msgspec.msgpack.Decoder(list[RowStep]).decode
-_waiting = msgspec.msgpack.Decoder(tuple[int, RuleInput]).decode
+_decode_head = msgspec.msgpack.Decoder(SavedRuleState).decode
+_decode_row = msgspec.msgpack.Decoder(AnyRow).decode
+_decode_clock = msgspec.msgpack.Decoder(KeyClock).decode
+_decode_timeline = msgspec.msgpack.Decoder(Timeline).decode
+_decode_steps = msgspec.msgpack.Decoder(list[RowStep]).decode
+_decode_waiting = msgspec.msgpack.Decoder(tuple[int, RuleInput]).decode
 
 
 @dataclass(slots=True)
-class _LargeRow:
+class _RowLog:
     """The space left in the log that follows a large row's snapshot, and the number of the log's last record."""
 
     bytes_left: int
@@ -63,8 +63,8 @@ class RuleRecorder:
         self._changes = rule.table.changes = RuleChanges(
             dict.fromkeys(rule.rows), waiting, dict.fromkeys(rule.clocks), dict.fromkeys(rule.timelines)
         )
-        self._large: dict[Key, _LargeRow] = {}
-        self._head = b""
+        self._logs: dict[Key, _RowLog] = {}
+        self._saved_head = b""
 
     def read(self, records: Iterable[RuleRecord]) -> None:
         """Restore the rule's state from records that are sorted by key and part.
@@ -77,19 +77,19 @@ class RuleRecorder:
         for key, part, data in records:
             kind, name = key[:1], key[1:]
             if kind == HEAD:
-                state = _head(data)
+                state = _decode_head(data)
             elif state is None:
                 raise ValueError("a fold's rows without its head")
             elif kind == WAITING:
-                state.waiting.append(_waiting(data))
+                state.waiting.append(_decode_waiting(data))
             elif kind == CLOCK:
-                state.clocks[name] = _clock(data)
+                state.clocks[name] = _decode_clock(data)
             elif kind == TIMELINE:
-                state.timelines[name] = _timeline(data)
+                state.timelines[name] = _decode_timeline(data)
             elif part:  # a log record of a ROW
-                steps.setdefault(name, []).extend(_steps(data))
+                steps.setdefault(name, []).extend(_decode_steps(data))
             else:
-                state.rows[name] = _row(data)
+                state.rows[name] = _decode_row(data)
         if state is None or not steps.keys() <= state.rows.keys():
             raise ValueError("a record of the fold is missing")
         self._running_rule.resume(state, steps)
@@ -98,42 +98,52 @@ class RuleRecorder:
             self._changes.clocks.clear()
             self._changes.timelines.clear()
             self._changes.waiting.clear()
-        self._large = {name: _LargeRow(0, part=1) for name in steps}  # a nonzero part makes `take` delete the log
+        self._logs = {name: _RowLog(0, part=1) for name in steps}  # a nonzero part makes `take` delete the log
         self.drop_steps()  # the logged inputs depend on the limit in the old HEAD record
 
     def drop_steps(self) -> None:
         """Force a new snapshot of each key that has a log, because a setting that affects log replay has changed."""
-        self._changes.rows.update(dict.fromkeys(self._large))
+        self._changes.rows.update(dict.fromkeys(self._logs))
 
     def take(self) -> tuple[list[bytes], list[RuleRecord]]:
         """Return the changes since the last call: the keys whose records to delete first, and the records to write."""
         removed: list[bytes] = []
         records: list[RuleRecord] = []
         head = _encode(self._running_rule.head())
-        if head != self._head:
-            self._head = head
+        if head != self._saved_head:
+            self._saved_head = head
             records.append((HEAD, 0, head))
+        self._collect_rows(removed, records)
+        self._collect_times(removed, records)
+        return removed, records
+
+    def _collect_rows(self, removed: list[bytes], records: list[RuleRecord]) -> None:
         rows, changes = self._running_rule.rows, self._changes
         for key, steps in changes.rows.items():
-            large = self._large.pop(key, None)
-            if large is not None and steps is not None:
+            log = self._logs.pop(key, None)
+            if log is not None and steps is not None:
                 data = _encode(steps)
-                large.bytes_left -= len(data)
-                large.steps_left -= len(steps)
-                if large.bytes_left > 0 and large.steps_left >= 0:
-                    large.part += 1
-                    self._large[key] = large
-                    records.append((ROW + key, large.part, data))
+                log.bytes_left -= len(data)
+                log.steps_left -= len(steps)
+                if log.bytes_left > 0 and log.steps_left >= 0:
+                    log.part += 1
+                    self._logs[key] = log
+                    records.append((ROW + key, log.part, data))
                     continue
             # The row is small, deleted or has a full log. A new snapshot makes its log obsolete.
             row = rows.get(key)
-            if row is None or (large is not None and large.part):
+            if row is None or (log is not None and log.part):
                 removed.append(ROW + key)
             if row is not None:
                 data = _encode(row)
                 records.append((ROW + key, 0, data))
                 if len(data) > SMALL_ROW_BYTES:
-                    self._large[key] = _LargeRow(len(data))
+                    self._logs[key] = _RowLog(len(data))
+        changes.rows.clear()
+
+    def _collect_times(self, removed: list[bytes], records: list[RuleRecord]) -> None:
+        """Add the changes to the keys' clocks or timelines, and to the readings that wait for their time."""
+        changes = self._changes
         if changes.clocks or changes.timelines:
             kind = CLOCK if changes.clocks else TIMELINE
             times = self._running_rule.clocks if changes.clocks else self._running_rule.timelines
@@ -148,8 +158,6 @@ class RuleRecorder:
                 removed.append(key)
             else:
                 records.append((key, 0, _encode((own_us, arrival))))
-        changes.rows.clear()
         changes.waiting.clear()
         changes.clocks.clear()
         changes.timelines.clear()
-        return removed, records

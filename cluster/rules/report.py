@@ -37,6 +37,7 @@ BY_TIME = ("first", "last", "increase")
 """The aggregates that depend on the order of the readings."""
 PANE_SIZE = 180
 """Estimated memory in bytes of a pane without its aggregates."""
+PANES_DICT_SIZE, BOTH_DICTS_SIZE = 280, 500  # the same for a row's `panes` alone, and with its `counters`
 
 
 class ReportRow(SavedRow, array_like=True, tag=17):
@@ -44,7 +45,7 @@ class ReportRow(SavedRow, array_like=True, tag=17):
 
     panes: dict[int, Pane] = msgspec.field(default_factory=dict)
     """The partial aggregates of each period."""
-    reported: int = 0
+    first_open: int = 0
     """The first period that has not been reported yet."""
     counters: dict[int, Number] = msgspec.field(default_factory=dict)
     """The baseline of each `increase`, by position in the report: the counter's last value before the stored panes."""
@@ -62,42 +63,38 @@ class ReportRule(RuleType):
     def __init__(self, parsed: ParsedRule, limits: RuleLimits, context: Context) -> None:
         assert parsed.show is not None
         assert parsed.every is not None
-        self._length = length_of(parsed.every)
+        self._period_length = length_of(parsed.every)
         self._calendar = None if isinstance(parsed.every, ReadingCount) else Calendar(parsed.every, parsed.timezone)
         self._reports_start = parsed.timezone is not None or isinstance(parsed.every, Months)
-        self._panes = length_of(parsed.within or parsed.every) // self._length  # periods per window
+        self._window_periods = length_of(parsed.within or parsed.every) // self._period_length
         memory = RowMemory(limit=limits.parts, context=context)
-        self._shown = [  # (name, function, compiled operand) of each aggregate; `count()` has no operand
-            (
-                one.name,
-                one.aggregate.function,
-                None if one.aggregate.operand is None else memory.compile(one.aggregate.operand),
-            )
-            for one in parsed.show
+        self._aggregates = [  # (name, function, compiled operand) of each aggregate; `count()` has no operand
+            (name, call.function, None if call.operand is None else memory.compile(call.operand))
+            for call, name in map(msgspec.structs.astuple, parsed.show)
         ]
         self._pane_size = PANE_SIZE + sum(one.size for one in self.new_pane())
-        self._texts = 2 * sum(function in ("first", "last") for _, function, _ in self._shown)  # strings per pane
-        self._has_counters = any(function == "increase" for _, function, _ in self._shown)
+        self._strings_per_pane = 2 * sum(function in ("first", "last") for _, function, _ in self._aggregates)
+        self._has_counters = any(function == "increase" for _, function, _ in self._aggregates)
 
     def new(self, at_us: int) -> ReportRow:
-        return ReportRow(time_us=at_us, reported=0)
+        return ReportRow(time_us=at_us)
 
     def new_pane(self) -> Pane:
-        return [Endpoints() if function in BY_TIME else Tally() for _, function, _ in self._shown]
+        return [Endpoints() if function in BY_TIME else Tally() for _, function, _ in self._aggregates]
 
     def take(self, row: ReportRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Add a reading to the partial aggregates of its period."""
         calendar = self._calendar
-        reading_period = row.readings // self._length if calendar is None else calendar.period(at_us)
-        period = max(reading_period, row.reported)
+        reading_period = row.readings // self._period_length if calendar is None else calendar.period(at_us)
+        period = max(reading_period, row.first_open)
         pane = row.panes.get(period)
         if pane is None:
             pane = row.panes[period] = self.new_pane()
             if calendar is not None:
                 row.due_us = min(row.due_us, calendar.start_us(period + 1))
-        if SUMMARY in attributes and self._merge(row, pane, attributes, at_us):
+        if SUMMARY in attributes and self._merge_summary(row, pane, attributes, at_us):
             return []
-        for partial, (_, function, operand) in zip(pane, self._shown, strict=True):
+        for partial, (_, function, operand) in zip(pane, self._aggregates, strict=True):
             value = accepted(function, 1 if operand is None else operand(attributes, []))
             if value is None:
                 continue
@@ -110,9 +107,9 @@ class ReportRule(RuleType):
         if calendar is not None:
             return []
         row.readings += 1
-        return [] if row.readings % self._length else [self._report(row, period + 1, at_us)]
+        return [] if row.readings % self._period_length else [self._close_window(row, period + 1, at_us)]
 
-    def _merge(self, row: ReportRow, pane: Pane, attributes: dict[str, Any], at_us: int) -> bool:
+    def _merge_summary(self, row: ReportRow, pane: Pane, attributes: dict[str, Any], at_us: int) -> bool:
         """Add a gateway's summary to a pane. Return False for a reading, or for aggregates of another rule."""
         summary = summary_in(attributes)
         if summary is None or list(map(type, summary.pane)) != list(map(type, pane)):
@@ -129,48 +126,44 @@ class ReportRule(RuleType):
 
     def inputs(self, attributes: dict[str, Any]) -> list[Any]:
         """Return the value that a reading adds to each aggregate, or None where it adds nothing."""
-        return [accepted(function, 1 if one is None else one(attributes, [])) for _, function, one in self._shown]
+        return [accepted(function, 1 if one is None else one(attributes, [])) for _, function, one in self._aggregates]
 
     def fire(self, row: ReportRow, at_us: int) -> list[RuleResult]:
         """Close a period, and emit the aggregates of the window that ends with it."""
         assert self._calendar is not None, "a period of N readings has no timer"
         # Not the period that contains `at_us`, because a clock change can skip a whole period.
-        end = max(min(row.panes), row.reported) + 1
-        report = self._report(row, end, at_us)
+        end = max(min(row.panes), row.first_open) + 1
+        report = self._close_window(row, end, at_us)
         if self._reports_start:
-            report.since_us = self._calendar.start_us(end - self._panes)
+            report.since_us = self._calendar.start_us(end - self._window_periods)
         row.due_us = self._calendar.start_us(max(min(row.panes), end) + 1) if row.panes else NEVER
         return [report]
 
-    def _report(self, row: ReportRow, end: int, at_us: int) -> RuleResult:
-        """Build the report for the window that ends just before period `end`.
-
-        The panes that no later window includes are dropped.
-        """
-        row.reported = end
-        begin = end - self._panes
+    def _close_window(self, row: ReportRow, end: int, at_us: int) -> RuleResult:
+        """Report the window that ends just before period `end`, and drop the panes that no later window includes."""
+        row.first_open = end
+        begin = end - self._window_periods
         joined = self.new_pane()
-        for place, value in row.counters.items():
-            joined[place] = Endpoints(first=value, last=value)
+        for index, value in row.counters.items():
+            joined[index] = Endpoints(first=value, last=value)
         for period in sorted(row.panes):
             if period >= end:
                 break
-            pane = row.panes[period] if period > begin else self._drop(row, period)
+            pane = row.panes[period] if period > begin else self._pop_pane(row, period)
             if period >= begin:
                 for total, partial in zip(joined, pane, strict=True):
                     total.join(partial)  # type: ignore[arg-type]
-        values = {name: total.result(function) for total, (name, function, _) in zip(joined, self._shown, strict=True)}
+        values = {
+            name: total.result(function) for total, (name, function, _) in zip(joined, self._aggregates, strict=True)
+        }
         return RuleResult("report", at_us, values=values)
 
-    def _drop(self, row: ReportRow, period: int) -> Pane:
-        """Remove and return one period's partial aggregates.
-
-        Each counter's last value is kept as the baseline for `increase`.
-        """
+    def _pop_pane(self, row: ReportRow, period: int) -> Pane:
+        """Remove and return a pane. Each counter's last value is kept as the baseline for `increase`."""
         pane = row.panes.pop(period)
-        for place, (partial, (_, function, _)) in enumerate(zip(pane, self._shown, strict=True)):
+        for index, (partial, (_, function, _)) in enumerate(zip(pane, self._aggregates, strict=True)):
             if function == "increase" and isinstance(partial, Endpoints) and isinstance(partial.last, int | float):
-                row.counters[place] = partial.last
+                row.counters[index] = partial.last
         return pane
 
     def period_end(self, at_us: int) -> int:
@@ -184,17 +177,16 @@ class ReportRule(RuleType):
 
     def describe(self, row: ReportRow, now_us: int) -> str:
         if self._calendar is None:
-            return f"it is counted, and the next report comes in {self._length - row.readings % self._length} readings"
+            remaining = self._period_length - row.readings % self._period_length
+            return f"it is counted, and the next report comes in {remaining} readings"
         return f"it is counted, and the next report comes in {seconds_text(row.due_us - now_us)}"
 
     def size(self, row: ReportRow) -> int:
-        pane_size = self._pane_size + row.text_size * self._texts
-        return ROW_SIZE + (500 if row.counters else 280) + pane_size * len(row.panes)
+        pane_size = self._pane_size + row.text_size * self._strings_per_pane
+        return ROW_SIZE + (BOTH_DICTS_SIZE if row.counters else PANES_DICT_SIZE) + pane_size * len(row.panes)
 
 
 class RunningReportRow(SavedRow, array_like=True, tag=18):
-    """The per-key state of a `show` rule without `every`: its running aggregates."""
-
     memory: list[Accumulator] = msgspec.field(default_factory=list)
 
 
@@ -206,7 +198,9 @@ class RunningReportRule(ExpressionRule):
         assert not isinstance(parsed.within, Months)
         nodes = [Aggregate(one.aggregate.function, one.aggregate.operand, parsed.within) for one in parsed.show]
         self._memory = RowMemory(*nodes, limit=limits.parts, context=context)
-        self._shown = [(one.name, self._memory.compile(node)) for one, node in zip(parsed.show, nodes, strict=True)]
+        self._aggregates = [
+            (one.name, self._memory.compile(node)) for one, node in zip(parsed.show, nodes, strict=True)
+        ]
 
     def new(self, at_us: int) -> RunningReportRow:
         return RunningReportRow(time_us=at_us, memory=self._memory.new())
@@ -216,12 +210,10 @@ class RunningReportRule(ExpressionRule):
     ) -> list[RuleResult]:
         self._memory.expire(row.memory, at_us)
         self._memory.add(row.memory, attributes, at_us)
-        return [
-            RuleResult("report", at_us, values={name: value(attributes, row.memory) for name, value in self._shown})
-        ]
+        values = {name: value(attributes, row.memory) for name, value in self._aggregates}
+        return [RuleResult("report", at_us, values=values)]
 
     def is_empty(self, row: RunningReportRow) -> bool:
-        """Return False, so that the key's state is kept: its aggregates include at least one reading."""
         return False
 
     def describe(self, row: RunningReportRow, now_us: int) -> str:

@@ -89,7 +89,7 @@ class RuleBudget:
     """A budget of keys and estimated bytes that the rules of one client or one connection point share.
 
     Usage is also charged to the `parent` budget, if there is one. If other users have taken the parent's bytes, the
-    budgets of a `user` draw from its reserve (`cluster/helpers/quota.py`).
+    budgets of a `user` may overdraw it, up to that user's fair share (`cluster/helpers/quota.py`).
     """
 
     def __init__(self, max_keys: int, max_size: int, parent: RuleBudget | None = None, user: str = "") -> None:
@@ -98,7 +98,7 @@ class RuleBudget:
         """In a parent: whether a rule, key or state was refused or discarded since the flag was last reset."""
         self._max_keys, self._max_size, self._parent, self._user = max_keys, max_size, parent, user
         self._by_user: dict[str, int] = {}  # in a parent: the bytes that each user holds
-        self._large = 0  # the bytes of large clients: this budget's own, or in a parent the sum of its children's
+        self._large_bytes = 0  # the bytes of large clients: this budget's own, or in a parent the sum of its children's
 
     def resize(self, max_keys: int, max_size: int) -> None:
         self._max_keys, self._max_size = max_keys, max_size
@@ -110,7 +110,7 @@ class RuleBudget:
         if (parent := self._parent) is not None:
             parent.add(keys, size)
             large = self.size if self.size > parent._max_size // LARGE_DIVISOR else 0
-            parent._large, self._large = parent._large + large - self._large, large
+            parent._large_bytes, self._large_bytes = parent._large_bytes + large - self._large_bytes, large
             if self._user and (held := parent._by_user.pop(self._user, 0) + size):
                 parent._by_user[self._user] = held
 
@@ -147,18 +147,23 @@ class RuleBudget:
         The result is the higher of this budget's fraction and its parent's. The parent's last eighth is reserved for
         small clients. A large client sees the parent as full where that eighth begins. A small client sees only that
         eighth, so large clients cannot affect a small one. Either sees its user's share instead, if that is emptier.
+        For example, a parent that small clients fill to 7.5 eighths is 0.5 full for them, and 1.07 for a large one.
         """
         size, parent = self.size + extra, self._parent
         if parent is None:
             return size / self._max_size
-        eighths = 8 * (parent.size + extra) / parent._max_size
-        is_large = size > parent._max_size // LARGE_DIVISOR
-        # What large clients hold beyond their seven eighths comes from the users' reserve, not from the last eighth.
-        shared = eighths / 7 if is_large else eighths - max(8 * parent._large / parent._max_size, 7)
-        own = size / self._max_size
-        return own if own >= shared else max(own, min(shared, self._share_fill(parent, extra)))
+        used_eighths = 8 * (parent.size + extra) / parent._max_size
+        if size > parent._max_size // LARGE_DIVISOR:
+            parent_fill = used_eighths / 7
+        else:
+            # What large clients have beyond seven eighths is their users' overdraft, and leaves the last eighth free.
+            parent_fill = used_eighths - max(8 * parent._large_bytes / parent._max_size, 7)
+        own_fill = size / self._max_size
+        if own_fill >= parent_fill:
+            return own_fill
+        return max(own_fill, min(parent_fill, self._user_share_fill(parent, extra)))
 
-    def _share_fill(self, parent: RuleBudget, extra: int) -> float:
+    def _user_share_fill(self, parent: RuleBudget, extra: int) -> float:
         held = parent._by_user.get(self._user, 0)
         allowed = share(with_reserve(parent._max_size), parent.size - held)
         return (held + extra) / allowed if self._user and allowed > 0 else inf
@@ -223,7 +228,7 @@ class RuleType:
         """Fire the key's silence timer alone, even if another timer is due before it."""
         raise NotImplementedError
 
-    def hear(self, row: Any, at_us: int) -> bool:
+    def restart_silence(self, row: Any, at_us: int) -> bool:
         """Restart the key's silence timer for a reading that the rule cannot use. Return whether the row changed."""
         return False
 
@@ -285,10 +290,7 @@ class RuleType:
         return []
 
     def retire(self, row: Any, device: Mapping[str, Scalar], at_us: int) -> list[RuleResult] | None:
-        """Remove one device from the state of a key that covers several devices.
-
-        Return the results, or None if the key does not include the device.
-        """
+        """Remove one device from a key that covers several. Return the results, or None if the key lacks the device."""
         return None
 
     def size(self, row: Any) -> int:

@@ -15,7 +15,8 @@ Without `at`, a reading's timestamp is the time at which the first broker accept
 
 The connection point calls `take` with each matching publication and `advance` with the time. It stops the clock while
 matches cannot be delivered. Callers use wall-clock time. Internally the rule uses *rule time*, which is wall-clock time
-minus the steps of the wall clock, so that setting the clock neither fires nor delays a timer.
+minus the *skew*: the sum of the wall clock's jumps (`step`) and, for some rules, of the outages (`pause`). If the clock
+is set forward by an hour, the skew grows by an hour, so no timer fires early.
 """
 
 from __future__ import annotations
@@ -57,6 +58,7 @@ TIMER_SLACK = 64
 EVICTION_PAUSE_US = 60_000_000
 """The longest time between two batches of silent keys that are evicted."""
 ONE_KEY = key_of_values(())  # the key of all readings if the rule does not group them
+_BUFFERED_ORDER, _BUFFERED_KEY = itemgetter(slice(4)), itemgetter(5)  # parts of an entry of `_reorder_buffer`
 
 
 class RunningRule:
@@ -81,16 +83,13 @@ class RunningRule:
         self.emitted = 0
         """Number of results emitted so far, which is also the latest result's sequence number."""
         self.clock_us = since_us
-        """The time up to which the rule has advanced. All timers up to it have fired.
-
-        It is in rule time, which excludes clock steps and outages.
-        """
+        """The rule time up to which all timers have fired."""
         self._skew_us = self._former_skew_us = 0
         """Wall-clock time minus rule time, now and before the latest step of the wall clock."""
         self._stall_us: int | None = None
         """The rule time at which the process stalled, or None if the latest step was not a stall."""
         self._context = context
-        self._skips_outages = alarms_on_absence(parsed)
+        self._stops_in_outages = alarms_on_absence(parsed)
         """Whether rule time stands still in an outage. Otherwise, without `at`, the rule's deadlines are postponed."""
         self._outages = Outages()
         self._rule = rule_of(parsed, self.limits, context)
@@ -109,11 +108,11 @@ class RunningRule:
         self.is_space_short: Callable[[], bool] = bool  # `bool()` is False
         """Returns whether half of a limit outside the rule's budget is used, such as that on retained results."""
         self._reset()
-        self._sweep_us = since_us + self.limits.forget_us  # when to look for idle keys next
+        self._next_sweep_us = since_us + self.limits.forget_us  # when to look for idle keys next
         for key in parsed.expected_keys():
             row = self._rule.new(since_us)
             self._rule.expect(row)
-            self.table.keep(key, row)
+            self.table.add_row(key, row)
             if self._event_time is not None:
                 self._event_time.add(key, KeyClock(since_us, since_us, ASSUMED))
             self._schedule(key)
@@ -127,12 +126,12 @@ class RunningRule:
         self.table.close()
         self._event_time = None if self.parsed.at is None else EventTime(self.parsed, self.table)
         self._forwarded = ForwardedKeys(self.parsed, self.table)
-        self.timelines = self._forwarded.timelines
+        self.timelines = self._forwarded.timelines  # has the keys whose readings come through a gateway or link
         self.gateways = Gateways(self.parsed.late or 0, self.table) if self.parsed.waits_for_gateways else None
         self._timers: list[tuple[int, Key]] = []
         """A heap of (due time, key). An entry is ignored unless `_scheduled` holds the same time for that key."""
         self._scheduled: dict[Key, int] = {}
-        self._waiting: list[tuple[int, str, int, int, RuleInput, Key]] = []
+        self._reorder_buffer: list[tuple[int, str, int, int, RuleInput, Key]] = []
         """With `ordered` and without `at`: a heap of buffered (time, publisher, instance, sequence, reading, key)."""
         self._long_silent: list[tuple[Key, int]] = []
         """The idle keys that are kept only because they are silent, each with its row's time. The oldest is last."""
@@ -161,7 +160,7 @@ class RunningRule:
         key = self.last_key = self._key_of(arrival, attributes)
         if key is not None and self.buckets is not None and not self.buckets & bucket_bit(key):
             return []  # it was matched before the key was given to another part, which has it too
-        if self._is_alarm and CONTENT in attributes and self._skips_message(key, attributes, arrival.time_us):
+        if self._is_alarm and CONTENT in attributes and self._skip_non_reading(key, attributes, arrival.time_us):
             return []
         if key is None:
             needs = key_needs(self.parsed)
@@ -182,7 +181,7 @@ class RunningRule:
             self.skips.add("no_value", f"{value_text(unusable, attributes)}, so the rule has no value to use")
         return self._numbered(results) if results else results
 
-    def _skips_message(self, key: Key | None, attributes: dict[str, Any], now_us: int) -> bool:
+    def _skip_non_reading(self, key: Key | None, attributes: dict[str, Any], now_us: int) -> bool:
         """Return whether an alarm skips an MQTT message because it is not a reading, and count it if so."""
         content = attributes[CONTENT]
         if type(content) is str and len(content) > 2 and content[:2] in PLAIN_HEADS:
@@ -192,7 +191,7 @@ class RunningRule:
             return True
         is_used, row = self.side_messages.is_used(attributes), None if key is None else self.rows.get(key)
         is_unwatched = row.silence.newest is None if isinstance(row, WatchedRow) else row is None
-        if key is not None and is_unwatched and self.side_messages.is_ignored_heartbeat(key, attributes, now_us):
+        if key is not None and is_unwatched and self.side_messages.record_heartbeat(key, attributes, now_us):
             advice = f"to count them, name their topic in the filter ({value_text('topic', attributes)})"
             self.skips.add("unwatched", f"{REASONS['unwatched']}; {advice}")
         elif not is_used:
@@ -213,7 +212,7 @@ class RunningRule:
             # The reading may have been accepted before the step, or on a machine whose clock was not set.
             former_us = arrival.time_us - self._former_skew_us
             own_us = former_us if abs(now_us - former_us) < abs(now_us - own_us) else own_us
-        if self._skips_outages:
+        if self._stops_in_outages:
             own_us += self._outages.since(own_us)  # the skew includes outages that came after the reading
         own_us = min(own_us, now_us)
         is_late = own_us < self.clock_us
@@ -223,14 +222,14 @@ class RunningRule:
         if self.table.changes is not None:
             self.table.changes.waiting[arrival] = own_us
         # If the buffer is full, process the oldest reading early instead of dropping it.
-        if len(self._waiting) > self.limits.parts:
-            return self.table.report_overflow(key, arrival, own_us, "folding.parts") + self._next_waiting()
-        if self.table.buffer_overflows(len(self._waiting)):
-            return self.table.report_overflow(key, arrival, own_us) + self._next_waiting()
+        if len(self._reorder_buffer) > self.limits.parts:
+            return self.table.report_overflow(key, arrival, own_us, "folding.parts") + self._apply_oldest()
+        if self.table.buffer_overflows(len(self._reorder_buffer)):
+            return self.table.report_overflow(key, arrival, own_us) + self._apply_oldest()
         return []
 
     def _buffer(self, key: Key, own_us: int, arrival: RuleInput) -> None:
-        heappush(self._waiting, (own_us, arrival.publisher, arrival.instance, arrival.sequence, arrival, key))
+        heappush(self._reorder_buffer, (own_us, arrival.publisher, arrival.instance, arrival.sequence, arrival, key))
         self.table.charge(BUFFERED_SIZE + size_of(arrival) + key.__sizeof__())
 
     def _unbuffer(self, key: Key, arrival: RuleInput) -> None:
@@ -251,12 +250,12 @@ class RunningRule:
         return self._numbered([one for results in by_key for one in results])
 
     def _results_of(self, key: Key, results: list[RuleResult]) -> list[RuleResult]:
-        return self._forwarded.in_rule_time(key, self.table.keyed(key, results), self._skew_us)
+        return self._forwarded.in_rule_time(key, self.table.with_key(key, results), self._skew_us)
 
     def describe(self, key: Key, now_us: int) -> str:
         """Describe a key's state for a user who asks why the rule emitted nothing. Take `key` from `last_key`."""
         now_us -= self._skew_us
-        buffered = sum(other == key for *_, other in self._waiting)
+        buffered = sum(other == key for *_, other in self._reorder_buffer)
         now_us = self._time_of(key, now_us)
         if self._event_time is not None:
             buffered = self._event_time.buffered(key)
@@ -283,18 +282,18 @@ class RunningRule:
         """
         clock_us = max(clock_us - self._skew_us, self.clock_us)
         results: list[RuleResult] = []
-        while self._waiting and self._waiting[0][0] <= clock_us:
-            results += self._next_waiting()
+        while self._reorder_buffer and self._reorder_buffer[0][0] <= clock_us:
+            results += self._apply_oldest()
         results += self._fire(clock_us, most)
         if self._timers and self.gateways is None:  # if `most` has left timers unfired, the clock stops at the next
             clock_us = min(clock_us, max(self._timers[0][0], self.clock_us))
         self.clock_us = clock_us
-        if clock_us >= self._sweep_us:
+        if clock_us >= self._next_sweep_us:
             results += self._evict_idle(clock_us)
         if self._long_silent and (evicted := self._evict_silent(most)):
             results += evicted
             if len(evicted) >= most:
-                self._sweep_us = min(self._sweep_us, clock_us + EVICTION_PAUSE_US)
+                self._next_sweep_us = min(self._next_sweep_us, clock_us + EVICTION_PAUSE_US)
         return self._numbered(results)
 
     @property
@@ -310,7 +309,7 @@ class RunningRule:
         if self.gateways is not None:
             self.gateways.confirm(forwarder, until_us - self._skew_us, is_assumed)
             return []  # `advance` emits the reports, in batches
-        buffered = {key for *_, key in self._waiting}
+        buffered = {key for *_, key in self._reorder_buffer}
         results: list[RuleResult] = []
         for key in [key for key in self._forwarded.waiting.get(forwarder, ()) if key not in buffered]:
             delay_us = self.timelines[key].lag_us - self._forwarded.offset_us(key, self._skew_us) if is_assumed else 0
@@ -327,10 +326,10 @@ class RunningRule:
     @property
     def due_us(self) -> int:
         """The earliest wall-clock time at which `advance` may have work to do."""
-        due_us = min(self._timers[0][0], self._sweep_us) if self._timers else self._sweep_us
+        due_us = min(self._timers[0][0], self._next_sweep_us) if self._timers else self._next_sweep_us
         if self.gateways is not None:
             due_us = self.gateways.due_us(due_us, self.clock_us)
-        return self._skew_us + (min(due_us, self._waiting[0][0]) if self._waiting else due_us)
+        return self._skew_us + (min(due_us, self._reorder_buffer[0][0]) if self._reorder_buffer else due_us)
 
     def pause(self, begin_us: int, end_us: int, grace_us: int = 0) -> None:
         """Exclude an outage, when no reading could arrive, from the rule's silence and alarm timers.
@@ -342,35 +341,36 @@ class RunningRule:
         if not length_us:
             return
         if grace_us > 0 and self._event_time is None:
-            for key, row in self.rows.items():
-                if key not in self.timelines and self._rule.postpone_silence(row, grace_us):
-                    self.table.rewrite(key)
+            self._postpone_local_keys(self._rule.postpone_silence, grace_us)
         # There are three ways to exclude it. With `at`, or if the clock went back, it counts as a step of the clock.
         # For an alarm on absence, rule time stands still. Otherwise time goes on, and each deadline is postponed.
         if self._event_time is not None or length_us < 0:
             self.step(length_us)
             self.clock_us = min(self.clock_us, end_us - self._skew_us)
             if self._event_time is not None and length_us > 0:
-                self._event_time.outage(length_us, begin_us, end_us - self._skew_us, grace_us)
+                self._event_time.record_outage(length_us, begin_us, end_us - self._skew_us, grace_us)
                 for key in self.clocks:
                     self._schedule(key)
             return
         self._set_outages(self._outages.plus(begin_us - self._skew_us, end_us - self._skew_us))
-        if self._skips_outages:
+        if self._stops_in_outages:
             self._outages = self._outages.shifted(-length_us)
             self._skew_us = self._former_skew_us = self._skew_us + length_us
             self._stall_us = None
             self.clock_us = min(self.clock_us, end_us - self._skew_us)
             self._adjust_forwarded(lag_us=grace_us)
-            return
-        self._adjust_forwarded(lag_us=grace_us + length_us)
+        else:
+            self._adjust_forwarded(lag_us=grace_us + length_us)
+            self._postpone_local_keys(self._rule.postpone, length_us)
+
+    def _postpone_local_keys(self, postpone: Callable[[Any, int], bool], by_us: int) -> None:
         for key, row in self.rows.items():
-            if key not in self.timelines and self._rule.postpone(row, length_us):
-                self.table.rewrite(key)
+            if key not in self.timelines and postpone(row, by_us):
+                self.table.mark_for_snapshot(key)
 
     def _set_outages(self, outages: Outages) -> None:
         self._outages = outages
-        if not self._skips_outages:
+        if not self._stops_in_outages:
             self._rule.set_outages(outages)
 
     def step(self, by_us: int, stalled_us: int | None = None) -> None:
@@ -394,10 +394,10 @@ class RunningRule:
     def _adjust_forwarded(self, *, shift_us: int = 0, lag_us: int = 0) -> None:
         """Add to the timelines of the forwarded keys, and schedule their timers by the current skew."""
         for key, one in self.timelines.items():
-            self._forwarded.put(key, Timeline(one.forwarder, one.shift_us + shift_us, one.lag_us + lag_us))
+            self._forwarded.set_timeline(key, Timeline(one.forwarder, one.shift_us + shift_us, one.lag_us + lag_us))
             self._schedule(key)
 
-    def hold(self, until_us: int) -> None:
+    def pause_idle_keys(self, until_us: int) -> None:
         """Pause the clocks of idle keys until `until_us`, because backpressure may be delaying their readings."""
         if self._event_time is not None:
             self._skew_us += max(until_us - self.due_us, 0)
@@ -407,8 +407,8 @@ class RunningRule:
         assert self._event_time is not None, "only a rule with `at` has event time"
         return self._numbered(self._event_time.flush(key, until_us))
 
-    def _next_waiting(self) -> list[RuleResult]:
-        own_us, _, _, _, arrival, key = heappop(self._waiting)
+    def _apply_oldest(self) -> list[RuleResult]:
+        own_us, _, _, _, arrival, key = heappop(self._reorder_buffer)
         self._unbuffer(key, arrival)
         return self._fire(own_us) + self._apply(key, own_us, arrival, decode_attributes(arrival.payload), False)
 
@@ -419,15 +419,14 @@ class RunningRule:
             due_us, key = heappop(self._timers)
             if self._scheduled.get(key) != due_us:
                 continue
-            missing = 0 if self.gateways is None else self.gateways.close(due_us, until_us)
-            if missing is None:  # the period stays open for a gateway's backlog; otherwise this counts gateways
+            if self.gateways is not None and not self.gateways.try_close(due_us, until_us):
                 heappush(self._timers, (due_us, key))
                 break
             del self._scheduled[key]
             most -= 1
             if self._due_of(key) <= due_us:  # `_schedule` leaves the heap alone when a timer is postponed
                 results += self._fire_key(key, due_us)
-                if missing:
+                if self.gateways is not None and (missing := self.gateways.missing_count):
                     results[-1].values = {**(results[-1].values or {}), "missing_gateways": missing}
             self._schedule(key)
         return results
@@ -445,7 +444,7 @@ class RunningRule:
         if self.gateways is not None:
             first_us = forwarded_us(arrival, attributes) if may_be_forwarded else None
             own_us = max(at_us, self.gateways.closed_us) if first_us is None else min(first_us - self._skew_us, at_us)
-            if first_us is not None and not self.gateways.take(arrival.publisher, own_us, at_us, attributes):
+            if first_us is not None and not self.gateways.admit_reading(arrival.publisher, own_us, at_us, attributes):
                 return []
             at_us = own_us
         elif key in self.timelines or (may_be_forwarded and forwarded_us(arrival, attributes) is not None):
@@ -487,7 +486,7 @@ class RunningRule:
         So is a silent key, by `_evict_silent`.
         """
         self._long_silent.clear()
-        self._sweep_us = clock_us + self.limits.forget_us // 8
+        self._next_sweep_us = clock_us + self.limits.forget_us // 8
         if self._event_time is None:
             lags = {key: one.lag_us for key, one in self.timelines.items()}
             active = [(key, row.time_us + lags.get(key, 0)) for key, row in self.rows.items()]
@@ -561,7 +560,7 @@ class RunningRule:
                 self._remove(key)
             elif row is not None and (changes := self._rule.retire(row, rest, at_us)) is not None:
                 results += self._results_of(key, changes)
-                self.table.changed(key)
+                self.table.record_edit(key)
                 if key not in self.rows:
                     self._forwarded.remove(key)
                 self._schedule(key)
@@ -569,13 +568,14 @@ class RunningRule:
         return self._numbered(results)
 
     def _keys(self) -> dict[Key, None]:
-        return dict.fromkeys(chain(self.rows, self.clocks, (key for *_, key in self._waiting)))
+        return dict.fromkeys(chain(self.rows, self.clocks, (key for *_, key in self._reorder_buffer)))
 
     def _discard_buffered(self, gone: Collection[Key]) -> None:
-        for _, _, _, _, arrival, key in self._waiting:
+        for _, _, _, _, arrival, key in self._reorder_buffer:
             if key in gone:
                 self._unbuffer(key, arrival)
-        self._waiting = sorted((one for one in self._waiting if one[5] not in gone), key=lambda one: one[:4])
+        kept = (entry for entry in self._reorder_buffer if _BUFFERED_KEY(entry) not in gone)
+        self._reorder_buffer = sorted(kept, key=_BUFFERED_ORDER)
 
     def _remove(self, key: Key) -> None:
         if key in self.rows:
@@ -619,8 +619,8 @@ class RunningRule:
 
     def waiting(self) -> list[tuple[int, RuleInput]]:
         """Return the buffered readings as (timestamp, reading), in processing order."""
-        buffered = self._waiting if self._event_time is None else self._event_time.waiting()
-        return [(own_us, arrival) for own_us, _, _, _, arrival, _ in sorted(buffered, key=lambda one: one[:4])]
+        buffered = self._reorder_buffer if self._event_time is None else self._event_time.waiting()
+        return [(own_us, arrival) for own_us, _, _, _, arrival, _ in sorted(buffered, key=_BUFFERED_ORDER)]
 
     def encoded(self) -> bytes:
         """Serialise the whole state, for `restore`."""
@@ -677,10 +677,10 @@ class RunningRule:
         self._skew_us = self._former_skew_us = state.skew_us
         keys = dict.fromkeys(state.rows)
         for key, row in state.rows.items():
-            row.size = 0  # so that `keep` charges its whole size
-            self.table.keep(key, row)
+            row.size = 0  # so that `add_row` charges its whole size
+            self.table.add_row(key, row)
         for key in filter(self.rows.__contains__, state.timelines):
-            self._forwarded.put(key, state.timelines[key])
+            self._forwarded.set_timeline(key, state.timelines[key])
         for own_us, arrival in state.waiting:
             attributes = decode_attributes(arrival.payload)
             own_key = self._key_of(arrival, attributes)
@@ -696,7 +696,7 @@ class RunningRule:
             self._event_time.resume(self._event_time.inherited_clocks(keys, state.clock_us, self.clock_us))
         else:
             # The sweep is due at once. Otherwise a rule that is restored every few days would never evict idle keys.
-            self.clock_us = self._sweep_us = state.clock_us
+            self.clock_us = self._next_sweep_us = state.clock_us
             if self._event_time is not None:
                 self._event_time.resume(state.clocks)
         for key in keys:

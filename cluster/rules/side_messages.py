@@ -2,7 +2,8 @@
 
 Such a message often has its device's key, so a filter like `exists station` matches it by accident. The alarm uses it
 only if the subscription asks for it: `when` by reading one of its attributes, and `silent` by naming its side topic.
-A *side topic* is one on which a device sends or receives such messages.
+A *side topic* is one on which a device sends or receives such messages. A *heartbeat* is an "online" message or a
+response. A device that sends only those is not watched for silence, so the subscriber is warned.
 """
 
 from __future__ import annotations
@@ -43,24 +44,25 @@ class SideMessages:
 
     def set_filter(self, filter: str) -> None:
         self._filter = filter
-        self._named: set[str] | None = None  # most rules never get such a message, so the filter is parsed on demand
+        self._requested_kinds: set[str] | None = None  # parsed on demand, because most rules get no such message
 
     def is_sign_of_life(self, attributes: Mapping[str, Any]) -> bool:
         """Return whether a message ends silence. A will or an offline message never does."""
         kind = message_kind(attributes)
         if kind == READING:
             return True
-        if self._named is None:
-            self._named = _named_kinds(filter_tree(self._filter))
-        return kind != "offline" and kind in self._named
+        if self._requested_kinds is None:
+            self._requested_kinds = _named_kinds(filter_tree(self._filter))
+        return kind != "offline" and kind in self._requested_kinds
 
-    def is_ignored_heartbeat(self, key: Key, attributes: Mapping[str, Any], now_us: int) -> bool:
+    def record_heartbeat(self, key: Key, attributes: Mapping[str, Any], now_us: int) -> bool:
         """Record a message of a key that has had no reading, and return whether the key keeps sending only these."""
         if not self._timeout_us or message_kind(attributes) not in ("online", "response"):
             return False
         seen = self._first_seen_us
         if len(seen) >= SAMPLED_KEYS and key not in seen:
-            if now_us - seen[oldest := next(iter(seen))] < 2 * self._timeout_us:
+            oldest = next(iter(seen))
+            if now_us - seen[oldest] < 2 * self._timeout_us:  # it keeps its entry long enough to become overdue
                 return False
             del seen[oldest]
         is_overdue = now_us - seen.setdefault(key, now_us) >= min(self._timeout_us, FIRST_READING_US)

@@ -21,7 +21,7 @@ from cluster.wire.results import NOTE_ATTRIBUTE
 class SilenceRow(SavedRow, array_like=True, tag=11):
     heard_us: int = 0
     """The time of the key's latest reading or, before the first one, the time when watching started."""
-    is_silent: bool = False
+    is_silent: bool = False  # whether "silent" was emitted; the timer is then off (`due_us` is NEVER)
     is_expected: bool = False  # whether `expect` lists the key
     newest: RuleInput | None = None  # the key's latest reading
 
@@ -42,11 +42,9 @@ class SilenceRule(RuleType):
         self._silent_us = parsed.silent
 
     def new(self, at_us: int) -> SilenceRow:
-        """Return the initial state for a new key, with its silence timer running."""
         return SilenceRow(time_us=at_us, heard_us=at_us, due_us=at_us + self._silent_us)
 
     def expect(self, row: SilenceRow) -> None:
-        """Mark the key as listed in the rule's `expect` option, so that its state is never evicted."""
         row.is_expected = True
 
     def take(self, row: SilenceRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
@@ -54,14 +52,15 @@ class SilenceRule(RuleType):
         if row.due_us == NEVER:
             row.is_silent, row.due_us = False, at_us
         row.newest = arrival
-        self.hear(row, at_us)
+        self.restart_silence(row, at_us)
         return results
 
-    def hear(self, row: SilenceRow, at_us: int) -> bool:
+    def restart_silence(self, row: SilenceRow, at_us: int) -> bool:
         if row.due_us == NEVER:
             return False
         due_us = self.deadline(at_us, self._silent_us)
-        is_newest = at_us > row.heard_us and at_us >= self.outages.end_us  # it ends the grace after a restart
+        # An outage has extended the deadline. Only a new reading from after the outage may shorten it again.
+        is_newest = at_us > row.heard_us and at_us >= self.outages.end_us
         row.heard_us = max(row.heard_us, at_us)
         row.due_us = due_us if is_newest else max(row.due_us, due_us)
         return True
@@ -89,11 +88,9 @@ class SilenceRule(RuleType):
         return self.postpone(row, by_us)
 
     def is_empty(self, row: SilenceRow) -> bool:
-        """Return False, because the key's state is needed to detect silence."""
         return False
 
     def is_evictable(self, row: SilenceRow) -> bool:
-        """Return whether an idle key's state may be evicted: yes, unless the rule's `expect` option lists it."""
         return not row.is_expected
 
     def describe(self, row: SilenceRow, now_us: int) -> str:
@@ -129,7 +126,6 @@ class WatchedConditionRule(RuleType):
         row.silence.is_expected = True
 
     def take(self, row: WatchedRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
-        """Pass a reading to the silence detector, then to the condition."""
         results: list[RuleResult] = []
         if CONTENT not in attributes or self.is_sign_of_life(attributes):
             results = self.silence.take(row.silence, arrival, attributes, at_us)
@@ -140,7 +136,6 @@ class WatchedConditionRule(RuleType):
         return results
 
     def fire(self, row: WatchedRow, at_us: int) -> list[RuleResult]:
-        """Fire the condition's timer and the silence timer, whichever are due."""
         results: list[RuleResult] = []
         if row.condition.due_us <= at_us:
             results += self.condition.fire(row.condition, at_us)
@@ -156,8 +151,8 @@ class WatchedConditionRule(RuleType):
         row.due_us = row.condition.due_us
         return self.silence.fire_silence(row.silence)
 
-    def hear(self, row: WatchedRow, at_us: int) -> bool:
-        changed = self.silence.hear(row.silence, at_us)
+    def restart_silence(self, row: WatchedRow, at_us: int) -> bool:
+        changed = self.silence.restart_silence(row.silence, at_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return changed
 
@@ -185,11 +180,9 @@ class WatchedConditionRule(RuleType):
         return moved
 
     def is_empty(self, row: WatchedRow) -> bool:
-        """Return False, because the key's state is needed to detect silence."""
         return False
 
     def is_evictable(self, row: WatchedRow) -> bool:
-        """Return whether an idle key may be evicted: its `when` alarm is off and `expect` does not list it."""
         return self.condition.is_evictable(row.condition) and self.silence.is_evictable(row.silence)
 
     def retention_us(self, row: WatchedRow) -> int:

@@ -34,10 +34,7 @@ def read_subscription(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple
 
 
 def read_lifetime(text: str) -> tuple[int | None, int | None]:
-    """Return (lifetime, start time) from a subscription's text, in microseconds. Each is None if absent.
-
-    The text must be valid.
-    """
+    """Return (lifetime, start time) from a valid subscription's text, in microseconds. Each is None if absent."""
     rule = _read(text, WIDEST_LIMITS)[1] if _may_have_lifetime(text) else None
     return (None, None) if rule is None else (rule.lifetime, rule.opened_us)
 
@@ -52,10 +49,7 @@ def with_start(text: str, start_us: int | None) -> str:
 
 
 def plain_filter(text: str) -> str:
-    """Strip the `since` clause from a subscription, and the `then lifetime ...` clause if it has no rule.
-
-    The subscription must be valid.
-    """
+    """Strip the `since` clause from a valid subscription, and the `then lifetime ...` clause if it has no rule."""
     text, _ = split_past(text)
     filter, rule = read_subscription(text, WIDEST_LIMITS) if _may_have_lifetime(text) else (text, None)
     return filter if rule is None else text

@@ -65,7 +65,7 @@ class RuleChanges:
     timelines: dict[Key, None] = field(default_factory=dict)
     """The same for the timelines of forwarded keys."""
 
-    def step(self, key: Key, at_us: int, arrival: RuleInput | None) -> None:
+    def log_input(self, key: Key, at_us: int, arrival: RuleInput | None) -> None:
         """Record that a reading, or a timer if `arrival` is None, was applied to a key's state."""
         steps = self.rows.setdefault(key, [])
         if steps is not None:
@@ -73,11 +73,7 @@ class RuleChanges:
 
 
 class RowTable:
-    """The rows of one running rule.
-
-    Args:
-        is_keyed: Whether the rule has `per` with attributes, so that its results name their key.
-    """
+    """The rows of one running rule. If it `is_keyed`, by `per` with attributes, its results name their key."""
 
     def __init__(self, rule: RuleType, limits: RuleLimits, budget: RuleBudget, *, is_keyed: bool) -> None:
         self.rule = rule
@@ -120,25 +116,29 @@ class RowTable:
             return timer_results + self._discard(key, at_us, f"folding.parts ({error.reason})")
         for result in results:
             result.late = is_late
-        self.keyed(key, results)
+        self.with_key(key, results)
         is_empty = self.rule.is_empty(row)
         if stored is None and not is_empty and (setting := self._limit_on_new_keys()):
-            if self.is_full:
-                self._losses.setdefault(KEYS_IGNORED, (arrival.time_us, 0))  # it was reported before a restart
-            results = self._report(key, arrival, at_us, KEYS_IGNORED, setting, at_once=not self.is_full)
-            self.is_full = True
-            self.skips.add("full", REASONS["full"])
+            results = self._refuse_key(key, arrival, at_us, setting)
         elif stored is None and not is_empty:
             self.is_full = self._has_discarded = False
-            self.keep(key, row)
+            self.add_row(key, row)
         elif stored is not None and is_empty:
             self.remove(key)
         elif stored is not None:
             if self.changes is not None:
-                self.changes.step(key, at_us, arrival)
+                self.changes.log_input(key, at_us, arrival)
             if self._update_size(key, row) and self.budget.fill >= SUMMARY_FILL:
                 results += self._shrink(key, row, arrival, at_us)
         return timer_results + results if timer_results else results
+
+    def _refuse_key(self, key: Key, arrival: RuleInput, at_us: int, setting: str) -> list[RuleResult]:
+        if self.is_full:
+            self._losses.setdefault(KEYS_IGNORED, (arrival.time_us, 0))  # it was reported before a restart
+        notices = self._report_loss(key, arrival, at_us, KEYS_IGNORED, setting, at_once=not self.is_full)
+        self.is_full = True
+        self.skips.add("full", REASONS["full"])
+        return notices
 
     def _limit_on_new_keys(self) -> str:
         """Return the name of the setting that forbids a new key, or "" if there is space for one."""
@@ -161,30 +161,27 @@ class RowTable:
         size = row.size
         results: list[RuleResult] = []
         if self.rule.summarise(row):
-            self.changed(key)
-            results += self._report(key, arrival, at_us, SUMMARISED, f"half of {BYTES_SETTING}")
+            self.record_edit(key)
+            results += self._report_loss(key, arrival, at_us, SUMMARISED, f"half of {BYTES_SETTING}")
         is_large = row.size > LARGE_ROW_SIZE and (self.rule.is_evictable(row) or isinstance(row, PeriodRow))
         if row.size < size or self.budget.fill < (LARGE_FILL if is_large else 1):
             return results
         self._record_refusal(BYTES_SETTING)
-        results += self.keyed(key, self.rule.shed(row, at_us))
-        self.changed(key)
+        results += self.with_key(key, self.rule.shed(row, at_us))
+        self.record_edit(key)
         if key in self.rows and row.size >= size:  # shedding freed nothing
             self._has_discarded = True
             results += self._discard(key, at_us, BYTES_SETTING)
         return results
 
     def _discard(self, key: Key, at_us: int, setting: str) -> list[RuleResult]:
-        """Discard a key's state at a limit, and return the "full" notices for the subscriber.
-
-        There is one notice for each of the key's active alarms, or a single one if it has none.
-        """
+        """Discard a key's state at a limit. Return a "full" notice for each of its active alarms, and at least one."""
         alarms = []
         if key in self.rows:
             alarms = [one.what for one in self.rule.current(self.rows[key]) if one.what in ("entered", "silent")]
             self.remove(key)
         notice = partial(full, at_us, "the key's state was discarded", setting)
-        return self.keyed(key, [notice(state=one) for one in alarms] or [notice()])
+        return self.with_key(key, [notice(state=one) for one in alarms] or [notice()])
 
     def buffer_overflows(self, length: int) -> bool:
         """Return whether a reorder buffer of `length` readings must release its oldest reading to save memory."""
@@ -194,9 +191,11 @@ class RowTable:
         self, key: Key, arrival: RuleInput, at_us: int, setting: str = BYTES_SETTING
     ) -> list[RuleResult]:
         """Return a "full" notice that the reorder buffer has overflowed, unless one was sent recently."""
-        return self._report(key, arrival, at_us, "readings are processed without waiting for earlier ones", setting)
+        return self._report_loss(
+            key, arrival, at_us, "readings are processed without waiting for earlier ones", setting
+        )
 
-    def _report(
+    def _report_loss(
         self, key: Key, arrival: RuleInput, at_us: int, loss: str, setting: str, *, at_once: bool = False
     ) -> list[RuleResult]:
         """Count one data loss, and return a "full" notice for the subscriber unless one was sent recently."""
@@ -206,7 +205,7 @@ class RowTable:
             self._losses[loss] = reported_us, count + 1
             return []
         self._losses[loss] = arrival.time_us, 0
-        return self.keyed(key, [full(at_us, loss, setting, count=count + 1)])
+        return self.with_key(key, [full(at_us, loss, setting, count=count + 1)])
 
     def _record_refusal(self, setting: str) -> None:
         if setting in ("folding.keys", "folding.client_keys", BYTES_SETTING):
@@ -220,7 +219,6 @@ class RowTable:
         return max(len(self.rows) / self.limits.keys, self.budget.key_fill, self.budget.fill) >= SUMMARY_FILL
 
     def fire(self, key: Key) -> list[RuleResult]:
-        """Fire the key's next timer, and return the results."""
         row = self.rows[key]
         results = self._fire(key, row)
         if self.rule.is_empty(row):
@@ -231,44 +229,41 @@ class RowTable:
 
     def _fire(self, key: Key, row: AnyRow) -> list[RuleResult]:
         if self.changes is not None:
-            self.changes.step(key, row.due_us, None)
+            self.changes.log_input(key, row.due_us, None)
         row.time_us = max(row.time_us, row.due_us)
-        return self.keyed(key, self.rule.fire(row, row.due_us))
+        return self.with_key(key, self.rule.fire(row, row.due_us))
 
-    def keyed(self, key: Key, results: list[RuleResult]) -> list[RuleResult]:
+    def with_key(self, key: Key, results: list[RuleResult]) -> list[RuleResult]:
         """Set the key of each result, and return the results."""
         if self._is_keyed:
             for one in results:
                 one.key = key
         return results
 
-    def keep(self, key: Key, row: AnyRow) -> None:
+    def add_row(self, key: Key, row: AnyRow) -> None:
         self.rows[key] = row
-        self.rewrite(key)
+        self.mark_for_snapshot(key)
         self.budget.add(1, 0)
         self._update_size(key, row)
 
     def remove(self, key: Key) -> None:
         row = self.rows.pop(key)
-        self.rewrite(key)
+        self.mark_for_snapshot(key)
         self.budget.add(-1, 0)
         self.charge(-row.size)
 
-    def rewrite(self, key: Key) -> None:
-        """Mark a key's state to be persisted in full.
-
-        This is needed after a change that replaying the key's readings and timers would not reproduce.
-        """
+    def mark_for_snapshot(self, key: Key) -> None:
+        """Mark a row to be persisted in full, after a change that a replay of its inputs would not reproduce."""
         if self.changes is not None:
             self.changes.rows[key] = None
 
-    def changed(self, key: Key) -> None:
+    def record_edit(self, key: Key) -> None:
         """Account for a row that was changed by something other than a reading or a timer."""
         row = self.rows[key]
         if self.rule.is_empty(row):
             self.remove(key)
         else:
-            self.rewrite(key)
+            self.mark_for_snapshot(key)
             self._update_size(key, row)
 
     def charge(self, size: int) -> None:

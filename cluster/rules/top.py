@@ -8,6 +8,7 @@
 Newer readings expire later, so without `latest` a reading can be dropped once k newer ones with different names rank at
 least as high. For n readings in random order, about k(1 + ln(n/k)) remain. Such readings are pruned in one pass each
 time the number of candidates has doubled, so the cost per reading is O(log n) and hardly depends on k.
+With `top 1 by x desc`, the values 5, 9, 7 leave the candidates 9 and 7: the 7 leads once the 9 has expired.
 """
 
 from __future__ import annotations
@@ -38,13 +39,13 @@ from cluster.rules.rows import (
 from cluster.rules.spans import ReadingCount
 from cluster.rules.windows import NEVER, Number
 
-Place = tuple[Number, int]
+SortKey = tuple[Number, int]
 """A reading's sort key in the ranking: (score, negated arrival number). The lowest ranks first."""
 RANKING_SIZE, CANDIDATE_SIZE, NAME_SIZE = 500, 280, 200
 """Estimated memory in bytes of an empty ranking, of a candidate without its reading, and of a candidate's name."""
 PRUNE_SLACK = 4  # extra candidates that are allowed before pruning, so that a small ranking is not pruned too often
-TRIMMED = 8
-"""When a ranking is full, 1/TRIMMED of its readings are discarded, so that the next reading does not fill it again."""
+DISCARD_DIVISOR = 8
+"""A full ranking discards 1/DISCARD_DIVISOR of its readings, so that the next reading does not fill it again."""
 
 
 class Candidate(msgspec.Struct, array_like=True, gc=False):
@@ -54,7 +55,7 @@ class Candidate(msgspec.Struct, array_like=True, gc=False):
     """Lower scores rank higher."""
     time_us: int
     arrival: RuleInput
-    given: bool = False
+    is_emitted: bool = False
     """Whether the reading has been emitted or, with `latest`, whether it is currently in the top k."""
     number: int = 0
     """The reading's position among the key's readings, from 1."""
@@ -62,7 +63,7 @@ class Candidate(msgspec.Struct, array_like=True, gc=False):
     """With `distinct station` or `latest station`, for example, this reading's station, encoded as bytes."""
 
     @property
-    def place(self) -> Place:
+    def sort_key(self) -> SortKey:
         return self.score, -self.number
 
     @property
@@ -71,17 +72,12 @@ class Candidate(msgspec.Struct, array_like=True, gc=False):
 
 
 class TopRow(SavedRow, array_like=True, tag=13):
-    """The per-key state of a `top` rule."""
-
-    unindexed: list[Candidate] = msgspec.field(default_factory=list)
-    """The candidates read from the old storage format 1; empty once they are converted.
-
-    That format stored them best first and without numbers.
-    """
+    legacy_candidates: list[Candidate] = msgspec.field(default_factory=list)
+    """The candidates as storage format 1 had them, best first and without numbers. Empty once they are converted."""
     bytes: int = 0  # the estimated memory of the candidates
     candidates: dict[int, Candidate] = msgspec.field(default_factory=dict)
     """The candidates by number, oldest first."""
-    ranking: list[Place] = msgspec.field(default_factory=list)
+    ranking: list[SortKey] = msgspec.field(default_factory=list)
     """The sort keys of the ranked candidates, best first."""
     names: dict[Key, list[int]] = msgspec.field(default_factory=dict)
     """For each value of the `distinct` or `latest` attribute, the numbers of its candidates, oldest first.
@@ -96,25 +92,24 @@ class TopRow(SavedRow, array_like=True, tag=13):
     """All candidates numbered up to this one have been removed."""
 
     def __post_init__(self) -> None:
-        if self.unindexed:
-            self.unindexed.reverse()  # of equal candidates, the newer one was stored first
-            oldest_first = sorted(self.unindexed, key=lambda one: (one.time_us, one.score))
+        if self.legacy_candidates:
+            self.legacy_candidates.reverse()  # of equal candidates, the newer one was stored first
+            oldest_first = sorted(self.legacy_candidates, key=lambda one: (one.time_us, one.score))
             for number, one in enumerate(oldest_first, 1):
                 one.number = number
-            self.unindexed, self.count = [], len(oldest_first)
+            self.legacy_candidates, self.count = [], len(oldest_first)
             self.rebuild(oldest_first)
 
     def rebuild(self, oldest_first: Iterable[Candidate]) -> None:
-        """Replace the candidates."""
         self.candidates, self.ranking, self.names, self.bytes = {}, [], {}, 0
         for one in oldest_first:
             if self._store(one):
-                self.ranking.append(one.place)
+                self.ranking.append(one.sort_key)
         self.ranking.sort()
 
     def add(self, new: Candidate) -> None:
         if self._store(new):
-            insort(self.ranking, new.place)
+            insort(self.ranking, new.sort_key)
 
     def _store(self, new: Candidate) -> bool:
         """Store the newest candidate, and return whether it belongs in the ranking."""
@@ -127,26 +122,23 @@ class TopRow(SavedRow, array_like=True, tag=13):
         return len(numbers) == 1
 
     def remove(self, one: Candidate) -> None:
-        """Remove a candidate from the store and the ranking.
-
-        It must be the oldest or the newest of the candidates with its name.
-        """
+        """Remove a candidate, which must be the oldest or the newest of those with its name."""
         del self.candidates[one.number]
         self.bytes -= one.size
         numbers = self.names.get(one.name)
         if numbers is not None and numbers[0] != one.number:
             numbers.pop()  # it is the newest of its name, which is not ranked
             return
-        del self.ranking[bisect_left(self.ranking, one.place)]
+        del self.ranking[bisect_left(self.ranking, one.sort_key)]
         if numbers is not None:
             del numbers[0]
             if numbers:
-                insort(self.ranking, self.candidates[numbers[0]].place)
+                insort(self.ranking, self.candidates[numbers[0]].sort_key)
             else:
                 del self.names[one.name]
 
     def at_index(self, index: int) -> Candidate:
-        return self.candidates[-self.ranking[index][1]]  # a `Place` ends with the negated number
+        return self.candidates[-self.ranking[index][1]]  # a `SortKey` ends with the negated number
 
 
 class TopRule(RuleType):
@@ -159,7 +151,7 @@ class TopRule(RuleType):
         self._top, self._within, self._limit = parsed.top, parsed.within, limits.parts
         self._named_by = parsed.distinct or parsed.latest
         self._is_latest = parsed.latest is not None
-        self._has_keys = self._named_by is not None or bool(parsed.per and parsed.per.parts)
+        self._may_discard = self._named_by is not None or bool(parsed.per and parsed.per.parts)
         self._sign = -1 if parsed.descending else 1
         self._by = RowMemory(limit=limits.parts, context=context).compile(parsed.by)
 
@@ -167,10 +159,7 @@ class TopRule(RuleType):
         return TopRow(time_us=at_us)
 
     def take(self, row: TopRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
-        """Add a reading to the ranking, and return the results.
-
-        The reading is ignored if its score is not a number, or if it lacks the `distinct` or `latest` attribute.
-        """
+        """Rank a reading, unless its score is not a number or it lacks the `distinct` or `latest` attribute."""
         value = self._by(attributes, [])
         if type(value) is not int and type(value) is not float:
             return []
@@ -195,10 +184,12 @@ class TopRule(RuleType):
                 removed.append(oldest)
         elif row.due_us == NEVER:
             row.due_us = at_us + self._within
-        results = self._changes(row, at_us, new, removed)
-        # Prune less often near the limit too, or a ranking that is almost full would be scanned for every reading.
-        allowed = max(self._limit, row.pruned_to + row.pruned_to // (4 * TRIMMED))
-        if len(row.candidates) > min(2 * max(row.pruned_to, self._top) + PRUNE_SLACK, allowed):
+        results = self._emit_changes(row, at_us, new, removed)
+        # Prune when the candidates have doubled or exceed the limit. Near the limit they must also have grown by about
+        # 3 %, or a ranking that is almost full would be scanned for every reading.
+        doubled = 2 * max(row.pruned_to, self._top) + PRUNE_SLACK
+        allowed = max(self._limit, row.pruned_to + row.pruned_to // (4 * DISCARD_DIVISOR))
+        if len(row.candidates) > min(doubled, allowed):
             results += self._enforce_limit(row, at_us)
         return results
 
@@ -220,42 +211,43 @@ class TopRule(RuleType):
                 removed.append(one)
         for one in removed:
             row.remove(one)
-        return self._changes(row, at_us, None, removed)
+        return self._emit_changes(row, at_us, None, removed)
 
-    def _changes(self, row: TopRow, at_us: int, new: Candidate | None, removed: list[Candidate]) -> list[RuleResult]:
+    def _emit_changes(
+        self, row: TopRow, at_us: int, new: Candidate | None, removed: list[Candidate]
+    ) -> list[RuleResult]:
         """Return the results of adding and removing candidates, without scanning the whole top k.
 
         A reading enters the top k only if it is new, follows a removed reading of its name, or moves up across rank k.
         """
         top, ranking = self._top, row.ranking
-        indexes = set(range(max(top - len(removed), 0), min(top, len(ranking))))
+        indexes = set(range(max(top - len(removed), 0), min(top, len(ranking))))  # each removal can move one up
         successors = [row.candidates[row.names[one.name][0]] for one in removed if one.name in row.names]
         if new is not None and (not new.name or row.names[new.name][0] == new.number):
             successors.append(new)
         for one in successors:
-            if (index := bisect_left(ranking, one.place)) < top:
+            if (index := bisect_left(ranking, one.sort_key)) < top:
                 indexes.add(index)
-        results = self._departures(row, at_us, new, removed) if self._is_latest else []
+        results = self._emit_departures(row, at_us, new, removed) if self._is_latest else []
         for index in sorted(indexes):
             one = row.at_index(index)
-            if not one.given:
-                one.given = True
+            if not one.is_emitted:
+                one.is_emitted = True
                 results.append(RuleResult("reading", at_us, one.arrival, rank=index + 1))
         return results
 
-    def _departures(self, row: TopRow, at_us: int, new: Candidate | None, removed: list[Candidate]) -> list[RuleResult]:
-        """Return a "left" result for each entry, such as a station, that has dropped out of the top k.
-
-        This applies to a rule with `latest`. Each result carries the entry's newest reading.
-        """
+    def _emit_departures(
+        self, row: TopRow, at_us: int, new: Candidate | None, removed: list[Candidate]
+    ) -> list[RuleResult]:
+        """With `latest`: return a "left" result, with its newest reading, for each name that has left the top k."""
         gone = []
         for one in removed:
-            if one.given and (new is None or one.name != new.name):
+            if one.is_emitted and (new is None or one.name != new.name):
                 gone.append(one)
-            elif one.given and new is not None and bisect_left(row.ranking, new.place) >= self._top:
+            elif one.is_emitted and new is not None and bisect_left(row.ranking, new.sort_key) >= self._top:
                 gone.append(new)  # it replaced a reading in the top k, but ranks lower
-        if len(row.ranking) > self._top and (displaced := row.at_index(self._top)).given:
-            displaced.given = False
+        if len(row.ranking) > self._top and (displaced := row.at_index(self._top)).is_emitted:
+            displaced.is_emitted = False
             gone.append(displaced)
         return [RuleResult("left", at_us, one.arrival) for one in gone]
 
@@ -270,9 +262,9 @@ class TopRule(RuleType):
         self._prune(row)
         if len(row.candidates) <= self._limit:
             return []
-        if not self._has_keys:
+        if not self._may_discard:
             raise overflow("readings compete for a place", self._limit)
-        return self._trim(row, at_us, "folding.parts")
+        return self._discard_lowest(row, at_us, "folding.parts")
 
     def _prune(self, row: TopRow) -> None:
         """Drop the readings that can never reach the top k, because k newer ones with different names outrank them."""
@@ -295,21 +287,25 @@ class TopRule(RuleType):
                 row.rebuild(reversed(kept))
         row.pruned_to = len(row.candidates)
 
-    def _trim(self, row: TopRow, at_us: int, setting: str) -> list[RuleResult]:
+    def _discard_lowest(self, row: TopRow, at_us: int, setting: str) -> list[RuleResult]:
         """Discard the lowest-ranked candidates outside the top k, and return a "full" result if there were any."""
         leaders = set(row.ranking[: self._top])
-        others = sorted(one.place for one in row.candidates.values() if one.place not in leaders)
-        lost = set(others[-(len(row.candidates) // TRIMMED + 1) :])
+        others = sorted(one.sort_key for one in row.candidates.values() if one.sort_key not in leaders)
+        lost = set(others[-(len(row.candidates) // DISCARD_DIVISOR + 1) :])
         if not lost:
             return []
-        row.rebuild([one for one in row.candidates.values() if one.place not in lost])
+        row.rebuild([one for one in row.candidates.values() if one.sort_key not in lost])
         row.pruned_to = len(row.candidates)
         return [full(at_us, f"the {len(lost)} lowest-ranked readings were discarded", setting)]
 
     def shed(self, row: TopRow, at_us: int) -> list[RuleResult]:
         before = len(row.candidates)
         self._prune(row)
-        return [] if before - len(row.candidates) > before // TRIMMED else self._trim(row, at_us, BYTES_SETTING)
+        return (
+            []
+            if before - len(row.candidates) > before // DISCARD_DIVISOR
+            else self._discard_lowest(row, at_us, BYTES_SETTING)
+        )
 
     def retire(self, row: TopRow, device: Mapping[str, Scalar], at_us: int) -> list[RuleResult] | None:
         if self._named_by is None or device.keys() != {self._named_by}:
@@ -320,9 +316,9 @@ class TopRule(RuleType):
             return None
         for one in removed:
             row.remove(one)
-            one.given = False  # "retired" replaces "left"
+            one.is_emitted = False  # "retired" replaces "left"
         retired = RuleResult("retired", at_us, values={self._named_by: key_values(name)[0], "state": "reading"})
-        return [retired, *self._changes(row, at_us, None, removed)]
+        return [retired, *self._emit_changes(row, at_us, None, removed)]
 
     def is_empty(self, row: TopRow) -> bool:
         return not row.candidates

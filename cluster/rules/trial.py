@@ -36,7 +36,7 @@ class Trial:
     ) -> None:
         self.running_rule = RunningRule(parsed, since_us, limits, budget, context)
         if self.running_rule.gateways is not None:
-            self.running_rule.gateways.live_us = NEVER
+            self.running_rule.gateways.replay_until_us = NEVER
         self._now_us = since_us
         self._sequence = 0
         self._elapsed_us = 0
@@ -48,10 +48,7 @@ class Trial:
         """With `at`, for each key: (its newest timestamp, the recording's elapsed time at that reading)."""
 
     def wait_until(self, time_us: int) -> list[RuleResult]:
-        """Advance the simulated clock to `time_us`, and return the results that become due.
-
-        Use this only for a rule without `at`.
-        """
+        """For a rule without `at`: advance the simulated clock, and return the results that become due."""
         self._now_us = max(self._now_us, time_us)
         return self.running_rule.advance(self._now_us) if self.running_rule.due_us <= self._now_us else []
 
@@ -80,7 +77,8 @@ class Trial:
         results: list[RuleResult] = []
         for key, clock in list(running_rule.clocks.items()):
             if key in self._latest:
-                until_us = min(last_us, clock.newest_us + self._elapsed_us - self._latest[key][1])
+                _, elapsed_at_reading_us = self._latest[key]  # the key has been silent for the rest of the recording
+                until_us = min(last_us, clock.newest_us + self._elapsed_us - elapsed_at_reading_us)
             else:
                 until_us = clock.newest_us + self._elapsed_us  # listed in `expect`, or without a usable reading
             results += running_rule.flush(key, FAR_FUTURE_US if has_periods else max(until_us, clock.newest_us))

@@ -4,7 +4,11 @@ They are serialised directly as tagged msgpack arrays.
 
 A sliding window is a two-stack queue. Values are pushed onto the newer stack. When the older stack is empty, the newer
 one is reversed into it, storing a running aggregate with each value. The window's aggregate then combines just two
-numbers. Nothing is ever subtracted, so floating-point sums do not drift.
+numbers. Nothing is ever subtracted, so floating-point sums do not drift. For a sum:
+
+    add 1, 2, 4     older []        newer [1, 2, 4]    the sum is 7
+    the 1 expires   older [4, 6]    newer []           the reversal gave [4, 4+2, 4+2+1], and the top was popped
+    add 8           older [4, 6]    newer [8]          the sum is 6 + 8
 
 A window for `min`, `max` or `last` drops each value that a newer value makes irrelevant. Any window can also be
 *summarised*: it then stores one aggregate for each of BUCKETS intervals, and an interval expires with its newest value.
@@ -120,7 +124,7 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1, gc=False):
                     return
                 if self.newer_times[0] > before_us:
                     return
-                self._turn(function)
+                self._refill_older(function)
             while self.older and self.older_times[-1] <= before_us:
                 self.older_times.pop()
                 self.older.pop()
@@ -129,7 +133,7 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1, gc=False):
             if self.older:
                 return
 
-    def _turn(self, function: str) -> None:
+    def _refill_older(self, function: str) -> None:
         """Reverse the newer stack into the empty older one."""
         total: Scalar | None = None
         for value in reversed(self.newer):
@@ -138,7 +142,8 @@ class SlidingWindow(msgspec.Struct, array_like=True, tag=1, gc=False):
         self.older_times = self.newer_times[::-1]
         self.newer_times, self.newer, self.newer_total = [], [], 0
         if self.counts is not None:
-            *earlier, count = 0, *self.counts[1]
+            _, newer_counts = self.counts  # cumulative from the oldest entry, whereas `older` counts from the newest
+            *earlier, count = 0, *newer_counts
             self.counts = [count - before for before in reversed(earlier)], []
 
     @property
@@ -219,13 +224,10 @@ class Tally(msgspec.Struct, array_like=True, tag=2, gc=False):
 
 
 class NewestValue(msgspec.Struct, array_like=True, tag=3, gc=False):
-    """The state of the rule functions `last` and `told` for one attribute.
-
-    `newest` is the attribute's latest value, and `told` is its value when the rule last emitted a result.
-    """
+    """The state of the rule functions `last` and `told` for one attribute."""
 
     newest: Scalar | None = None
-    told: Scalar | None = None
+    told: Scalar | None = None  # the value when the rule last emitted a result
 
     @property
     def size(self) -> int:

@@ -14,7 +14,7 @@ is at fault, and the item is no longer suspected.
 from __future__ import annotations
 
 from cluster.helpers.failure_policy import FailurePolicy
-from cluster.uplink.ends import RETRY_S, Destination
+from cluster.uplink.ends import RECONNECT, RETRY_S, Destination
 
 SOON_US = 10_000_000  # a connection that ends later than this after the last send counts as an outage
 IDLE_US, IDLE_AFTER_BREAKS = 1_000_000, 4
@@ -50,7 +50,7 @@ class Attempts:
     def ended(self, in_flight: int, now_us: int) -> bool:
         """Record the end of a connection or attempt, and return whether the one item in flight counts as refused."""
         destination = self._destination
-        is_outage = destination.is_outage or destination.closing == "" or now_us - self._sent_us > SOON_US
+        is_outage = destination.is_outage or destination.closing == RECONNECT or now_us - self._sent_us > SOON_US
         is_broken = destination.is_open and in_flight > 0 and not (is_outage or self._has_progressed)
         self._opened_us, self._has_progressed = None, False
         if not is_broken:

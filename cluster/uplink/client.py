@@ -6,7 +6,7 @@ from abc import abstractmethod
 from itertools import count
 
 from cluster.errors import CodecError
-from cluster.uplink.ends import End
+from cluster.uplink.ends import RECONNECT, End
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
 
@@ -81,7 +81,7 @@ class ProtocolClient(End):
             self._write(frames.Pong())
         elif isinstance(frame, frames.Move):
             # Everything unacknowledged is sent again, so the old connection need not drain.
-            self.redirect, self.closing = next(filter(None, frame.addresses), ""), ""
+            self.redirect, self.closing = next(filter(None, frame.addresses), ""), RECONNECT
         elif isinstance(frame, frames.Bye):
             self.redirect, self.is_outage = frame.address, frame.code not in _ITEM_CODES
             self.closing = f"{_HINTS.get(frame.code, frame.code)}: {frame.reason}"

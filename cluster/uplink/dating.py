@@ -5,7 +5,8 @@ server. So a reading is stored with the number of the machine's boot and the upt
 uptime to Unix time is learnt from upstream, for each boot, and added only when the reading is sent.
 
 A boot that ended without contact lies between the end of the previous boot and the start of the next. Its readings
-keep the machine's own time if that is possible, and carry the largest error that this could have.
+keep the machine's own time if that is possible, and carry the largest error that this could have. For example,
+a boot that ran for an hour between 10:00 and 15:00, with its clock in 1970, is taken to start at 12:00, ± 2 hours.
 """
 
 from __future__ import annotations
@@ -130,27 +131,27 @@ class Dating:
         """Set the current boot's offset from a broker's clock. With None, the machine's own clock counts."""
         boot = self._boot
         # The machine's own clock counts as right unless the measurement contradicts it, so that a correct clock keeps
-        # its exact times. The negative error cancels the tolerance below, so the own offset replaces an earlier
-        # estimate however close that is.
-        if offset_us is None or abs(offset_us - boot.own_offset_us) <= error_us + STEP_US:
-            offset_us, error_us = boot.own_offset_us, -STEP_US
+        # its exact times. Its offset then replaces an earlier estimate, however close that is.
+        tolerance_us = error_us + STEP_US
+        if offset_us is None or abs(offset_us - boot.own_offset_us) <= tolerance_us:
+            offset_us, tolerance_us = boot.own_offset_us, 0
         # This runs repeatedly while connected. A measurement that agrees with the stored offset changes nothing.
-        if boot.offset_us is None or abs(offset_us - boot.offset_us) > error_us + STEP_US:
+        if boot.offset_us is None or abs(offset_us - boot.offset_us) > tolerance_us:
             boot.offset_us = offset_us
             self.is_changed = True
-            self._place_unknown(offset_us)
+            self._estimate_earlier_boots(offset_us)
 
     def discard_before(self, number: int) -> None:
         """Delete the boots that no reading needs, given the earliest boot of any reading."""
         for old in [one for one in self.times.boots if one < min(number - 1, self.number - BOOTS_KEPT)]:
             del self.times.boots[old]
 
-    def _place_unknown(self, start_us: int) -> None:
+    def _estimate_earlier_boots(self, start_us: int) -> None:
         """Date the boots without contact that precede the current one, which started at `start_us`."""
         unknown: list[Boot] = []
         earliest = None
         # Go back to the last boot that has a date. The unknown boots cannot have started before it was last seen.
-        for boot in list(self.times.boots.values())[-2::-1]:
+        for boot in list(self.times.boots.values())[-2::-1]:  # newest first, without the current one
             if boot.offset_us is not None:
                 earliest = boot.offset_us + boot.uptime_us
                 break

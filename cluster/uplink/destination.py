@@ -58,12 +58,12 @@ class PublishingDestination(ProtocolClient, Destination):
         super().__init__(client_id)
         self._compresses = compress
         self._asks_interest = asks_interest
-        self._announces = announces
+        self._announced_filter = announces
         self._edge = edge
         self._logins = 0
-        self._is_answered = False  # whether the interest has been determined on this connection
-        self._round = 0
-        """The round of a wider interest that is not confirmed yet, or 0."""
+        self._has_interest = False  # whether the interest has been determined on this connection
+        self._unconfirmed_round = 0
+        """The broker's number for a widening of its interest, until `confirm_interest` has echoed it; otherwise 0."""
         self._renewed_us = 0
         """When the last frame was sent whose answer has renewed the lease."""
         self._renewing_us: int | None = None
@@ -73,8 +73,7 @@ class PublishingDestination(ProtocolClient, Destination):
         self._window = self._window_bytes = self._string_bytes = self._attributes_max = self._publication_bytes = 0
         self._sent = 0
         """The last sequence number sent on this connection."""
-        self._sizes: deque[int] = deque()
-        """The sizes of the unacknowledged publications."""
+        self._flight_sizes: deque[int] = deque()
         self._flight_bytes = 0
         self._too_large: dict[int, str] = {}  # by sequence: why a reading was replaced with BLANK
         self._withdrawing: dict[int, str] = {}
@@ -84,39 +83,41 @@ class PublishingDestination(ProtocolClient, Destination):
     def credit(self) -> int:
         if not self.is_open or self.closing is not None:
             return 0
-        credit = self._window - len(self._sizes)
-        if self._sizes:  # an estimate by the mean size, so that few readings are prepared in vain
-            credit = min(credit, len(self._sizes) * (self._window_bytes - self._flight_bytes) // self._flight_bytes)
+        credit = self._window - len(self._flight_sizes)
+        if self._flight_sizes:  # an estimate by the mean size, so that few readings are prepared in vain
+            free_bytes = self._window_bytes - self._flight_bytes
+            credit = min(credit, len(self._flight_sizes) * free_bytes // self._flight_bytes)
         return max(credit, 0)
 
     def send(self, first_sequence: int, readings: Sequence[Reading | None]) -> int:
-        batch: list[tuple[bytes, str]] = []
-        batch_bytes = valid_for_ms = time_us = batch_level = 0
+        batch: list[tuple[bytes, str]] = []  # (publication, replacing key) for the next frame
+        batch_bytes = 0
+        batch_ttl_ms = batch_us = batch_level = 0  # a frame has one time to live, time and acknowledgement level
         sequence, frame_bytes = first_sequence, min(FRAME_BYTES, self._publication_bytes)
         for reading in readings[: self.credit]:
             publication = BLANK if reading is None else encoded(reading, self._string_bytes, self._attributes_max)
             if len(publication) > self._publication_bytes:
                 self._too_large[sequence] = f"it has {len(publication)} bytes, the limit is {self._publication_bytes}"
                 reading, publication = None, BLANK
-            if self._sizes and self._flight_bytes + len(publication) > self._window_bytes:
+            if self._flight_sizes and self._flight_bytes + len(publication) > self._window_bytes:
                 break
-            ttl_ms, at_us, key = (reading.valid_for_ms, reading.time_us, reading.key) if reading else (0, time_us, "")
+            ttl_ms, at_us, key = (reading.valid_for_ms, reading.time_us, reading.key) if reading else (0, batch_us, "")
             size = len(publication) + 4 * len(key) + 8  # a character takes up to 4 bytes in UTF-8
             is_full = len(batch) >= FRAME_READINGS or batch_bytes + size > frame_bytes
             level = frames.ACKNOWLEDGE_SUMMARIES if reading and reading.summary_of else frames.ACKNOWLEDGE_MATCHED
-            is_other_kind = ttl_ms != valid_for_ms or level != batch_level
-            if batch and (is_full or is_other_kind or abs(at_us - time_us) >= FRAME_SPAN_US):
-                self._publish(sequence - len(batch), batch, valid_for_ms, time_us, batch_level)
+            is_other_kind = ttl_ms != batch_ttl_ms or level != batch_level
+            if batch and (is_full or is_other_kind or abs(at_us - batch_us) >= FRAME_SPAN_US):
+                self._publish(sequence - len(batch), batch, batch_ttl_ms, batch_us, batch_level)
                 batch, batch_bytes = [], 0
             if not batch:
-                valid_for_ms, time_us, batch_level = ttl_ms, at_us, level
+                batch_ttl_ms, batch_us, batch_level = ttl_ms, at_us, level
             batch.append((publication, key if ttl_ms else ""))
             batch_bytes += size
-            self._sizes.append(len(publication))
+            self._flight_sizes.append(len(publication))
             self._flight_bytes += len(publication)
             sequence += 1
         if batch:
-            self._publish(sequence - len(batch), batch, valid_for_ms, time_us, batch_level)
+            self._publish(sequence - len(batch), batch, batch_ttl_ms, batch_us, batch_level)
         return sequence - first_sequence
 
     def withdraw(self, key: str) -> None:
@@ -129,13 +130,13 @@ class PublishingDestination(ProtocolClient, Destination):
         self._write(frames.Progress(until_us))
 
     def confirm_interest(self) -> None:
-        if self._round:
-            self._write(frames.InterestHeard(0, self._round))
-            self._round = 0
+        if self._unconfirmed_round:
+            self._write(frames.InterestHeard(0, self._unconfirmed_round))
+            self._unconfirmed_round = 0
 
     def tick(self, uptime_us: int) -> None:
         super().tick(uptime_us)
-        is_restricted = self._is_answered and self.interest != EVERYTHING
+        is_restricted = self._has_interest and self.interest != EVERYTHING
         if is_restricted and self._renewing_us is None and uptime_us - self._renewed_us >= RENEWAL_US:
             self._renewing_us = uptime_us
             self._write(frames.RenewLease())
@@ -143,14 +144,14 @@ class PublishingDestination(ProtocolClient, Destination):
 
     def _check_lease(self, uptime_us: int) -> None:
         is_leased = self.interest == EVERYTHING or uptime_us - self._renewed_us < LEASE_US
-        self.knows_interest = self._is_answered and is_leased
+        self.knows_interest = self._has_interest and is_leased
 
     def disconnected(self) -> None:
         super().disconnected()
-        self.knows_interest = self.reports_interest = self._is_answered = self.wants_progress = False
-        self._round, self._renewing_us = 0, None
+        self.knows_interest = self.reports_interest = self._has_interest = self.wants_progress = False
+        self._unconfirmed_round, self._renewing_us = 0, None
         self._sent = self._flight_bytes = 0
-        self._sizes.clear()
+        self._flight_sizes.clear()
         self._too_large.clear()
         self._withdrawing.clear()
 
@@ -193,8 +194,8 @@ class PublishingDestination(ProtocolClient, Destination):
                 # Equal branches are not merged, because 1 == True.
                 self.interest = plain if plain == EVERYTHING else (*(plain or ()), *self.placed.wanted) or None
                 self.reports_interest = frame.known
-                self.interest_note, self._is_answered = frame.warning, True
-            self._round = frame.round or self._round
+                self.interest_note, self._has_interest = frame.warning, True
+            self._unconfirmed_round = frame.round or self._unconfirmed_round
         elif isinstance(frame, frames.LeaseRenewed) and self._renewing_us is not None:
             self._renewed_us, self._renewing_us = self._renewing_us, None
         elif isinstance(frame, frames.Done | frames.Refused) and frame.request in self._withdrawing:
@@ -209,7 +210,7 @@ class PublishingDestination(ProtocolClient, Destination):
             self._write(
                 frames.Advertise(
                     0,
-                    self._announces,
+                    self._announced_filter,
                     others=True,
                     lease_ms=LEASE_US // 1000,
                     detail=self._asks_interest,
@@ -219,13 +220,13 @@ class PublishingDestination(ProtocolClient, Destination):
                 )
             )
         if not (welcome.interest and self._asks_interest):
-            self.interest, self.placed, self._is_answered = EVERYTHING, PlacedReports(), True
+            self.interest, self.placed, self._has_interest = EVERYTHING, PlacedReports(), True
             self.interest_note = "the broker is too old to report its interest" * self._asks_interest
 
     def _acknowledge(self, frame: frames.Acknowledged) -> None:
         self._window, self._window_bytes = frame.window, frame.window_bytes
-        while len(self._sizes) > max(self._sent - frame.upto, 0):
-            self._flight_bytes -= self._sizes.popleft()
+        while len(self._flight_sizes) > max(self._sent - frame.upto, 0):
+            self._flight_bytes -= self._flight_sizes.popleft()
         self.acknowledged = max(self.acknowledged, min(frame.upto, self._sent))
         for sequence, reason in frame.rejected:
             if not reason.startswith(frames.OVERLOADED):

@@ -16,6 +16,7 @@ from cluster.uplink.reading import Reading
 from cluster.uplink.reports import PlacedReports
 
 EVERYTHING: NormalForm = ((),)  # one `or` branch without tests
+RECONNECT = ""  # as `End.closing`: nothing has failed, and the shell reconnects at once
 RETRY_S = (0.1, 10.0)
 """The first and the largest delay before a new connection."""
 
@@ -43,7 +44,7 @@ class End(ABC):
         self.is_open = False
         """Whether the login has succeeded on the current connection."""
         self.closing: str | None = None
-        """Why the shell must close the connection, or None. With "", nothing has failed, and it reconnects at once."""
+        """Why the shell must close the connection: an error message or RECONNECT. None while it may stay open."""
         self.is_outage = False
         """Whether the connection has failed for a reason that cannot be an item's fault, such as a timeout."""
         self.retry_delay_s = 0.0
@@ -86,7 +87,7 @@ class End(ABC):
 class Source(End):
     """The broker whose readings are forwarded. It must keep each reading until `stored` is called."""
 
-    permitted: NormalForm | None = ((),)
+    permitted: NormalForm | None = EVERYTHING
     """The readings that the broker lets this client receive. While that is unknown (None), the outbox waits."""
 
     def __init__(self) -> None:

@@ -38,7 +38,7 @@ class UpstreamInterest:
         """The value of `_connected_us` up to which each branch is awaited."""
         self._await(_decoded(state.awaited))
 
-    def lose(self) -> None:
+    def begin_outage(self) -> None:
         """Await what was wanted on the connection that has failed."""
         if self._is_reported:
             self._is_reported = False
@@ -62,7 +62,7 @@ class UpstreamInterest:
         self._heard, self._is_reported = heard, is_reported
         for branch in ended:
             del self._awaited[branch]
-        self._derive()
+        self._update_wanted()
         return True
 
     def awaits(self, attributes: Mapping[str, Any]) -> bool:
@@ -82,9 +82,9 @@ class UpstreamInterest:
     def _await(self, form: NormalForm | None) -> None:
         if form and self._grace_us:
             self._awaited |= dict.fromkeys(form, self._connected_us + self._grace_us)
-        self._derive()
+        self._update_wanted()
 
-    def _derive(self) -> None:
+    def _update_wanted(self) -> None:
         heard, awaited = self._heard, _union(tuple(self._awaited))
         self.wanted = _union(heard, awaited)
         self.text, self._awaited_text = _text(heard), _text(awaited)

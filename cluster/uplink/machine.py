@@ -13,7 +13,8 @@ transaction, and nothing that depends on it is written before it is on disk:
 If the disk fails, the ends keep their input and a later turn tries again. The source then blocks its publishers.
 
 To *number* a reading is to give it its sequence number (`outbox.py`). Until then it has only a *place*, its position in
-the order of arrival. Its *form* is what remains to be sent after the privacy rules and the route (`forms.py`).
+the order of arrival. Its *form* is what remains to be sent after the privacy rules and the route (`forms.py`):
+`Leaves`, `Withheld`, or None if it has expired. The *running time* is the machine's total uptime over all its boots.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from cluster.language.normal import NormalForm
 from cluster.rules.windows import NEVER
 from cluster.uplink.attempts import Attempts
 from cluster.uplink.dating import Now
-from cluster.uplink.ends import EVERYTHING, Destination, End, Source
+from cluster.uplink.ends import EVERYTHING, RECONNECT, Destination, End, Source
 from cluster.uplink.forms import KEYLESS, NOTICE, Route
 from cluster.uplink.interest import UpstreamInterest
 from cluster.uplink.outbox import ROW_BYTES, Outbox
@@ -51,6 +52,8 @@ from cluster.wire.frames import UNTIL_UNPUBLISHED
 
 BATCH, BATCH_BYTES = 1024, 1 << 20
 """The most readings that one step of a turn examines."""
+LOOKAHEAD = BATCH // 4  # the fewest readings to load for numbering, because unwanted ones use no credit
+RESEND_BATCH = BATCH // 8
 NUMBERED_BYTES = 8 << 20  # no more readings are numbered while the unacknowledged ones have this size
 DISK_RETRY_US = 2_000_000
 TIDY_US = 60_000_000
@@ -92,9 +95,8 @@ class Uplink:
         """How often this process has found the source's session, or its own outbox, lost."""
         self.retained = RetainedValues(store, route, source, destination)
         self._reporter = ProgressReporter(source, destination)
-        self._is_held = False
-        """Whether the privacy rules have held back the next reading in this turn."""
-        self._attempts = Attempts(destination, settings.window, instance / 2**63)
+        self._is_delayed_by_privacy = False
+        self._attempts = Attempts(destination, settings.window, jitter=instance / 2**63)
         self._outbox = outbox = Outbox(store, boot_id, now)
         self._summaries = Summaries(outbox, destination)
         self._backlog_us: int | None = None
@@ -104,24 +106,24 @@ class Uplink:
         self._now, self._now_us = now, now.wall_us
         """The machine's clocks at the start of the turn, and the time on the clock by which the readings are dated."""
         self._interest = UpstreamInterest(outbox.state, settings.grace_s)
-        self._asked: tuple[NormalForm | None, PrivacyRules | None] | None = None
+        self._subscribed_for: tuple[NormalForm | None, PrivacyRules | None] | None = None
         """The interest and rules from which the source's subscription was derived."""
         self._sent = 0
         """The last sequence number sent on the current connection."""
-        self._blanks: dict[int, str] = {}
+        self._blank_outcomes: dict[int, str] = {}
         """The outcomes of numbered readings that may no longer leave, by sequence number."""
-        self._breaking: dict[int, str] = {}
+        self._break_reasons: dict[int, str] = {}
         """The reasons why numbered readings count as refused without an answer, by sequence number."""
         # The keys whose withdrawal has been sent on this connection, until it is settled.
         self._withdrawing: set[str] = set()
         self._was_connected = False  # whether a turn has been committed on the current connection
-        self._swept = 0
+        self._swept_place = 0
         """The place up to which a full outbox has no unwanted readings."""
         self._oldest_us: int | None = None  # the running time at which the oldest waiting reading was queued
         self._progress_us = now.uptime_us
         """The uptime at which a reading last left the outbox, or at which none was due."""
         self._disk_error = self._blocked = ""  # problems for the status
-        self._take_at_us = self._write_at_us = self._tidy_at_us = 0
+        self._store_at_us = self._write_at_us = self._tidy_at_us = 0
         """The uptimes before which a turn does not store readings, use the disk at all, or tidy it."""
         source.mark = outbox.state.mark
         source.restore(store.load(BIRTHS))
@@ -131,17 +133,16 @@ class Uplink:
 
     def set_privacy(self, privacy: PrivacyRules | None) -> None:
         """Replace the rules, also for the readings that wait and for those that are sent again."""
-        self._privacy, self._swept = privacy, 0
+        self._privacy, self._swept_place = privacy, 0
 
     def disconnected(self, end: End) -> None:
-        """Handle the end of a connection to the source or the destination."""
-        has_failed = end.is_open and end.closing != ""  # a move to another connection point is no outage
+        has_failed = end.is_open and end.closing != RECONNECT  # a move to another connection point is no outage
         if end is self.destination:
             self._record_break()
         end.disconnected()
         if end is self.destination:
             if has_failed:
-                self._interest.lose()
+                self._interest.begin_outage()
             self._sent, self._was_connected = 0, False
             self._withdrawing.clear()
 
@@ -153,34 +154,34 @@ class Uplink:
         if self._attempts.ended(self._in_flight, self._now.uptime_us):
             reason = f"the connection broke each time that it was sent ({destination.closing or destination.trouble})"
             if self._sent > destination.acknowledged:
-                self._breaking[self._sent] = reason
+                self._break_reasons[self._sent] = reason
             else:
                 destination.withdrawn |= dict.fromkeys(self._withdrawing - destination.withdrawn.keys(), reason)
 
     def turn(self, now: Now) -> bool:
         """Act on everything that the ends have received. Return whether another turn could do more at once."""
         self._now = now
-        self._observe()
+        self._update_clocks_and_interest()
         self._reporter.observe(now.wall_us if self._route.corrects_clock else self._now_us, now.uptime_us)
-        self._is_held = False
+        self._is_delayed_by_privacy = False
         prepared: list[Reading] = []  # the outgoing forms of the readings that this turn numbers
         has_more = False
         if now.uptime_us >= self._write_at_us:
-            takes = now.uptime_us >= self._take_at_us
+            may_store = now.uptime_us >= self._store_at_us
             try:
-                has_more = self._write(prepared, takes=takes)
+                has_more = self._run_transaction(prepared, may_store=may_store)
             except DiskError as error:
                 # Deleting may still work where adding has failed, and it frees space.
-                self._disk_error, self._take_at_us = str(error), now.uptime_us + DISK_RETRY_US
-                self._write_at_us = 0 if takes else self._take_at_us
-                prepared, has_more = [], takes
+                self._disk_error, self._store_at_us = str(error), now.uptime_us + DISK_RETRY_US
+                self._write_at_us = 0 if may_store else self._store_at_us
+                prepared, has_more = [], may_store
         if not (self._outbox.state.waiting or self._outbox.numbered or self.source.arrivals):
             self._progress_us = now.uptime_us
         self._send(prepared)
         if self._privacy is not None:
             # The report must not depend on the readings that the rules hold back, or it would reveal their times.
             state, until_us = self._outbox.state, self._now_us - self._privacy.hold_us
-            is_drained = (self._is_held or not state.waiting) and self._summaries.are_numbered(until_us)
+            is_drained = (self._is_delayed_by_privacy or not state.waiting) and self._summaries.are_numbered(until_us)
             self._reporter.report(state, until_us, now.uptime_us, is_drained=is_drained)
         self._update_subscription()
         if self.source.is_current:
@@ -206,7 +207,7 @@ class Uplink:
 
     # The transaction ----------------------------------------------------------------------------------------------
 
-    def _observe(self) -> None:
+    def _update_clocks_and_interest(self) -> None:
         dating, destination = self._outbox.dating, self.destination
         before_us = dating.times.running_us
         dating.observe(self._now)
@@ -221,46 +222,53 @@ class Uplink:
             offset_us = self.source.clock_offset_us
             self._now_us = self._now.wall_us if offset_us is None else self._now.uptime_us + offset_us
         if self._interest.observe(destination, dating.times.running_us - before_us):
-            self._swept, self._asked = 0, None
+            self._swept_place, self._subscribed_for = 0, None
 
-    def _write(self, prepared: list[Reading], *, takes: bool) -> bool:
-        outbox, source, destination = self._outbox, self.source, self.destination
+    def _run_transaction(self, prepared: list[Reading], *, may_store: bool) -> bool:
+        outbox, destination = self._outbox, self.destination
         with outbox.transaction():
             self._interest.save(outbox.state)
-            self._summaries.follow(self._privacy)
-            self.retained.follow(outbox.numbered, outbox.running_us)
-            self._settle()
+            self._summaries.begin_transaction(self._privacy)
+            self.retained.detect_loss(outbox.numbered, outbox.running_us)
+            self._apply_answers()
             if destination.is_open and not self._was_connected:
                 outbox.state.backlog_upto = outbox.state.last_place
-            has_taken = takes and self._take()
+            has_stored = may_store and self._store_arrivals()
             has_more = self._drop_old()
-            has_more |= self._admit(prepared)
+            has_more |= self._number_next(prepared)
             has_more |= self._drop_excess()
             self._summaries.save()
             if self._now.uptime_us >= self._tidy_at_us:
                 self._tidy_at_us = self._now.uptime_us + TIDY_US
                 outbox.store.tidy(outbox.running_us)
+        self._clear_committed_input(has_stored=has_stored)
+        if may_store:
+            self._disk_error = ""
+        return has_more
+
+    def _clear_committed_input(self, *, has_stored: bool) -> None:
+        """Remove from the ends what the transaction has recorded. After a failed one, it stays for the next turn."""
+        outbox, source, destination = self._outbox, self.source, self.destination
         self._was_connected = destination.is_open
         self.retained.committed()
         self._summaries.committed()
-        if has_taken:
+        if has_stored:
             source.has_carried |= bool(source.arrivals)
             source.stored()
-        if takes:
-            self._disk_error = ""
         self.sessions_lost += source.sessions_lost + bool(self.damage)
         source.lost = source.sessions_lost = 0
         self.damage = ""
         self._withdrawing -= destination.withdrawn.keys()
         for answers in (destination.refused, destination.not_retained, destination.withdrawn):
             answers.clear()
-        self._blanks = {one: outcome for one, outcome in self._blanks.items() if one > destination.acknowledged}
-        self._breaking = {one: reason for one, reason in self._breaking.items() if one > destination.acknowledged}
-        if destination.instance != outbox.state.instance:  # a new instance needs a new login
-            destination.instance, destination.acknowledged, destination.closing = outbox.state.instance, 0, ""
-        return has_more
+        for by_sequence in (self._blank_outcomes, self._break_reasons):
+            for sequence in [sequence for sequence in by_sequence if sequence <= destination.acknowledged]:
+                del by_sequence[sequence]
+        if destination.instance != outbox.state.instance:
+            destination.instance, destination.acknowledged = outbox.state.instance, 0
+            destination.closing = RECONNECT  # a new instance needs a new login
 
-    def _settle(self) -> None:
+    def _apply_answers(self) -> None:
         outbox, source, destination = self._outbox, self.source, self.destination
         settled = outbox.settle(destination.acknowledged)
         failed = [one for one in settled if one.sequence in destination.refused] if destination.refused else []
@@ -270,10 +278,10 @@ class Uplink:
         if self._was_connected:  # otherwise `_record_break` has counted them, for the connection that has ended
             self._attempts.accepted(len(settled) - len(failed) + sum(not one for one in destination.withdrawn.values()))
         for one in failed:
-            if one.sequence in self._blanks:
-                self._count_discarded(self._blanks[one.sequence])
+            if one.sequence in self._blank_outcomes:
+                self._count_discarded(self._blank_outcomes[one.sequence])
                 continue
-            reason = self._breaking.get(one.sequence) or destination.refused[one.sequence]
+            reason = self._break_reasons.get(one.sequence) or destination.refused[one.sequence]
             outbox.count_loss(REFUSED, f"a reading was refused, and is kept for a retry: {reason}")
             evicted = outbox.store.add_refused(one.entry, reason)
             outbox.count(REFUSED, -evicted)
@@ -292,7 +300,7 @@ class Uplink:
         if not outbox.numbered and outbox.state.instance != self._instance:
             outbox.use_instance(self._instance)
 
-    def _take(self) -> bool:
+    def _store_arrivals(self) -> bool:
         """Store the source's readings, and return False if there is no space for them."""
         outbox, source = self._outbox, self.source
         self._blocked = ""
@@ -304,7 +312,7 @@ class Uplink:
             return False
         locate, running_us = outbox.dating.locate, outbox.running_us
         # This leaves out the retained values that were already forwarded.
-        selected = self.retained.readings(running_us)
+        selected = self.retained.record_arrivals(running_us)
         corrects = self._route.corrects_clock
         entries = [Entry(one, *(locate(one.time_us) if corrects else (0, 0)), running_us) for one in selected]
         outbox.add(entries)
@@ -317,14 +325,13 @@ class Uplink:
     def _drop_old(self) -> bool:
         """Drop the readings that have reached the age limit. Return whether more may have."""
         outbox = self._outbox
-        rows = outbox.store.waiting(0, 1, 1) if outbox.state.waiting else []
+        rows = outbox.store.waiting(0, count=1, limit_bytes=1) if outbox.state.waiting else []
         self._oldest_us = decode_entry(rows[0].entry).queued_us if rows else None
         limit_us = outbox.running_us - self._age_us
         if self._oldest_us is None or self._oldest_us >= limit_us:
             return False
-        old = [
-            row for row in outbox.store.waiting(0, BATCH, BATCH_BYTES) if decode_entry(row.entry).queued_us < limit_us
-        ]
+        rows = outbox.store.waiting(0, BATCH, BATCH_BYTES)
+        old = [row for row in rows if decode_entry(row.entry).queued_us < limit_us]
         outbox.delete(old)
         outbox.count_loss(DROPPED + "age", "readings were dropped at the age limit (outbox.age)", len(old))
         return True
@@ -336,26 +343,34 @@ class Uplink:
         if excess <= 0 or self._settings.full == "block":
             return False
         # First sweep the outbox for readings that would not be sent anyway. Once none are left, drop the oldest.
-        rows = [] if self._privacy is None else outbox.store.waiting(self._swept, BATCH, BATCH_BYTES)
+        rows = [] if self._privacy is None else outbox.store.waiting(self._swept_place, BATCH, BATCH_BYTES)
         is_sweeping, dropped = bool(rows), []
         for row in rows or outbox.store.waiting(0, BATCH, excess):
             if excess <= 0:
                 break
-            self._swept = max(self._swept, row.place) if is_sweeping else self._swept
-            form = self._form(row.entry, is_replaced=row.key is None) if is_sweeping else None
-            if is_sweeping and (row.key is not None or (isinstance(form, Leaves) and self._is_wanted(form.reading))):
+            if not is_sweeping:
+                outbox.count_loss(DROPPED + "full", "readings were dropped from the full outbox (outbox.bytes)")
+            elif not self._sweep(row):
                 continue
-            if isinstance(form, Withheld):
-                self._count_discarded(_outcome(form))
-            else:
-                kind, reason = ("readings that nobody wanted", "full_unwanted") if is_sweeping else ("readings", "full")
-                outbox.count_loss(DROPPED + reason, f"{kind} were dropped from the full outbox (outbox.bytes)")
             dropped.append(row)
             excess -= len(row.entry) + ROW_BYTES
         outbox.delete(dropped)
         return excess > 0 and bool(rows or dropped)
 
-    def _admit(self, prepared: list[Reading]) -> bool:
+    def _sweep(self, row: Waiting) -> bool:
+        """Return whether a reading is neither wanted nor the latest under its key. If so, count it as dropped."""
+        self._swept_place = max(self._swept_place, row.place)
+        form = self._form(row.entry, is_replaced=row.key is None)
+        if row.key is not None or (isinstance(form, Leaves) and self._is_wanted(form.reading)):
+            return False
+        if isinstance(form, Withheld):
+            self._count_discarded(_outcome(form))
+        else:
+            cause = "readings that nobody wanted were dropped from the full outbox (outbox.bytes)"
+            self._outbox.count_loss(DROPPED + "full_unwanted", cause)
+        return True
+
+    def _number_next(self, prepared: list[Reading]) -> bool:
         """Number the next wanted readings and add their outgoing forms to `prepared`. Return whether more could be."""
         outbox, destination = self._outbox, self.destination
         state = outbox.state
@@ -375,40 +390,40 @@ class Uplink:
         summaries = len(prepared)
         space -= summaries
         if self._settings.backlog == "beside" and state.backlog_upto:
-            has_more = self._admit_after(state.backlog_upto, space, prepared)
+            has_more = self._number_after(state.backlog_upto, space, prepared)
             space -= len(prepared) - summaries
             # The backlog leaves half of the window to new readings.
             window = min(len(outbox.numbered) + space, self._settings.window)
             space = min(space, (window + 1) // 2 - len(outbox.numbered))
-        return (self._admit_after(0, space, prepared) or has_more) and bool(state.waiting)
+        return (self._number_after(0, space, prepared) or has_more) and bool(state.waiting)
 
-    def _admit_after(self, place: int, limit: int, prepared: list[Reading]) -> bool:
+    def _number_after(self, place: int, limit: int, prepared: list[Reading]) -> bool:
         """Number up to `limit` of the readings after a place. Return whether any reading was numbered or discarded."""
         store = self._outbox.store
         # One reading is examined alone first, because it may be held back for minutes, and with it all the others.
-        first = store.waiting(place, 1, 1) if limit > 0 else []
+        first = store.waiting(place, count=1, limit_bytes=1) if limit > 0 else []
         if not first or self._must_wait(self._form(first[0].entry, is_replaced=first[0].key is None)):
             return False
-        rows = store.waiting(place, min(max(limit, BATCH // 4), BATCH), BATCH_BYTES)
-        self._admit_rows(rows, limit, prepared)
+        rows = store.waiting(place, min(max(limit, LOOKAHEAD), BATCH), BATCH_BYTES)
+        self._number_rows(rows, limit, prepared)
         return True
 
     def _must_wait(self, form: Leaves | Withheld | None) -> bool:
         withdrawals = self._outbox.state.withdrawals
         # A withdrawal may be repeated, so its key's next reading must wait for the answer.
-        is_held = type(form) is Leaves and (self._is_early(form) or form.reading.key in withdrawals)
-        return is_held or len(withdrawals) >= self._settings.window
+        is_delayed = type(form) is Leaves and (self._check_delay(form) or form.reading.key in withdrawals)
+        return is_delayed or len(withdrawals) >= self._settings.window
 
-    def _is_early(self, form: Leaves) -> bool:
-        """Return whether a reading is delayed on purpose, by the privacy rules or for a subscriber that may return."""
-        self._is_held = form.not_before_us > self._now_us
-        is_early = self._is_held or self._interest.awaits(form.reading.attributes)
+    def _check_delay(self, form: Leaves) -> bool:
+        """Record and return whether a reading is delayed by the privacy rules, or for a subscriber that may return."""
+        self._is_delayed_by_privacy = form.not_before_us > self._now_us
+        is_early = self._is_delayed_by_privacy or self._interest.awaits(form.reading.attributes)
         # A deliberate delay does not count as a stall, unless an earlier reading is unacknowledged.
         if is_early and self._sent <= self._outbox.state.acknowledged:
             self._progress_us = self._now.uptime_us
         return is_early
 
-    def _admit_rows(self, rows: list[Waiting], limit: int, prepared: list[Reading]) -> None:
+    def _number_rows(self, rows: list[Waiting], limit: int, prepared: list[Reading]) -> None:
         """Number up to `limit` of these readings and discard the unwanted ones."""
         outbox, state = self._outbox, self._outbox.state
         numbered: list[Numbered] = []
@@ -422,7 +437,7 @@ class Uplink:
             if reading is None or not self._is_wanted(reading):
                 self._count_discarded(UNWANTED if reading is not None else _outcome(form))
                 reading = None
-            elif has_reports and self._summaries.take(reading, self._now_us):
+            elif has_reports and self._summaries.try_add(reading, self._now_us):
                 newest_us, reading = reading.time_us, None  # it is summarised instead of sent
             elif has_reports and (
                 earlier := self._summaries.close_before(reading, self._now_us, limit - len(numbered))
@@ -436,7 +451,7 @@ class Uplink:
             if row.key is not None and (
                 not isinstance(form, Withheld) or decode_entry(row.entry).reading.is_withdrawal
             ):
-                self._replace(row.key, reading, state.last_sequence + len(numbered))
+                self._track_retained(row.key, reading, state.last_sequence + len(numbered))
         if done and not outbox.numbered and not numbered:
             self._progress_us = self._now.uptime_us
         outbox.delete(rows[:done])  # first, so that the numbered readings reuse their space
@@ -445,7 +460,7 @@ class Uplink:
         prepared += earlier
         self._backlog_us = newest_us if state.waiting else None
 
-    def _replace(self, key: str, sent: Reading | None, sequence: int) -> None:
+    def _track_retained(self, key: str, sent: Reading | None, sequence: int) -> None:
         """Record under which key the destination now retains a reading, and queue the withdrawal of obsolete keys."""
         outbox = self._outbox
         obsolete = {outbox.store.pop_retained(key), sent.key if sent is not None else None}
@@ -550,14 +565,14 @@ class Uplink:
         """Return the next numbered readings to send, under the current privacy rules."""
         readings: list[Reading | None] = []
         first = self._sent - self._outbox.state.acknowledged
-        for one in self._outbox.numbered[first : first + min(credit, BATCH // 8)]:
-            if one.sequence in self._breaking:
+        for one in self._outbox.numbered[first : first + min(credit, RESEND_BATCH)]:
+            if one.sequence in self._break_reasons:
                 readings.append(None)
                 continue
             form = self._form(one.entry, is_replaced=one.is_replaced)
             if not isinstance(form, Leaves):
-                self._blanks[one.sequence] = _outcome(form)
-            elif form.not_before_us == NEVER or (form.reading.summary_of is None and self._is_early(form)):
+                self._blank_outcomes[one.sequence] = _outcome(form)
+            elif form.not_before_us == NEVER or (form.reading.summary_of is None and self._check_delay(form)):
                 break
             readings.append(form.reading if isinstance(form, Leaves) else None)
         return readings
@@ -570,8 +585,8 @@ class Uplink:
             interest = self._interest.wanted
             if not self.destination.knows_interest:
                 return
-        if self._asked != (interest, self._privacy):
-            self._asked = (interest, self._privacy)
+        if self._subscribed_for != (interest, self._privacy):
+            self._subscribed_for = (interest, self._privacy)
             local = None if interest is None else self._route.before_route(interest)
             if local is not None:
                 local = EVERYTHING if self._privacy is None else self._privacy.local_filter(local)
@@ -580,7 +595,8 @@ class Uplink:
     def status(self) -> UplinkStatus:
         outbox, source, destination = self._outbox, self.source, self.destination
         state, running_us = outbox.state, outbox.running_us
-        counts, loss = state.counts, state.last_loss
+        counts = state.counts
+        loss_us, loss_text = state.last_loss or (None, "")
         oldest_s = 0.0 if self._oldest_us is None or not state.waiting else max(running_us - self._oldest_us, 0) / 1e6
         is_filling = not destination.is_open and oldest_s >= 1
         ahead_us = outbox.dating.own_error_us if self._route.corrects_clock else None
@@ -613,8 +629,8 @@ class Uplink:
             dropped=_with_prefix(counts, DROPPED),
             refused=counts.get(REFUSED, 0),
             not_retained=counts.get(NOT_RETAINED, 0),
-            last_loss="" if loss is None else loss[1],
-            last_loss_s=None if loss is None else (running_us - loss[0]) / 1e6,
+            last_loss=loss_text,
+            last_loss_s=None if loss_us is None else (running_us - loss_us) / 1e6,
             clock_ahead_s=None if ahead_us is None else ahead_us / 1e6,
             stalled_s=(self._now.uptime_us - self._progress_us) / 1e6,
             placed_reports=len(destination.placed.ids),

@@ -37,7 +37,7 @@ class Outbox:
         self.dating = Dating(msgspec.msgpack.decode(store.load("times") or _encode(Times()), type=Times), boot_id, now)
         self.numbered = [one for one in store.numbered() if one.sequence > self.state.acknowledged]
         """The unacknowledged readings, with consecutive sequence numbers."""
-        first: list[Numbered | Waiting] = [*self.numbered[:1], *store.waiting(0, 1, 1)]
+        first: list[Numbered | Waiting] = [*self.numbered[:1], *store.waiting(0, count=1, limit_bytes=1)]
         self.dating.discard_before(min((decode_entry(one.entry).boot for one in first), default=self.dating.number))
 
     @property
@@ -82,7 +82,6 @@ class Outbox:
         state.waiting_bytes += _size(rows)
 
     def delete(self, rows: Sequence[Waiting]) -> None:
-        """Remove waiting readings."""
         self.store.delete(row.place for row in rows)
         self.state.waiting -= len(rows)
         self.state.waiting_bytes -= _size(rows)
@@ -96,7 +95,7 @@ class Outbox:
             self.state.last_sequence = readings[-1].sequence
 
     def number_summaries(self, summaries: Sequence[Reading]) -> None:
-        entries = (_encode(Entry(one, 0, 0, self.running_us)) for one in summaries)
+        entries = (_encode(Entry(one, boot=0, uptime_us=0, queued_us=self.running_us)) for one in summaries)
         self.number([Numbered(number, one, False) for number, one in enumerate(entries, self.state.last_sequence + 1)])
 
     def settle(self, upto: int) -> list[Numbered]:

@@ -22,8 +22,8 @@ class ProgressReporter:
         self._source, self._destination = source, destination
         self._current_at_us = 0
         """The uptime from which the source is taken to have no backlog."""
-        self._due: tuple[int, int] | None = None
-        """The answer that waits for an acknowledgement: (last sequence number, time)."""
+        self._answer_us: int | None = None  # the time to report, once it has been chosen
+        self._after_sequence = 0  # the answer waits for the acknowledgement of this reading
 
     def observe(self, source_now_us: int, uptime_us: int) -> None:
         """Check the source before its readings are stored. `source_now_us` is the time on its own clock."""
@@ -34,9 +34,9 @@ class ProgressReporter:
     def report(self, state: OutboxState, until_us: int, uptime_us: int, *, is_drained: bool) -> None:
         """Answer if possible. `is_drained` says whether every stored reading up to `until_us` has been numbered."""
         if not self._destination.wants_progress:
-            self._due = None
-        elif self._due is None and is_drained and not self._source.arrivals and uptime_us >= self._current_at_us:
-            self._due = state.last_sequence, until_us
-        if self._due is not None and state.acknowledged >= self._due[0]:
-            self._destination.report_progress(self._due[1])
-            self._due = None
+            self._answer_us = None
+        elif self._answer_us is None and is_drained and not self._source.arrivals and uptime_us >= self._current_at_us:
+            self._answer_us, self._after_sequence = until_us, state.last_sequence
+        if self._answer_us is not None and state.acknowledged >= self._after_sequence:
+            self._destination.report_progress(self._answer_us)
+            self._answer_us = None

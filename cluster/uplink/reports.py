@@ -65,16 +65,16 @@ class RunningReport:
     """One placed report. The constructor raises FilterError if this gateway cannot run its rule."""
 
     def __init__(self, placed: PlacedReport, form: NormalForm, permitted: NormalForm) -> None:
-        query = parse_rule(placed.rule, WIDEST_LIMITS)
-        if not query.waits_for_gateways:
+        parsed = parse_rule(placed.rule, WIDEST_LIMITS)
+        if not parsed.waits_for_gateways:
             raise FilterError("it is not a report with 'late'")
-        self.id, self.form, self.rule = placed.id, form, ReportRule(query, RuleLimits(), NO_CONTEXT)
-        self.needs_order = any(one.aggregate.function in BY_TIME for one in query.show or ())
-        third_us = query.every // 3 if isinstance(query.every, int) else HOLD_MAX_US
-        self.hold_us = min(max(min(third_us, query.late or 0), HOLD_MIN_US), HOLD_MAX_US)
-        self._per, self._values, self._permitted = query.per or Per(()), ValueCheck(query, NO_CONTEXT), permitted
+        self.id, self.form, self.rule = placed.id, form, ReportRule(parsed, RuleLimits(), NO_CONTEXT)
+        self.needs_order = any(one.aggregate.function in BY_TIME for one in parsed.show or ())
+        third_us = parsed.every // 3 if isinstance(parsed.every, int) else HOLD_MAX_US
+        self.hold_us = min(max(min(third_us, parsed.late or 0), HOLD_MIN_US), HOLD_MAX_US)
+        self._per, self._values, self._permitted = parsed.per or Per(()), ValueCheck(parsed, NO_CONTEXT), permitted
         tested = {name for atoms in (*form, *permitted) for atom in atoms for name in names_of(atom)}
-        self._names = {*tested, *key_needs(query), *value_needs(query), EDGE_TIME, ORIGIN_TIME, ORIGIN_CLUSTER}
+        self._names = {*tested, *key_needs(parsed), *value_needs(parsed), EDGE_TIME, ORIGIN_TIME, ORIGIN_CLUSTER}
         if SUMMARY in self._names:
             raise FilterError(f"it uses the attribute {SUMMARY}, which a summary overwrites")
 
@@ -86,9 +86,8 @@ class RunningReport:
         if self._values.unusable(attributes) is not None or not normal_matches(self._permitted, attributes):
             return None
         at_us, used = round(first_s * SECOND), {name: one for name, one in attributes.items() if name in self._names}
-        return Contribution(
-            self, (self.id, key, self.rule.period_end(at_us)), at_us, self.rule.inputs(attributes), used
-        )
+        slot = self.id, key, self.rule.period_end(at_us)
+        return Contribution(self, slot, at_us, self.rule.inputs(attributes), used)
 
 
 class PlacedReports:

@@ -29,13 +29,18 @@ from cluster.wire.frames import UNTIL_UNPUBLISHED
 from cluster.wire.split import READINGS, publications_of
 
 DESTINATION = "destination"  # the name of this module's record in the store
-_LIVE = "live "
-"""Marks the fingerprint of a message that was forwarded without being retained. Alone, it marks a withdrawn key."""
-_LIVE_US, _WITHDRAWN_US = 30 * 86_400 * 1_000_000, 600 * 1_000_000  # how long these two marks are kept
+_UNRETAINED = "live "
+"""A mark in the record of a key. The record describes the last message forwarded under that key:
+
+    "FINGERPRINT#SEQUENCE"    a retained value
+    "live FINGERPRINT"        a message without the retain flag, which MQTT 3.1.1 shows only in a replay
+    "live "                   a withdrawal
+"""
+_UNRETAINED_US, _WITHDRAWN_US = 30 * 86_400 * 1_000_000, 600 * 1_000_000  # how long the last two are kept
 
 
 class RetainedValues:
-    """Follows what the destination retains. `follow` and `readings` need a transaction."""
+    """Follows what the destination retains. `detect_loss` and `record_arrivals` need a transaction."""
 
     def __init__(self, store: OutboxStore, route: Route, source: Source, destination: Destination) -> None:
         self._store, self._route, self._source, self._destination = store, route, source, destination
@@ -43,13 +48,13 @@ class RetainedValues:
         self._saved = None if saved is None else msgspec.msgpack.decode(saved, type=tuple[str, bool])
         """The destination's id, or "" before the first login, and whether the source must deliver the values again."""
         is_new = store.load("state") is None
-        self._record = self._saved or ("", is_new)  # what `_saved` becomes when the transaction is committed
-        self._known, source.owes_retained = self._record  # `_known` is the destination's id at the last commit
+        self._uncommitted = self._saved or ("", is_new)  # what `_saved` becomes when the transaction is committed
+        self._saved_id, source.owes_retained = self._uncommitted
         self._lacks_fingerprints = self._saved is None and not is_new  # the outbox is from an older version
-        self._is_first_contact = not self._known
+        self._is_first_contact = not self._saved_id
         """Whether no connection to the destination has ended since the outbox has had fingerprints."""
         self._is_lost = False  # whether the destination has lost its values, and they are yet to be requested
-        self._new_id = ""
+        self._rebuilt_id = ""
         """The id of a rebuilt destination, until the opposite direction has reported the same loss."""
 
     def lose(self, state_id: str) -> None:
@@ -57,25 +62,26 @@ class RetainedValues:
         if self._is_first_contact:  # the loss came earlier, so the destination has whatever has a fingerprint
             self._source.request_retained()
             return
-        is_rebuilt = bool(state_id) and (state_id != self._known or state_id == self._new_id)  # which `follow` handles
-        self._is_lost, self._new_id = self._is_lost or not is_rebuilt, ""
+        is_rebuilt = bool(state_id) and (state_id != self._saved_id or state_id == self._rebuilt_id)
+        self._is_lost |= not is_rebuilt  # `detect_loss` sees a changed id itself, and one loss must not count twice
+        self._rebuilt_id = ""
 
-    def follow(self, numbered: Sequence[Numbered], running_us: int) -> None:
+    def detect_loss(self, numbered: Sequence[Numbered], running_us: int) -> None:
         """Notice a loss at the destination. The values that the outbox still has to send are not requested again."""
         if self._lacks_fingerprints:
             self._add_fingerprints(numbered, running_us)
         destination = self._destination
-        self._is_first_contact &= destination.is_open or not self._known
-        peer = (destination.state_id or "mqtt") if destination.is_open else self._known
-        if self._known and (peer != self._known or destination.has_lost_session):
-            self._is_lost, self._new_id = True, peer
+        self._is_first_contact &= destination.is_open or not self._saved_id
+        current_id = (destination.state_id or "mqtt") if destination.is_open else self._saved_id
+        if self._saved_id and (current_id != self._saved_id or destination.has_lost_session):
+            self._is_lost, self._rebuilt_id = True, current_id
         if self._is_lost:
             # Otherwise a value that breaks the connection would return for ever if each break ends the session.
             unanswered = (one for one in numbered if one.sequence > destination.acknowledged)
             self._store.delete_fingerprints({decode_entry(one.entry).reading.stored_key for one in unanswered})
-        self._record = peer, self._is_lost or self._source.owes_retained
-        if self._record != self._saved:
-            self._store.save(DESTINATION, msgspec.msgpack.encode(self._record))
+        self._uncommitted = current_id, self._is_lost or self._source.owes_retained
+        if self._uncommitted != self._saved:
+            self._store.save(DESTINATION, msgspec.msgpack.encode(self._uncommitted))
 
     def _add_fingerprints(self, numbered: Sequence[Numbered], running_us: int) -> None:
         """Record the values that wait in an older version's outbox, so that they are not forwarded twice."""
@@ -83,26 +89,28 @@ class RetainedValues:
         while True:
             for entry in entries:
                 if (reading := decode_entry(entry).reading).key:
-                    self._is_new(reading, running_us)
-            if not (rows := self._store.waiting(place, 4096, 1 << 22)):
+                    self._record_if_new(reading, running_us)
+            if not (rows := self._store.waiting(place, count=4096, limit_bytes=4 << 20)):
                 return
             entries, place = [row.entry for row in rows if row.key is not None], rows[-1].place
 
     def committed(self) -> None:
-        """Apply what `follow` has decided, now that its transaction is on disk."""
-        self._saved, self._known = self._record, self._record[0]
+        """Apply what `detect_loss` has decided, now that its transaction is on disk."""
+        self._saved = self._uncommitted
+        self._saved_id, _ = self._saved
         if self._is_lost:
             self._source.request_retained()
         self._is_lost = self._destination.has_lost_session = self._lacks_fingerprints = False
 
-    def readings(self, running_us: int) -> Iterator[Reading]:
-        """Yield those of the source's arrivals that are to be stored."""
+    def record_arrivals(self, running_us: int) -> Iterator[Reading]:
+        """Yield those of the source's arrivals that are to be stored, and record their fingerprints."""
         incoming, hides_retained = self._route.incoming, self._source.hides_retained
         for arrival in self._source.arrivals:
             reading = incoming(arrival)
             if not reading:
                 continue
-            if (reading.stored_key or hides_retained) and not self._is_new(reading, running_us, arrival.is_replay):
+            may_be_retained = reading.stored_key or hides_retained
+            if may_be_retained and not self._record_if_new(reading, running_us, arrival.is_replay):
                 continue
             if READINGS not in reading.attributes:
                 yield reading
@@ -111,12 +119,12 @@ class RetainedValues:
             parts = publications_of(arrival.publication, string_bytes=1 << 32)
             yield from filter(None, (incoming(replace(arrival, publication=one)) for one in parts))
 
-    def _is_new(self, reading: Reading, running_us: int, is_replay: bool = False) -> bool:
+    def _record_if_new(self, reading: Reading, running_us: int, is_replay: bool = False) -> bool:
         """Return whether a reading must be forwarded, and if so, update the fingerprint of its key."""
         own_key = reading.stored_key or retained_key(reading.attributes[TOPIC])
         former = self._store.retained(key := TAKEN_PREFIX + own_key)
-        is_live = former is None or former.startswith(_LIVE)
-        if not (reading.stored_key or is_live) and reading.content is not None and not reading.content.payload:
+        is_unretained = former is None or former.startswith(_UNRETAINED)
+        if not (reading.stored_key or is_unretained) and reading.content is not None and not reading.content.payload:
             # This is all that MQTT 3.1.1 shows of a withdrawal. If it was none, the next replay restores the value.
             reading.key = own_key
         if reading.is_withdrawal:
@@ -124,21 +132,20 @@ class RetainedValues:
             # another form. Without a fingerprint, as after an upgrade, it withdraws whatever was forwarded.
             if reading.is_notice and reading.sequence and former and not former.startswith(self._identity(reading)):
                 return False
-            self._store.set_retained(key, _LIVE, running_us + _WITHDRAWN_US)
+            self._store.set_retained(key, _UNRETAINED, running_us + _WITHDRAWN_US)
             return True
         fingerprint = self._fingerprint(reading)
         if reading.stored_key:
             until_us = min(running_us + 1000 * reading.valid_for_ms, UNTIL_UNPUBLISHED)
-            former_fingerprint, _, last_sequence = (former or "").removeprefix(_LIVE).partition("#")
+            former_fingerprint, _, last_sequence = (former or "").removeprefix(_UNRETAINED).partition("#")
             # A replay repeats every reading of a split message, and the fingerprint is that of the last.
-            is_known = former_fingerprint == self._fingerprint(
-                replace(reading, sequence=max(reading.sequence, int(last_sequence or 0)))
-            )
+            last_reading = replace(reading, sequence=max(reading.sequence, int(last_sequence or 0)))
+            is_known = former_fingerprint == self._fingerprint(last_reading)
             if is_known and (is_replay or reading.sequence):
                 return False
             self._store.set_retained(key, f"{fingerprint}#{reading.sequence}", until_us)
-        elif is_live:  # otherwise the next replay must replace the retained value
-            self._store.set_retained(key, _LIVE + fingerprint, running_us + _LIVE_US)
+        elif is_unretained:  # otherwise the next replay must replace the retained value
+            self._store.set_retained(key, _UNRETAINED + fingerprint, running_us + _UNRETAINED_US)
         return True
 
     def _fingerprint(self, reading: Reading) -> str:

@@ -15,18 +15,18 @@ from cluster.language import Filter, parse, tree_of_normal
 from cluster.language.normal import NormalForm
 from cluster.language.tree import all_of
 from cluster.uplink.client import ProtocolClient
-from cluster.uplink.ends import Arrival, Source
+from cluster.uplink.ends import RECONNECT, Arrival, Source
 from cluster.wire import columns, frames, retention
 from cluster.wire.columns import UINT32, UINT64
 
 WANTED, SCOPE, WITHDRAWALS, FIRST_FIXED = range(4)
 """The numbers of the subscriptions: what the destination wants, the whole scope, withdrawn keys, and fixed filters."""
-AGAIN = 1 << 19
+TWIN_OFFSET = 1 << 19
 """Is added to a subscription's number for its twin, which is opened only to get the retained values again.
 
 Reopening the subscription itself would discard what the session has queued for it.
 """
-REMOVALS = AGAIN - 1
+REMOVALS = TWIN_OFFSET - 1
 """The number of the subscription to the notices that retained readings were removed (`wire/retention.py`)."""
 WINDOW = 1024
 """The most readings that wait in memory to be stored."""
@@ -110,12 +110,12 @@ class SubscribingSource(ProtocolClient, Source):
         if self.is_open:
             self._open_twins(self._desired)
 
-    def _open_twins(self, held: Collection[int]) -> None:
+    def _open_twins(self, existing: Collection[int]) -> None:
         for number, subscription in self._desired.items():
-            if subscription is not None and number in held and number not in (WANTED, WITHDRAWALS, REMOVALS):
-                self._request(AGAIN + number, None)
-                self._request(AGAIN + number, subscription._replace(wakes=False))
-        self.owes_retained &= bool(self._pending)
+            if subscription is not None and number in existing and number not in (WANTED, WITHDRAWALS, REMOVALS):
+                self._request(TWIN_OFFSET + number, None)
+                self._request(TWIN_OFFSET + number, subscription._replace(wakes=False))
+        self.owes_retained &= bool(self._pending)  # fulfilled once every request is answered
 
     def stored(self) -> None:
         self.arrivals.clear()
@@ -174,26 +174,32 @@ class SubscribingSource(ProtocolClient, Source):
                 self._refusals[number] = f"{which} was refused: {frame.reason}"
             self.problem = "; ".join(self._refusals.values())
             self.is_subscribed = self.is_subscribed or not self._pending
-            self.owes_retained &= bool(self._pending)
+            self.owes_retained &= bool(self._pending)  # fulfilled once every request is answered
         elif isinstance(frame, frames.Dropped) and frame.reason != "closed":
             self.lost += frame.notifications
         elif isinstance(frame, frames.Bye) and (limit := _EXPIRY_LIMIT.fullmatch(frame.reason)):
-            self._expires_s, self.closing = int(limit[1]), ""  # reconnect at once, with the broker's limit
+            self._expires_s, self.closing = int(limit[1]), RECONNECT  # the next login asks for the broker's limit
 
     def _resume(self, welcome: frames.Welcome) -> None:
-        if not welcome.resumed or welcome.session != self.mark[0]:
+        """Reconcile `mark`, which records how far the outbox has stored the session, with the broker's session."""
+        session, position = self.mark
+        if not welcome.resumed or welcome.session != session:
             self.sessions_lost += self.mark != (0, 0)  # (0, 0) means that there was no session before
-            self.mark = (welcome.session, 0)
+            position = 0
         if welcome.resumed and welcome.positions is not None:
             # A restored outbox is behind the session and has missed values. A restored broker is behind the mark, and
             # gives its positions to other readings.
             settled, sent = welcome.positions
-            self.owes_retained |= min(settled, sent) > self.mark[1]
-            self.mark = (welcome.session, min(max(self.mark[1], settled), sent))
-        held = columns.unpack(UINT32, welcome.held)  # the numbers of the subscriptions that the session has
-        for number in held:
-            if number >= AGAIN:  # it may still be delivering retained values
-                twin = self._desired.get(number - AGAIN)
+            self.owes_retained |= min(settled, sent) > position
+            position = min(max(position, settled), sent)
+        self.mark = (welcome.session, position)
+        self._resubscribe(columns.unpack(UINT32, welcome.held))
+
+    def _resubscribe(self, existing: Collection[int]) -> None:
+        """Replace the session's `existing` subscriptions, given by number, with the desired ones."""
+        for number in existing:
+            if number >= TWIN_OFFSET:  # it may still be delivering retained values
+                twin = self._desired.get(number - TWIN_OFFSET)
                 self._request(number, twin and twin._replace(wakes=False))
             elif number != WANTED and number not in self._desired:
                 self._request(number, None)
@@ -201,13 +207,13 @@ class SubscribingSource(ProtocolClient, Source):
         for number in sorted(self._desired, key=lambda number: (number == REMOVALS, -number)):
             self._request(number, self._desired[number])
         if self.owes_retained:
-            self._open_twins(held)
+            self._open_twins(existing)
         self.is_subscribed = self.is_subscribed or not self._pending
 
     def _add_readings(self, frame: frames.Notify) -> None:
         numbers, offset = columns.unpack(UINT32, frame.numbers), 0
         session, last_position = self.mark
-        unasked = {WITHDRAWALS, REMOVALS, *[WANTED] * self.keeps_all}
+        auxiliary = {WITHDRAWALS, REMOVALS, *[WANTED] * self.keeps_all}
         for publication, run, sequence, matches, position, flags in zip(
             columns.cut(frame.payload, columns.unpack(UINT32, frame.lengths)),
             columns.unpack(UINT32, frame.run),
@@ -217,16 +223,16 @@ class SubscribingSource(ProtocolClient, Source):
             frame.redelivered,
             strict=True,
         ):
+            publisher, instance, time_us = frame.runs[run]
             # Skip what matches only the auxiliary subscriptions, unless it is a real withdrawal notice. With
             # `keeps_all`, WANTED is one of them: it only wakes sensors, and SCOPE delivers the readings.
-            is_unasked = unasked.issuperset(numbers[offset : offset + matches]) and frame.runs[run][0] not in _NOTIFIERS
+            is_auxiliary = auxiliary.issuperset(numbers[offset : offset + matches]) and publisher not in _NOTIFIERS
             offset += matches
             self._received = position
             # A first delivery is new whatever its position, because the broker may have been restored from a backup.
             if position > last_position or not flags & frames.REDELIVERED:
                 last_position = position
-                if not is_unasked:
-                    publisher, instance, time_us = frame.runs[run]
+                if not is_auxiliary:
                     is_replay = bool(flags & frames.GIVEN)
                     self.arrivals.append(Arrival(publication, publisher, instance, sequence, time_us, is_replay))
         self.mark = (session, last_position)

@@ -1,5 +1,6 @@
 """Summarises the readings that only placed reports want, after the privacy rules and in the outbox's transaction.
 
+A report is a rule that aggregates readings per key and period. The destination *places* it here to save traffic.
 A reading is sent or summarised, never both, because a reading that is sent reaches every report that it matches. A
 summary is *open* while it takes readings. It is then numbered like a reading, and so arrives exactly once. It closes:
 
@@ -47,20 +48,22 @@ class OpenSummary(msgspec.Struct, array_like=True):
     """What the report uses of the newest reading."""
 
 
-Page = dict[Slot, OpenSummary]
+Page = dict[Slot, OpenSummary]  # a Slot is (the report's id, the grouping key, the end of the period)
+
+
+def _page_number(slot: Slot) -> int:
+    _, key, _ = slot
+    return crc32(key) % PAGES
 
 
 class Summaries:
-    """The open summaries of an uplink. In each transaction, call `follow` first and `save` last.
-
-    Attributes:
-        note: Why the latest reading that a report wanted was not summarised, or "".
-    """
+    """The open summaries of an uplink. In each transaction, call `begin_transaction` first and `save` last."""
 
     def __init__(self, outbox: Outbox, destination: Destination) -> None:
         self._outbox, self._destination = outbox, destination
-        self._placed: PlacedReports | None = None  # with `_privacy`, what the summaries were last checked against
-        self._privacy = self.note = ""
+        self._placed: PlacedReports | None = None  # with `_fingerprint`, what the summaries were last checked against
+        self._fingerprint = ""
+        self.note = ""  # why the latest reading that a report wanted was not summarised
         self._load()
 
     def _load(self) -> None:
@@ -69,34 +72,36 @@ class Summaries:
         self.count = sum(map(len, self._pages))
         self._due_us = 0 if self.count else NEVER
         """No open summary is due before this time."""
-        self._changed: set[int] = set()  # the pages with uncommitted changes
-        self._heard_us: dict[str, int] = {}
+        self._unsaved_pages: set[int] = set()
+        self._closed_early_us: dict[str, int] = {}
         """By report, when a summary was last closed early so that the cluster keeps waiting for this gateway."""
         self._placed = None
 
-    def follow(self, privacy: PrivacyRules | None) -> None:
+    def begin_transaction(self, privacy: PrivacyRules | None) -> None:
         """Undo the changes of a failed transaction, and discard the summaries that must no longer leave."""
-        if self._changed:
+        if self._unsaved_pages:
             self._load()
         placed = self._destination.placed
         if privacy is None or not self._destination.knows_interest:
             return
-        if (placed, privacy.fingerprint) != (self._placed, self._privacy):
-            self._placed, self._privacy, self._heard_us, self.note = placed, privacy.fingerprint, {}, ""
-            for slot in [slot for slot, one in self._all() if not self.is_current((slot[0], one.privacy), privacy)]:
-                self._close(slot, 0)
-                self.count_obsolete()
+        if (placed, privacy.fingerprint) != (self._placed, self._fingerprint):
+            self._placed, self._fingerprint, self._closed_early_us, self.note = placed, privacy.fingerprint, {}, ""
+            for slot, summary in list(self._all()):
+                report_id, _, _ = slot
+                if not self.is_current((report_id, summary.privacy), privacy):
+                    self._close(slot, time_us=0)
+                    self.count_obsolete()
 
     def save(self) -> None:
-        for number in self._changed:
+        for number in self._unsaved_pages:
             self._outbox.store.save(f"summaries {number}", msgspec.msgpack.encode(self._pages[number]))
 
     def committed(self) -> None:
-        self._changed.clear()
+        self._unsaved_pages.clear()
 
     def are_numbered(self, until_us: int) -> bool:
         """Return whether all summaries that are due by this time have their numbers on disk."""
-        return not self._changed and (not self.count or self._due_us > until_us)
+        return not self._unsaved_pages and (not self.count or self._due_us > until_us)
 
     def is_current(self, basis: tuple[str, str], privacy: PrivacyRules) -> bool:
         """Return whether a summary with this `Reading.summary_of` may still leave."""
@@ -107,7 +112,7 @@ class Summaries:
         cause = "summaries were discarded, because the privacy rules or the placed reports have changed"
         self._outbox.count_loss(DROPPED + OBSOLETE, cause)
 
-    def take(self, reading: Reading, now_us: int) -> bool:
+    def try_add(self, reading: Reading, now_us: int) -> bool:
         """Add a wanted reading in its outgoing form to the summaries. Return False if it must be sent instead."""
         contributions = self._contributions(reading, now_us)
         if not contributions:
@@ -140,11 +145,12 @@ class Summaries:
         page = self._page_to_change(slot)
         if (current := page.get(slot)) is None:
             summary = Summary(report.id, 0, report.rule.new_pane())
-            due_us = min(at_us - at_us % DUE_STEP_US + report.hold_us, slot[2])  # at the latest, the period's end
-            current = page[slot] = OpenSummary(summary, self._privacy, due_us, at_us, attributes)
+            _, _, period_end_us = slot
+            due_us = min(at_us - at_us % DUE_STEP_US + report.hold_us, period_end_us)
+            current = page[slot] = OpenSummary(summary, self._fingerprint, due_us, at_us, attributes)
             self.count += 1
-        if at_us - self._heard_us.get(report.id, 0) > RECENT_US // 2:
-            self._heard_us[report.id], current.due_us = at_us, 0
+        if at_us - self._closed_early_us.get(report.id, 0) > RECENT_US // 2:  # well before the cluster stops waiting
+            self._closed_early_us[report.id], current.due_us = at_us, 0
         self._due_us = min(self._due_us, current.due_us)
         if at_us >= current.newest_us:
             current.newest_us, current.attributes = at_us, attributes
@@ -177,14 +183,15 @@ class Summaries:
         self.count -= 1
         self._outbox.count(SUMMARIES)
         one.summary.shift(-one.newest_us)
-        return Reading(one.attributes | {SUMMARY: one.summary.text}, time_us=time_us, summary_of=(slot[0], one.privacy))
+        basis = one.summary.report, one.privacy
+        return Reading(one.attributes | {SUMMARY: one.summary.text}, time_us=time_us, summary_of=basis)
 
     def _all(self) -> Iterator[tuple[Slot, OpenSummary]]:
         return (item for page in self._pages for item in page.items())
 
     def _find(self, slot: Slot) -> OpenSummary | None:
-        return self._pages[crc32(slot[1]) % PAGES].get(slot)
+        return self._pages[_page_number(slot)].get(slot)
 
     def _page_to_change(self, slot: Slot) -> Page:
-        self._changed.add(number := crc32(slot[1]) % PAGES)
+        self._unsaved_pages.add(number := _page_number(slot))
         return self._pages[number]

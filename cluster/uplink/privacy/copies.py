@@ -3,7 +3,7 @@
 There are three kinds of evidence:
 
 * **Names.** A payload rule copies between names, and some values are named by their neighbours or by the topic.
-* **The payload reader's report**, for a reading that still has its payload.
+* **The payload reader's report**, which lists the copies that decoding made, if the reading still has its payload.
 * **Equal values**, for what the report does not cover: a reading of a split message, a webhook's uplink, a condition's
   result, or a copy that the payload rules of another cluster have made. Values are also equal by chance, and removing
   those would lose data and reveal the hidden value. So they count only if decoding may have created one of the names.
@@ -108,21 +108,21 @@ class Account:
             if alias not in self.seen and is_named_by_data(name):
                 self.seen[alias] = number_if_obvious(self.seen[name])
         if (mapping := self.meaning.mapping) is not None:  # it has been applied only to the newest reading of a batch
-            for at, element in self._elements().items():
+            for at, element in self._batch_readings().items():
                 for name in mapping.sources:
                     for _, value in mapping.candidates(name, {}, None, element):
                         self.seen.setdefault(f"{at}.{name}", value)
 
     def readings(self) -> list[dict[str, Any]]:
         """Return the whole reading, and each reading of a batch together with what all of them share."""
-        elements = self._elements().values()
+        elements = self._batch_readings().values()
         if not elements:
             return [self.seen]
         element_names = set().union(*elements)
         shared = {name: value for name, value in self.seen.items() if name not in element_names}
         return [self.seen, *(shared | one for one in elements)]
 
-    def _elements(self) -> dict[str, dict[str, Any]]:
+    def _batch_readings(self) -> dict[str, dict[str, Any]]:
         """Return the readings of a batch by their index: the attribute `0.t` becomes {"0": {"t": ...}}."""
         elements: dict[str, dict[str, Any]] = {}
         for name in self.seen if self._is_nested else ():
@@ -166,16 +166,18 @@ class Account:
         # A copy may have been converted, as from text to a number, so each private value is looked up in all its forms.
         private: dict[Any, list[str]] = {}
         for name in names:
-            for spelling in _spellings(seen.get(name)):
-                private.setdefault(spelling, []).append(name)
+            for converted in _conversions(seen.get(name)):
+                private.setdefault(converted, []).append(name)
         for name in seen.keys() - names - {TOPIC}:
-            for spelling in _spellings(seen[name]) & private.keys():
-                if (self.may_copy_any and not _is_common(spelling)) or any(
-                    may_be_copy(name, other) or may_be_copy(other, name) for other in private[spelling]
+            for converted in _conversions(seen[name]) & private.keys():
+                is_distinctive = self.may_copy_any and not _is_often_equal(converted)
+                if is_distinctive or any(
+                    may_be_copy(name, other) or may_be_copy(other, name) for other in private[converted]
                 ):
                     repeating.add(name)
         # A rule has copied from the newest reading of a batch, and the others have such values under the same names.
-        return repeating | {f"{at}.{name}" for at, one in self._elements().items() for name in repeating & one.keys()}
+        batch = self._batch_readings()
+        return repeating | {f"{index}.{name}" for index, values in batch.items() for name in repeating & values.keys()}
 
 
 def may_repeat(hidden: Iterable[Any], leaving: Iterable[Any]) -> bool:
@@ -185,8 +187,8 @@ def may_repeat(hidden: Iterable[Any], leaving: Iterable[Any]) -> bool:
     """
 
     def common(values: Iterable[Any]) -> set[Any]:
-        spellings = (one for value in values for one in _spellings(True if type(value) is bool else value))
-        return set(filter(_is_common, spellings))
+        conversions = (one for value in values for one in _conversions(True if type(value) is bool else value))
+        return set(filter(_is_often_equal, conversions))
 
     private = common(hidden)
     return bool(private and private & common(leaving))
@@ -205,18 +207,18 @@ def _aliases(attributes: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             yield from ((name, short), (short, name))  # SenML joins the base name and the name
 
 
-def _spellings(value: Any) -> set[Any]:
+def _conversions(value: Any) -> set[Any]:
     """Return a value, and the numbers that a payload rule could convert it to."""
     if type(value) is bool:
-        return {(value,)}  # which is not 0 or 1
+        return {(value,)}  # in a tuple, so that it does not equal 0 or 1
     found = {value, unambiguous_seconds_at(value)}
     if type(value) is str:
         found |= {number_if_possible(value), degrees_of("lat", value), degrees_of("lon", value)}
     return found - {None, ""}
 
 
-def _is_common(spelling: Any) -> bool:
-    return type(spelling) is tuple or (type(spelling) is not str and spelling % 1 == 0 and int(spelling) in SMALL)
+def _is_often_equal(converted: Any) -> bool:
+    return type(converted) is tuple or (type(converted) is not str and converted % 1 == 0 and int(converted) in SMALL)
 
 
 def _leaf(name: str) -> str:

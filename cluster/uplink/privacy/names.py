@@ -15,11 +15,7 @@ CACHED_PATHS = 4096
 
 
 class Names:
-    """A set of names, in which `*` stands for any text. `path in names` tests an attribute's path.
-
-    Args:
-        at_top: Whether a name must match from the first segment.
-    """
+    """Names in which `*` is any text. `path in names` tests a path: with `at_top`, only from its first segment."""
 
     def __init__(self, names: Iterable[str], *, at_top: bool = False) -> None:
         choices = "|".join(".*".join(map(re.escape, name.split("*"))) for name in names) or "(?!)"
@@ -45,12 +41,13 @@ def value_path(topic: str) -> str:
 def nested_views(attributes: Mapping[str, Any], names: Iterable[str]) -> Iterator[Mapping[str, Any]]:
     """Yield the reading as a filter on `names` sees it from the top level, and from each nested object with a name.
 
-    A name that stands for an object or a list is null: it exists, and comparisons with it are unknown.
+    A name that stands for an object or a list is null: it exists, and comparisons with it are unknown. For the
+    name `t`, the reading {"a.t": 1, "b.t": 2} is yielded as it is, then with t = 1 added, and then with t = 2.
     """
     if "value" not in attributes and "." not in "".join(attributes):
         yield attributes
         return
-    views: dict[str, dict[str, Any]] = {"": {}}
+    views: dict[str, dict[str, Any]] = {"": {}}  # by the path of the enclosing object; "" is the top level
     for attribute, path in paths_of(attributes).items():
         if "." not in path:
             continue
@@ -58,7 +55,7 @@ def nested_views(attributes: Mapping[str, Any], names: Iterable[str]) -> Iterato
         for name in names:
             at = -1
             while (at := dotted.find(f".{name}.", at + 1)) >= 0:
-                view, rest = views.setdefault(dotted[:at], {}), dotted[at + len(name) + 2 :]
+                view, rest = views.setdefault(dotted[:at], {}), dotted[at + len(f".{name}.") :]
                 if not rest or (attribute == "value" and rest == "value."):
                     view[name] = attributes[attribute]
                 else:

@@ -28,12 +28,12 @@ _parse = json.JSONDecoder(object_pairs_hook=tuple).decode
 
 
 def checked_content(
-    content: Content, before: Mapping[str, Any], after: Mapping[str, Any], value_name: str
+    content: Content, raw: Mapping[str, Any], leaving: Mapping[str, Any], value_name: str
 ) -> Content | None:
-    """Return a content that reveals only the attributes `after`, without the properties that are free text.
+    """Return a content that reveals only the attributes `leaving`, without the properties that are free text.
 
     Args:
-        before: The attributes that the payload gave.
+        raw: The attributes that the payload gave.
         value_name: The attribute of a payload that is a single value.
 
     Returns:
@@ -41,23 +41,22 @@ def checked_content(
     """
     payload, about = content.payload, content.about
     if about is not None:  # its names are levels of the topic, which may have been masked
-        about = About(
-            about.kind, {name: one for name, one in about.names.items() if f"/{one}/" in f"/{after['topic']}/"}
-        )
+        unmasked = {name: level for name, level in about.names.items() if f"/{level}/" in f"/{leaving['topic']}/"}
+        about = About(about.kind, unmasked)
     checked = Content(about=about, payload=payload, qos=content.qos, retain=content.retain, expires_s=content.expires_s)
     try:
         document = _parse(payload.decode())
     except (ValueError, RecursionError):
         document = short_text(payload) or _ABSENT
-        if type(document) is str and type(before.get(value_name)) in (int, float):
+        if type(document) is str and type(raw.get(value_name)) in (int, float):
             document = number_of(document)
     is_scalar = document is not _ABSENT and type(document) not in (tuple, list)
-    if not payload or _is_revealed(document, value_name if is_scalar else "", after):
+    if not payload or _is_revealed(document, value_name if is_scalar else "", leaving):
         return msgspec.structs.replace(checked, is_text=content.is_text, content_type=content.content_type)
-    if not before:
+    if not raw:
         return None
-    is_bare = is_scalar and value_name in after and before.get(value_name) == document
-    written = after[value_name] if is_bare else {name: value for name, value in after.items() if name != "topic"}
+    is_bare = is_scalar and value_name in leaving and raw.get(value_name) == document
+    written = leaving[value_name] if is_bare else {name: value for name, value in leaving.items() if name != "topic"}
     return msgspec.structs.replace(checked, payload=msgspec.json.encode(written))
 
 

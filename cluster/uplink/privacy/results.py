@@ -132,11 +132,11 @@ def refusal_of(name: str, definitions: Mapping[str, Definition], hiding: Hiding)
     # Other results contain their reading, which `Privacy` checks. A report contains only its keys and numbers.
     is_report = any(query_of(definitions[source]).show for source in sources)
     for source in sources:
-        definition, query = definitions[source], query_of(definitions[source])
+        definition, rule = definitions[source], query_of(definitions[source])
         reason = (
             _input_refusal(definition, hiding, is_report=is_report)
-            or _key_refusal(query, hiding, is_report=is_report)
-            or _attribute_refusal(definition, query, hiding, is_report=is_report, is_alone=len(sources) == 1)
+            or _key_refusal(rule, hiding, is_report=is_report)
+            or _attribute_refusal(definition, rule, hiding, is_report=is_report, is_alone=len(sources) == 1)
         )
         if reason:
             return f"{source!r} {reason}"
@@ -157,12 +157,12 @@ def _input_refusal(definition: Definition, hiding: Hiding, *, is_report: bool) -
     return ""
 
 
-def _key_refusal(query: ParsedRule, hiding: Hiding, *, is_report: bool) -> str:
+def _key_refusal(rule: ParsedRule, hiding: Hiding, *, is_report: bool) -> str:
     """Return a reason if a rule's `per` may reveal a hidden publisher or topic, or else ""."""
-    is_per_publisher = query.per is not None and PublisherKey() in query.per.parts
+    is_per_publisher = rule.per is not None and PublisherKey() in rule.per.parts
     if is_per_publisher and hiding.hides_publisher:
         return "reports the publisher in `per`, which `without` or `only` hides"
-    if is_report and hiding.hides_text and (is_per_publisher or TOPIC in key_needs(query)):
+    if is_report and hiding.hides_text and (is_per_publisher or TOPIC in key_needs(rule)):
         return (
             "reports whole topics or client ids, which may contain what `without` hides; "
             "use `per` with an attribute, such as a topic level that a payload rule captures"
@@ -171,20 +171,21 @@ def _key_refusal(query: ParsedRule, hiding: Hiding, *, is_report: bool) -> str:
 
 
 def _attribute_refusal(
-    definition: Definition, query: ParsedRule, hiding: Hiding, *, is_report: bool, is_alone: bool
+    definition: Definition, rule: ParsedRule, hiding: Hiding, *, is_report: bool, is_alone: bool
 ) -> str:
     """Return why a rule's results must stay private, or "": it uses a hidden attribute, or reports a rounded one.
 
     Args:
         is_alone: Whether the results that leave come from this condition alone, and not from a chain.
     """
-    keys, reported = key_needs(query), _reported(query, hiding.coarsened)
+    keys, reported = key_needs(rule), _reported(rule, hiding.coarsened)
     has_topic = TOPIC in keys and is_alone  # so each report has the topic that names its `value`
-    for attribute in (*keys, *value_needs(query)):
+    for attribute in (*keys, *value_needs(rule)):
         # A name such as `value` stands for something else in each topic. The rules are applied to all paths that
         # the condition's filter admits. If those are unknown, any hidden value may be among them.
-        is_vague = is_report and (is_named_by_data(attribute) or attribute in hiding.values)
-        paths = _paths(attribute, definition) if is_vague and not (has_topic and attribute == "value") else [attribute]
+        is_generic = is_report and (is_named_by_data(attribute) or attribute in hiding.values)
+        needs_paths = is_generic and not (has_topic and attribute == "value")
+        paths = _paths(attribute, definition) if needs_paths else [attribute]
         if paths is None and (hiding.hides_text or (hiding.hides_numbers and attribute in reported)):
             return (
                 f"uses {attribute}, which may stand for a private value; "
@@ -198,10 +199,10 @@ def _attribute_refusal(
     return ""
 
 
-def _reported(query: ParsedRule, coarsened: Names) -> set[str]:
+def _reported(rule: ParsedRule, coarsened: Names) -> set[str]:
     """Return the attributes whose values a rule repeats in `per` or `show` under names that are not coarsened."""
-    shown = tuple(one for one in query.show or () if one.name not in coarsened)
-    return {*key_needs(query), *value_needs(ParsedRule(rule="show", show=shown))}
+    shown = tuple(one for one in rule.show or () if one.name not in coarsened)
+    return {*key_needs(rule), *value_needs(ParsedRule(rule="show", show=shown))}
 
 
 def _paths(attribute: str, definition: Definition) -> list[str] | None:
@@ -218,13 +219,13 @@ def _paths(attribute: str, definition: Definition) -> list[str] | None:
 
 def computed_of(definitions: tuple[Definition, ...], coarsened: Names) -> Computed:
     """Describe the results of the first definition, which consumes the others."""
-    own, queries = definitions[0], [query_of(one) for one in definitions]
+    own, rules = definitions[0], [query_of(one) for one in definitions]
     reserved = reserved_names(own.name)
     return Computed(
-        names=reserved | {one.name for one in queries[0].show or ()},
+        names=reserved | {one.name for one in rules[0].show or ()},
         keys=frozenset(name for name in reserved if name.startswith("key")),
-        used=frozenset(name for one in queries for name in (*key_needs(one), *value_needs(one))),
-        reported=frozenset(name for one in queries for name in _reported(one, coarsened)),
+        used=frozenset(name for one in rules for name in (*key_needs(one), *value_needs(one))),
+        reported=frozenset(name for one in rules for name in _reported(one, coarsened)),
     )
 
 

@@ -68,7 +68,7 @@ class Privacy:
         self._salt = salt
         self.fingerprint = self._hashed(repr(settings))
         self._payloads, self._knows_rules = payloads or PayloadReader(), payloads is not None
-        self._readings, self._raw = _tree_of(settings.readings), _tree_of(settings.raw)
+        self._readings_filter, self._unchecked_filter = _tree_of(settings.readings), _tree_of(settings.raw)
         self._never = None if settings.never is None else Never(settings.never, self._payloads)
         self._only = None if settings.only is None else Names(settings.only, at_top=True)
         self._without = Names(settings.without)
@@ -126,12 +126,12 @@ class Privacy:
             return Withheld("withdrawal")
         account = Account(reading, self._payloads, knows_rules=self._knows_rules)
         if self.settings.readings != ALL:
-            included = [evaluate(self._readings, one) for one in account.readings()]
+            included = [evaluate(self._readings_filter, one) for one in account.readings()]
             if not all(included):
                 return Withheld("batch" if included[0] else "readings")  # the first entry is for the whole reading
         if self._never is not None and (label := self._never.label(account)):
             return Withheld(label)
-        return self._changed(reading, account, NOT_COMPUTED)
+        return self._redact(reading, account, NOT_COMPUTED)
 
     def local_filter(self, interest: NormalForm) -> NormalForm:
         """Return a filter that holds for every raw reading which satisfies `interest` after `apply`.
@@ -169,7 +169,7 @@ class Privacy:
             return Withheld("never")
         # The key's generation is left out, so that a redefined condition replaces its former results.
         reading.key = reading.key and self._hashed(f"{name}/{reading.key.rpartition('/')[2]}")
-        return self._changed(reading, account, computed)
+        return self._redact(reading, account, computed)
 
     def _computed_by(self, definitions: tuple[Definition, ...]) -> Computed | None:
         """Describe the results of the first definition, or return None if they must stay."""
@@ -178,8 +178,8 @@ class Privacy:
             self._computed[definitions] = None if is_refused else computed_of(definitions, self._coarsened)
         return self._computed[definitions]
 
-    def _changed(self, reading: Reading, account: Account, computed: Computed) -> Leaves | Withheld:
-        """Apply the rules that change a reading."""
+    def _redact(self, reading: Reading, account: Account, computed: Computed) -> Leaves | Withheld:
+        """Remove or coarsen private values. `account` finds their copies, and `computed` describes a result."""
         raw, content, meaning = reading.attributes, reading.content, account.meaning
         topic = raw.get(TOPIC)
         # The definition does not show all that a condition uses: `value`, for example, is named by each topic.
@@ -195,7 +195,7 @@ class Privacy:
         names = content.about.names if content and content.about else {}
         implied = [one for name, one in names.items() if name not in raw and is_removed(name)]
         try:
-            attributes, masked = self._changed_attributes(raw, account.seen, secret, computed, implied)
+            attributes, masked = self._redact_attributes(raw, account.seen, secret, computed, implied)
         except UndecidedError:
             return Withheld("coarsen")
         # A boolean or a small number may equal a hidden one by chance or be its copy. That cannot be decided, so the
@@ -211,7 +211,7 @@ class Privacy:
         # A short payload in a line format is also an attribute, whose text still contains the original values.
         if is_changed and type(topic) is str and is_lines(whole := raw.get(meaning.value)):
             attributes = {name: one for name, one in attributes.items() if one != whole}
-        is_checked = self._has_rules and (is_changed or self.settings.raw == NONE or not evaluate(self._raw, raw))
+        is_checked = self._has_rules and (is_changed or not self._may_leave_unchecked(raw))
         if is_checked:
             # JSON inside a string is removed, because no rule has seen its members.
             attributes = {
@@ -224,23 +224,27 @@ class Privacy:
             from_payload = {name: one for name, one in raw.items() if name != TOPIC and name not in meaning.attributes}
             if (content := checked_content(content, from_payload, attributes, meaning.value)) is None:
                 return Withheld("payload")
+        reading.attributes, reading.content = attributes, content
+        return self._redact_metadata(reading, topic, masked, is_result=bool(computed.names))
+
+    def _redact_metadata(self, reading: Reading, raw_topic: Any, masked: Mask, *, is_result: bool) -> Leaves:
+        """Hide what the key, the publisher and the time reveal, after the attributes have been redacted."""
+        topic = reading.attributes.get(TOPIC)
         # The replacing key may contain a private value. A key that is the topic follows the masked topic. Another key
         # is hashed, which still lets a later reading replace this one.
-        if type(topic) is str and type(attributes.get(TOPIC)) is str and reading.key == retained_key(topic):
-            reading.key = retained_key(attributes[TOPIC])
-        elif reading.key and self._hides_values and not computed.names:
+        if type(raw_topic) is str and type(topic) is str and reading.key == retained_key(raw_topic):
+            reading.key = retained_key(topic)
+        elif reading.key and self._hides_values and not is_result:  # a result's key is already hashed
             reading.key = self._hashed(reading.key)
         if self._hides_publisher or masked(reading.publisher) != reading.publisher:
             reading.publisher, reading.instance, reading.sequence = "", 0, 0
-        reading.attributes, reading.content = attributes, content
         if not self._interval_s:
             return Leaves(reading)
         # The reading is held until its interval ends, or its time of arrival would reveal the exact time.
-        interval_us = self._interval_s * 1_000_000
-        reading.time_us -= reading.time_us % interval_us
-        return Leaves(reading, reading.time_us + interval_us)
+        reading.time_us -= reading.time_us % self.hold_us
+        return Leaves(reading, reading.time_us + self.hold_us)
 
-    def _changed_attributes(
+    def _redact_attributes(
         self, raw: Mapping[str, Any], seen: Mapping[str, Any], secret: set[str], computed: Computed, implied: list[str]
     ) -> tuple[dict[str, Any], Mask]:
         """Return the attributes that leave, and the mask for the values that do not. Raises UndecidedError.
@@ -281,6 +285,9 @@ class Privacy:
                 leaving[name] = masked(value)
         # `set` is applied again, because the masking may have overwritten one of its values.
         return leaving | self.settings.set, masked
+
+    def _may_leave_unchecked(self, raw: Mapping[str, Any]) -> bool:
+        return self.settings.raw != NONE and bool(evaluate(self._unchecked_filter, raw))
 
     def _is_removed(self, path: str) -> bool:
         return path in self._without or f".{path}".endswith(self._set_suffixes) or path.startswith(HIDDEN)
