@@ -6,6 +6,9 @@ answer, and for each run an exit point and a gapless sequence number per (access
 therefore never count answers against a number that can change, as the threshold in section 5 of the E-SilboPS paper
 does.
 
+A *run* is one publisher's consecutive publications. A *packed round* holds one reading each of many devices in a single
+run. `lengths` has a uint32 for each publication, so `len(lengths) // 4` counts them.
+
 Choosing a copy: a subscription must start at a single point in each publisher's stream, or its subscriber would see
 gaps. A lone access point sends changes and batches to all copies in the same order, so it can give each batch to the
 least loaded copy. With several access points, a change from another one reaches the copies at different points of this
@@ -98,15 +101,15 @@ class AccessPoint:
         self._unanswered: dict[tuple[int, int], set[int]] = {}
         self._next: View | None = None  # set from Prepare until Retire or Abort
         self._marked = False  # in the states MARKED and SWITCHED
-        self._awaited: set[int] = set()  # connection points whose Switch has not arrived yet
+        self._awaiting_switch: set[int] = set()  # connection points whose Switch has not arrived yet
         self._switched = False  # in the state SWITCHED
         self._park = False  # whether changes and the next epoch's publications are held until the view change ends
         self._parked_changes: list[tuple[Peer, list[SubscriptionChange]]] = []
         self._parked_publications: list[tuple[Peer, Publications]] = []
         self._leaving = False  # removed from the view, but still waiting for `_unanswered`
-        self._since = 0  # the epoch of the last Recover, or of the first view
+        self._recovery_epoch = 0  # the epoch of the last Recover, or of the first view
         self._awaiting_renew: set[int] = set()  # connection points that have not sent Renew since the last Recover
-        self._seen: set[int] = set()  # the connection points of all views so far, including those that have left
+        self._known_connection_points: set[int] = set()  # of all views so far, including those that have left
         self._linked: set[int] = set()  # connection points whose lane is connected
         self._out: list[Instruction] = []
         self.counters = dict.fromkeys(
@@ -159,8 +162,8 @@ class AccessPoint:
                     self._out.append(Send(Peer(CONNECTION_POINT, slot), message))
             case Install(epoch):
                 self._view = view_of(message)
-                self._seen.update(self._view.connection_points)
-                self._since = epoch
+                self._known_connection_points.update(self._view.connection_points)
+                self._recovery_epoch = epoch
             case Prepare():
                 self._prepare(view_of(message))
             case Begin(epoch, park):
@@ -168,7 +171,7 @@ class AccessPoint:
             case Commit(epoch):
                 self._commit(epoch)
             case Switch(epoch):
-                self._switch_of(peer, epoch)
+                self._receive_switch(peer, epoch)
             case Retire(epoch):
                 self._retire(epoch)
             case Abort(epoch):
@@ -176,7 +179,7 @@ class AccessPoint:
             case Recover():
                 self._recover(view_of(message))
             case Renew(epoch):
-                if epoch == self._since:  # not the current epoch: the view may have changed while Renew was in flight
+                if epoch == self._recovery_epoch:  # not the current epoch, which may have changed meanwhile
                     self._awaiting_renew.discard(peer.slot)
             case _:
                 raise AssertionError(f"{self._peer} got {type(message).__name__} from {peer}")
@@ -202,11 +205,9 @@ class AccessPoint:
         if self._next is None:
             return self._view
         assert self._view is not None, "a second view before a first"
-        if self._switched or (
-            self._awaited and connection_point not in self._awaited  # it has switched, or is new
-        ):
-            return self._next
-        return self._view
+        # While connection points switch one by one, each that is no longer awaited has switched, or is new.
+        has_switched = self._switched or (self._awaiting_switch and connection_point not in self._awaiting_switch)
+        return self._next if has_switched else self._view
 
     def _send_batch(self) -> None:
         gathered = self._gathered
@@ -239,10 +240,7 @@ class AccessPoint:
         return all(view is None or view.access_points == (self._slot,) for view in (self._view, self._next))
 
     def _least_loaded(self, view: View, count: int) -> int:
-        """Return the index of the least loaded matcher copy.
-
-        Load is the number of publications sent to a copy. `count` is added to the load of the chosen one.
-        """
+        """Choose the copy that has been sent the fewest publications, and charge it `count` more."""
         if tuple(self._copy_loads) != view.serving:
             self._copy_loads = dict.fromkeys(view.serving, 0)
         index = min(self._copy_loads, key=self._copy_loads.__getitem__)
@@ -251,7 +249,7 @@ class AccessPoint:
 
     def _send_to_copy(self, view: View, index: int, message: Publications) -> None:
         runs, lengths, copy = message.runs, message.lengths, view.copies[index]
-        exit_points, exit_sequences = self._number(view, runs)
+        exit_points, exit_sequences = self._assign_exit_points(view, runs)
         batch = Batch(
             view.epoch,
             copy.matchers,
@@ -268,11 +266,8 @@ class AccessPoint:
         self.counters["batches"] += 1
         self._out.append(Broadcast(copy.peers, batch))
 
-    def _number(self, view: View, runs: list[Run]) -> tuple[list[int], list[int]]:
-        """Assign each run to an exit point, and number them for ordering there.
-
-        Returns the exit point and the first sequence number of each entry in `runs`.
-        """
+    def _assign_exit_points(self, view: View, runs: list[Run]) -> tuple[list[int], list[int]]:
+        """Return each run's exit point, and allocate its first sequence number in the stream to that exit point."""
         if len(view.exit_points) == 1:
             key = view.epoch, view.exit_points[0]
             sequences = list(accumulate([run.count for run in runs], initial=self._exit_sequences[key]))
@@ -315,10 +310,10 @@ class AccessPoint:
                 del self._unanswered[connection_point, change]
                 done.append(change)
         if done:
-            self._out.append(Send(Peer(CONNECTION_POINT, connection_point), Changed(done, self._since)))
-        self._leave()
+            self._out.append(Send(Peer(CONNECTION_POINT, connection_point), Changed(done, self._recovery_epoch)))
+        self._leave_if_done()
 
-    def _answered_by(self, matchers: set[int]) -> None:
+    def _stop_awaiting(self, matchers: set[int]) -> None:
         """Stop waiting for confirmations from these matchers, which no longer own any subscriptions."""
         for matcher in sorted(matchers):
             for connection_point, change in [key for key, waits in self._unanswered.items() if matcher in waits]:
@@ -334,15 +329,15 @@ class AccessPoint:
     def _prepare(self, view: View) -> None:
         assert self._view is not None, "a second view before a first"
         self._next = view
-        self._seen.update(view.connection_points)
+        self._known_connection_points.update(view.connection_points)
         # A new connection point sends no Renew, even if it takes the slot of one that left before a recovery.
         self._awaiting_renew -= set(view.connection_points) - set(self._view.connection_points)
         # A new access point can get traffic before Begin, so it starts as marked. No matcher expects its Mark.
         self._marked = self._slot not in self._view.access_points
         self._switched = self._park = False
-        self._awaited = set()
+        self._awaiting_switch = set()
         if reroutes(self._view, view, ACCESS_POINT):
-            self._awaited = set(self._view.connection_points)
+            self._awaiting_switch = set(self._view.connection_points)
 
     def _begin(self, epoch: int, park: bool) -> None:
         if self._next is None or self._next.epoch != epoch or self._marked:
@@ -356,20 +351,20 @@ class AccessPoint:
         if self._next is not None and self._next.epoch == epoch:
             if self._switched:
                 self._out.append(Send(COORDINATOR_PEER, EpochDone(epoch)))  # a repeated Commit
-            elif not self._awaited:
+            elif not self._awaiting_switch:
                 self._switch()
         elif self._view is not None and self._view.epoch == epoch:
             self._out.append(Send(COORDINATOR_PEER, EpochDone(epoch)))  # a repeated Commit, after Retire
 
-    def _switch_of(self, connection_point: Peer, epoch: int) -> None:
+    def _receive_switch(self, connection_point: Peer, epoch: int) -> None:
         if self._next is None or self._next.epoch != epoch or self._switched:
             return
         # The pending batch may hold publications that this connection point sent before its Switch.
         self._send_batch()
-        if len(self._awaited) > 1 or connection_point.slot not in self._awaited:
-            self._awaited.discard(connection_point.slot)
-        else:  # it was the last one
+        if self._awaiting_switch == {connection_point.slot}:
             self._switch()
+        else:
+            self._awaiting_switch.discard(connection_point.slot)
 
     def _switch(self) -> None:
         """Send the Switch message, which tells the matchers that no more publications use the old cluster view."""
@@ -377,7 +372,7 @@ class AccessPoint:
         assert self._next is not None, "no next view"
         self._send_batch()
         self._switched = True
-        self._awaited = set()
+        self._awaiting_switch = set()
         ends = [(slot, self._exit_sequences[self._view.epoch, slot]) for slot in self._view.exit_points]
         self._out.append(Broadcast(self._matchers_of_both(), Switch(self._next.epoch, ends)))
         self._out.append(Send(COORDINATOR_PEER, EpochDone(self._next.epoch)))
@@ -390,13 +385,13 @@ class AccessPoint:
             self._discard_next()
             for key in [key for key in self._exit_sequences if key[0] != epoch]:
                 del self._exit_sequences[key]
-            self._answered_by(set(former.matchers) - set(self._view.matchers))
+            self._stop_awaiting(set(former.matchers) - set(self._view.matchers))
             self._unpark()
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
         assert self._view is not None, "a view is retired before a first"
         if self._slot not in self._view.access_points:
             self._leaving = True
-            self._leave()
+            self._leave_if_done()
 
     def _abort(self, epoch: int) -> None:
         if self._next is not None and self._next.epoch == epoch:
@@ -404,7 +399,7 @@ class AccessPoint:
             assert not self._switched, f"{self._peer} has switched to epoch {epoch}, which is aborted"
             newcomers = set(self._next.matchers) - set(self._view.matchers)
             self._discard_next()
-            self._answered_by(newcomers)
+            self._stop_awaiting(newcomers)
             self._unpark()
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
 
@@ -412,9 +407,9 @@ class AccessPoint:
         self._send_batch()
         self._next = self._gathered_view = None
         self._marked = self._switched = False
-        self._awaited = set()
+        self._awaiting_switch = set()
 
-    def _leave(self) -> None:
+    def _leave_if_done(self) -> None:
         """Start leaving the cluster if this access point was removed and all its subscription changes are confirmed."""
         if self._leaving and not self._unanswered:
             self._leaving = False
@@ -423,14 +418,14 @@ class AccessPoint:
     def _recover(self, view: View) -> None:
         """Discard all in-flight state after a crash in the cluster, and route by this cluster view from now on."""
         self._view = view
-        self._since = view.epoch
+        self._recovery_epoch = view.epoch
         self._next = self._gathered_view = None
         self._marked = self._switched = self._park = self._leaving = False
         # A connection point that has left can still have publications in its lane. Their publishers have sent them
         # again elsewhere, and the recovery discards the state by which the exit points would detect the duplicates.
-        self._seen.update(view.connection_points)
-        self._awaiting_renew = set(self._seen)
-        self._awaited = set()
+        self._known_connection_points.update(view.connection_points)
+        self._awaiting_renew = set(self._known_connection_points)
+        self._awaiting_switch = set()
         self._gathered, self._gathered_count = [], 0
         self._exit_sequences.clear()
         self._unanswered.clear()
@@ -475,10 +470,7 @@ def _joined(messages: list[Publications]) -> Publications:
 
 
 def _cut(message: Publications, ends: list[int]) -> list[Publications]:
-    """Split a batch of publications into smaller batches.
-
-    `ends` holds the exclusive end of each part, as an index into `message.runs`.
-    """
+    """Split a batch. `ends` holds the exclusive end of each part, as an index into `message.runs`."""
     if len(ends) == 1:
         return [message]
     firsts = list(accumulate([run.count for run in message.runs], initial=0))
@@ -505,10 +497,7 @@ def _split(message: Publications, size: int) -> list[Publications]:
 
 
 def _by_copy(message: Publications, copies: list[int]) -> dict[int, Publications]:
-    """Split a batch of publications into one batch per matcher copy.
-
-    `copies[i]` is the copy for `message.runs[i]`. The order is preserved.
-    """
+    """Split a batch by matcher copy, keeping the order. `copies[i]` is the copy for `message.runs[i]`."""
     ends = [end for end in range(1, len(copies)) if copies[end] != copies[end - 1]] + [len(copies)]
     parts: defaultdict[int, list[Publications]] = defaultdict(list)
     for end, part in zip(ends, _cut(message, ends), strict=True):

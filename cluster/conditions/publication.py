@@ -1,5 +1,6 @@
 """Converts a result of a named rule (condition) to a publication, and decides how it is retained.
 
+A result consists of a reading and its *facts*, such as the key and the type (`what`) below.
 Results are retained so that a new subscriber learns the current state:
 
     entered, left   the latest per key
@@ -41,6 +42,7 @@ from cluster.wire.results import (
     reserved_names,
 )
 
+EVICTED_RETAINED_MS = 60_000  # the short time to live of an evicted key's last result, so that its space is freed too
 REPLACES = {"left": "entered", "back": "silent", "urgent": "reading"}
 """Which retained result a new one replaces. For example, an alarm's end ("left") replaces its start ("entered")."""
 
@@ -74,7 +76,7 @@ class ResultWriter:
     def __init__(self, definition: Definition, limits: ResultLimits) -> None:
         self._definition = definition
         self._limits = limits
-        self._query = parse_rule(definition.rule, limits.filters)
+        self._rule = parse_rule(definition.rule, limits.filters)
         self._scope = scope_of(definition.receives)
         self._reserved = reserved_names(definition.name)
         self._per = sorted(per_attributes(definition))
@@ -90,7 +92,7 @@ class ResultWriter:
         reading = _attributes(payload)
         valid_for_ms = self._valid_for_ms(facts, accepted_us, now_us)
         if facts.what == "retired" and NOTE_ATTRIBUTE in reading:
-            valid_for_ms = min(valid_for_ms, 60_000)  # an evicted key must free its retained result too
+            valid_for_ms = min(valid_for_ms, EVICTED_RETAINED_MS)
         key = self._replacing_key(facts, reading) if valid_for_ms else ""
         key_values = self._key_attributes(facts)
         if self._definition.kind != "shared":
@@ -121,11 +123,11 @@ class ResultWriter:
 
     def _key_attributes(self, facts: Facts) -> dict[str, Any]:
         """Return a result's grouping key as attributes. A grid cell is given as its centre's coordinates."""
-        if self._query.per is None or not facts.key:
+        if self._rule.per is None or not facts.key:
             return {}
         named: dict[str, Any] = {}
         values = iter(facts.key)
-        for part in self._query.per.parts:
+        for part in self._rule.per.parts:
             value = next(values)
             if isinstance(part, AttributeKey):
                 named[part.name] = value
@@ -135,28 +137,30 @@ class ResultWriter:
         return named
 
     def _valid_for_ms(self, facts: Facts, accepted_us: int, now_us: int) -> int:
-        query = self._query
+        rule = self._rule
         if facts.what in (*STATE_NOTICES, "forgotten"):
             return 0
         if facts.what in ("entered", "silent"):
             return UNTIL_UNPUBLISHED
         valid_for_ms = self._limits.forget_ms
-        if query.top is not None and isinstance(query.within, int) and facts.what in ("reading", "left"):
-            valid_for_ms = max(1, (accepted_us + query.within - now_us) // 1000)
+        if rule.top is not None and isinstance(rule.within, int) and facts.what in ("reading", "left"):
+            valid_for_ms = max(1, (accepted_us + rule.within - now_us) // 1000)
         return min(valid_for_ms, self._limits.valid_ms_max)
 
     def _replacing_key(self, facts: Facts, attributes: dict[str, Any]) -> str:
-        query, what = self._query, REPLACES.get(facts.what, facts.what)
+        """Return the key by the table in the module's docstring, or "" if the result replaces no other."""
+        rule = self._rule
+        what = REPLACES.get(facts.what, facts.what)  # the type of the result to replace
         if what in ("retired", "full") and "state" in attributes:
             what = attributes["state"]
         elif what == "retired":
             return ""  # the device was only counted by `how_many`
-        if query.top is not None and what == "entered":
+        if rule.top is not None and what == "entered":
             what = "reading"  # a device that has left a ranking replaces its ranked reading
-        if query.top is not None and (query.distinct or query.latest) is None and what == "reading":
+        if rule.top is not None and (rule.distinct or rule.latest) is None and what == "reading":
             return ""
         values = [what, *(facts.key or ())] if what != "full" else [what]
-        device_attribute = query.distinct or query.latest
+        device_attribute = rule.distinct or rule.latest
         if device_attribute is not None and attributes.get(device_attribute) is not None:
             values.append(attributes[device_attribute])
         return f"{KEY_PREFIX}{self._definition.generation}/{digest(key_of_values(tuple(values)))}"

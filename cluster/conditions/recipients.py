@@ -21,10 +21,10 @@ _NEVER, _MAYBE, _ALWAYS = range(3)
 
 def sinks_of(definition: Definition, filters_by_sink_name: Mapping[str, str]) -> dict[str, bool]:
     """Return the sinks whose filter can select the condition's alarms, each with whether it selects all of them."""
-    query = parse_rule(definition.rule, WIDEST_LIMITS)
+    rule = parse_rule(definition.rule, WIDEST_LIMITS)
     known = {NAME_ATTRIBUTE: definition.name, SEVERITY_ATTRIBUTE: definition.severity}
-    starts = [known | {"what": what} for what, part in (("entered", query.when), ("silent", query.silent)) if part]
-    found = {}
+    starts = [known | {"what": what} for what, part in (("entered", rule.when), ("silent", rule.silent)) if part]
+    selects_all = {}
     for name, text in filters_by_sink_name.items():
         tree, has_rule = parse_sink_filter(text)
         # Only the alternatives that test the attribute `condition` receive results.
@@ -32,8 +32,8 @@ def sinks_of(definition: Definition, filters_by_sink_name: Mapping[str, str]) ->
         tree = Or(tuple(one for one in alternatives if NAME_ATTRIBUTE in attributes_of(one)))
         chances = {_chance(tree, one) for one in starts or [known]}
         if chances != {_NEVER}:
-            found[name] = chances == {_ALWAYS} and not has_rule
-    return found
+            selects_all[name] = chances == {_ALWAYS} and not has_rule
+    return selects_all
 
 
 def expected_conditions(tree: Tree) -> set[str]:

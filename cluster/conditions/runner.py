@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
@@ -31,6 +31,7 @@ OF_READINGS, OF_RESULTS = 0, 1
 PAUSED: Final = "none"
 """The permission of the results that a paused alarm computes. They are not published."""
 TIME_BITS: Final = 36  # an instance id has the time in milliseconds in these low bits, and the generation above
+PART_GAP: Final = 1 << 12  # the distance between two parts' instance ids, which leaves space for `ending_instance`
 FRAME_RESULTS: Final = 64
 FRAME_BYTES: Final = 32 << 10
 """Target payload size of one Publish frame. The last result in the frame may exceed it."""
@@ -50,11 +51,8 @@ def ending_instance(instance: int, slot: int) -> int:
 
 
 def part_instance(instance: int, distance: int) -> int:
-    """Return the publisher instance of the part whose number is `distance` above that of the part with `instance`.
-
-    The gap between two parts leaves space for `ending_instance`.
-    """
-    return generation_of(instance) << TIME_BITS | (instance + (distance << 12)) % (1 << TIME_BITS)
+    """Return the publisher instance of the part whose number is `distance` above that of the part with `instance`."""
+    return generation_of(instance) << TIME_BITS | (instance + distance * PART_GAP) % (1 << TIME_BITS)
 
 
 def generation_of(instance: int) -> int:
@@ -92,7 +90,7 @@ class ConditionRunner:
         self._waiting: deque[QueuedResult] = deque()
         self._in_flight: deque[QueuedResult] = deque()
         self._in_flight_bytes = self._window = self._window_bytes = 0
-        self._following: int | None = None
+        self._next_sequence: int | None = None
         """The sequence number required of the next publication on this connection; None before the first."""
         self._paused_position = 0
         """The queue position of the newest result, if it is from a pause and has yet to be consumed; otherwise 0."""
@@ -109,6 +107,9 @@ class ConditionRunner:
         if definition is not self.definition:
             self.definition, self._writers = definition, {}
 
+    def _status(self, outcome: Literal["running", "failed", "lost"], reason: str = "") -> ConditionReport:
+        return ConditionReport(self.definition.name, self.definition.generation, outcome, reason)
+
     def _writer_of(self, receives: str) -> ResultWriter:
         if receives not in self._writers:
             definition = msgspec.structs.replace(self.definition, receives=receives)
@@ -117,24 +118,23 @@ class ConditionRunner:
 
     def receive(self, frame: frames.ServerFrame, now_us: int) -> list[frames.ClientFrame]:
         """Handle a frame from the connection point, and return the frames to send in reply."""
-        name, generation = self.definition.name, self.definition.generation
         match frame:
             case frames.Welcome():
                 self._window, self._window_bytes = frame.publish_window, frame.publish_window_bytes
                 if not frame.held:  # the session has no subscription yet
                     number = OF_RESULTS if self.definition.of else OF_READINGS
                     return [frames.Subscribe(1, number, self._text, "block", again=self.definition.restarted)]
-                self.report = ConditionReport(name, generation, "running")
+                self.report = self._status("running")
             case frames.Done():
-                self.report = self.report or ConditionReport(name, generation, "running")
+                self.report = self.report or self._status("running")
             case frames.Refused() | frames.Bye("durable"):
-                self.report = ConditionReport(name, generation, "failed", frame.reason)
+                self.report = self._status("failed", frame.reason)
             case frames.Notify():
                 self._queue(frame, now_us)
                 return self.publish()
             case frames.Acknowledged():
                 self._window, self._window_bytes = frame.window, frame.window_bytes
-                return [*self._settle(frame.upto), *self.publish()]
+                return [*self._consume_acknowledged(frame.upto), *self.publish()]
             case frames.Ping():
                 # Reply with Settle, not Pong: Pong promises that acknowledged publications are never resent, but after
                 # a crash they may be. Settle also stops a condition that is blocked by a slow subscriber from being
@@ -152,9 +152,10 @@ class ConditionRunner:
             columns.cut(frame.payload, columns.unpack(UINT32, frame.lengths)),
             strict=True,
         ):
+            # A condition that was restarted on purpose says so in its first result. Any other restart is a loss.
             if facts.what == "restarted" and not (self.definition.restarted and position == 1):
                 # The rule state could not be restored, so the retained results may contradict the fresh state.
-                self.report = ConditionReport(self.definition.name, self.definition.generation, "lost")
+                self.report = self._status("lost")
             if self.report is not None and self.report.outcome != "running":
                 return
             if not facts.number:
@@ -169,7 +170,7 @@ class ConditionRunner:
             elif failure is None:
                 self._paused_position = position
             else:
-                self.report = ConditionReport(self.definition.name, self.definition.generation, "lost")
+                self.report = self._status("lost")
 
     def publish(self) -> list[frames.ClientFrame]:
         """Return Publish frames for as many waiting results as the flow-control window allows."""
@@ -187,7 +188,7 @@ class ConditionRunner:
                     keys=keys if any(keys) else [],
                 )
             )
-        if self._waiting and not self._in_flight and self._following not in (None, self._waiting[0].number):
+        if self._waiting and not self._in_flight and self._next_sequence not in (None, self._waiting[0].number):
             # The queue's quota or a pause dropped some results. Reconnect, because only a new connection may skip
             # sequence numbers.
             out.append(frames.Goodbye())
@@ -203,7 +204,7 @@ class ConditionRunner:
         while self._waiting and len(batch) < self._frame_results and batch_bytes < FRAME_BYTES:
             result = self._waiting[0]
             size = len(result.publication.payload)
-            if self._following not in (None, result.number) or not self._has_credit(size):
+            if self._next_sequence not in (None, result.number) or not self._has_credit(size):
                 break
             if batch and result.publication.valid_for_ms != batch[0].publication.valid_for_ms:
                 break
@@ -211,14 +212,14 @@ class ConditionRunner:
             batch_bytes += size
             self._in_flight.append(self._waiting.popleft())
             self._in_flight_bytes += size
-            self._following = result.number + 1
+            self._next_sequence = result.number + 1
         return batch
 
     def _has_credit(self, size: int) -> bool:
         fits = not self._in_flight or self._in_flight_bytes + size <= self._window_bytes
         return fits and len(self._in_flight) < self._window
 
-    def _settle(self, upto: int) -> list[frames.ClientFrame]:
+    def _consume_acknowledged(self, upto: int) -> list[frames.ClientFrame]:
         position = 0
         while self._in_flight and self._in_flight[0].number <= upto:
             result = self._in_flight.popleft()
@@ -227,7 +228,5 @@ class ConditionRunner:
                 position = result.position
             else:
                 # Leave this result in the queue, so that the failure is reported again after a crash.
-                self.report = ConditionReport(
-                    self.definition.name, self.definition.generation, "failed", result.failure
-                )
+                self.report = self._status("failed", result.failure)
         return [frames.Consumed(position)] if position else []

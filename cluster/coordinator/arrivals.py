@@ -1,4 +1,9 @@
-"""Handles broker processes that join at startup, during scaling, as replacements, or after a coordinator restart."""
+"""Handles slices that join at startup, during scaling, as replacements, or after a coordinator restart.
+
+A slice sends Join whenever its lane to the coordinator connects. A new cluster forms its first view when all have
+joined (GATHERING). A restarted coordinator recreates its records from the stored view, and waits for the running slices
+to join again (RESUMING).
+"""
 
 from __future__ import annotations
 
@@ -106,7 +111,7 @@ class ProcessArrivals:
     def _begin_if_all_are_there(self) -> None:
         shared = self._shared
         records = sorted(shared.records.items())
-        if any(record.join is None for _, record in records):
+        if any(not record.has_joined for _, record in records):
             return
         view = shared.view = first_view([record.member(peer) for peer, record in records], self._configured[COPIES])
         install = shared.stored.view = view.install()
@@ -123,7 +128,7 @@ class ProcessArrivals:
         if shared.state is State.INSTALLING:
             if all(record.installed for record in shared.records.values()):
                 shared.state = State.SERVING
-                self._roster.open_to_clients(shared.in_force.connection_points)
+                self._roster.open_to_clients(shared.current_view.connection_points)
         elif shared.recovery is not None:
             self._recoveries.answered(peer, message)
         else:
@@ -136,9 +141,9 @@ class ProcessArrivals:
         still have messages to deliver.
         """
         shared = self._shared
-        view = shared.in_force
+        view = shared.current_view
         for record in shared.records.values():
-            if record.join is None and not record.dead and not shared.silent(record):
+            if not record.has_joined and not record.dead and not shared.silent(record):
                 return
         shared.state = State.SERVING
         undecided = self._steps.undecided
@@ -161,7 +166,7 @@ class ProcessArrivals:
         peers = tuple(
             peer
             for peer, record in sorted(shared.records.items())
-            if record.join is not None and not record.left and (undecided or shared.in_view(peer))
+            if record.has_joined and not record.left and (undecided or shared.in_view(peer))
         )
         self._roster.open_to_clients(view.connection_points)
         self._steps.resume(peers, "the coordinator restarted")
@@ -171,6 +176,6 @@ class ProcessArrivals:
 
         A process that was being removed and has not rejoined the restarted coordinator needs no replacement.
         """
-        if record.join is None:
+        if not record.has_joined:
             return peer in self._expected
         return record.dead or record.incarnation <= dead_incarnations.get(peer, 0)

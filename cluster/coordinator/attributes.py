@@ -34,7 +34,7 @@ class AttributeQueries:
                 self._answer()
 
     def _ask(self, connection_point: Peer, message: AskSeen) -> None:
-        shared, view = self._shared, self._shared.in_force
+        shared, view = self._shared, self._shared.current_view
         # After a restart, some matchers of the view may not have joined yet.
         joined = ([one for one in view.copies[index].peers if shared.records[one].join] for index in view.serving)
         self._asked = [peers[0] for peers in joined if peers]

@@ -53,6 +53,7 @@ class Budgets:
 
         Args:
             donors: By slot, the fraction of its clients that a connection point gives away. With 1, it leaves.
+                With 0, only its rule state is checked, which is assumed to move whole unless `spreads` is set.
             takers: The slots that share them. One that has not started yet is empty.
             skip: The kinds of budget to ignore, such as RULES if no session with a rule will move.
             fill: The fraction of each limit that may be used.
@@ -62,20 +63,22 @@ class Budgets:
         known = {peer.slot: record.counters for peer, record in records.items() if peer.layer == CONNECTION_POINT}
         counters = {slot: known.get(slot, {}) for slot in (*donors, *takers)}
         for kind, gauge, what, setting, default, limit_gauge in self._budgets([counters[slot] for slot in donors]):
-            held = {slot: gauges.get(gauge, 0) for slot, gauges in counters.items()}
+            used = {slot: gauges.get(gauge, 0) for slot, gauges in counters.items()}
             usable = 1 if kind == QUOTAS else fill  # a user may well use all of a small quota
             limits = {slot: max(int(usable * gauges.get(limit_gauge, default)), 1) for slot, gauges in counters.items()}
             receivers = takers
             if kind == RETAINED:  # only a leaver hands them over, and all to the lowest slot
-                arriving, receivers = sum(held[slot] for slot in donors if donors[slot] >= 1), [min(takers)]
+                arriving, receivers = sum(used[slot] for slot in donors if donors[slot] >= 1), [min(takers)]
             elif kind == RULES and not spreads:  # a few sessions hold most state, so one taker may get all of it
-                arriving = sum(held[slot] for slot in donors)
+                arriving = sum(used[slot] for slot in donors)
             else:
-                arriving = ceil(sum(held[slot] * share for slot, share in donors.items()) / len(takers))
+                arriving = ceil(sum(used[slot] * share for slot, share in donors.items()) / len(takers))
             # A connection point that is over a limit can still be replaced or relieved, because that is no worse.
-            allowed_fill = max([1, *(held[slot] / limits[slot] for slot in donors)])
-            for slot in receivers if arriving and kind not in skip else ():
-                if (needed := held[slot] + arriving) / limits[slot] > allowed_fill:
+            allowed_fill = max([1, *(used[slot] / limits[slot] for slot in donors)])
+            if not arriving or kind in skip:
+                continue
+            for slot in receivers:
+                if (needed := used[slot] + arriving) / limits[slot] > allowed_fill:
                     space = f"{limits[slot]:,}" + (f" at {fill:.0%} of its limit" if usable < 1 else "")
                     problem = f"connection_point {slot} would hold about {needed:,} {what}"
                     return f"{problem}, but has space for {space}; raise {setting}"

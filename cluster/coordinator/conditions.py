@@ -4,6 +4,9 @@ Each change to the list (`definitions.py`) is persisted before it is sent to the
 the connection point that stores its durable session. A condition without a session starts at the connection point with
 the fewest durable sessions. It cannot start twice, because a session has only one home (`sessions.py`).
 
+The list's *version* counts its changes, and is *in force* once all connection points have applied it. A condition's
+*generation* is the version at which it last started with empty state.
+
 A shared rule has a lease, which connection points renew while the rule has subscribers. Leases are not persisted, so a
 coordinator restart resets them.
 """
@@ -103,7 +106,7 @@ class ConditionKeeper:
         self._list = DefinitionList(shared.stored, config)
         self._sent_version = shared.stored.conditions_version
         self._awaited: list[AwaitedChange] = []
-        self._started_ms: dict[int, int] = {}
+        self._start_requested_ms: dict[int, int] = {}
         """The time of the last request to start each condition, keyed by `Definition.generation`."""
         self._renewed_ms: dict[str, int] = {}  # when each shared rule's lease was last renewed
         self._retirements = Retirements()
@@ -138,7 +141,7 @@ class ConditionKeeper:
     def _generation_of(self, name: str) -> int | None:
         return self._list.by_name[name].generation if name in self._list.by_name else None
 
-    def take(
+    def handle(
         self, peer: Peer, message: ConditionRequest | ConditionReport | DefinitionsInForce | DeviceRetired | PartReport
     ) -> None:
         """Handle a connection point's request or report about conditions."""
@@ -252,13 +255,14 @@ class ConditionKeeper:
 
     def _describe(self, condition: Definition, skipped: int, skipped_reason: str) -> dict[str, Any]:
         shares: dict[int, int] = {}  # slot -> number of the condition's key buckets that run there
-        for number, buckets in [(part.number, part.buckets.bit_count()) for part in parts_of(condition)]:
-            for slot in self._shared.sessions.stored_at(part_id(condition.name, number))[-1:] if buckets else ():
-                shares[slot] = shares.get(slot, 0) + buckets
+        for part in parts_of(condition):
+            if part.buckets and (slots := self._shared.sessions.stored_at(part_id(condition.name, part.number))):
+                home = slots[-1]  # a migrating session is listed twice, with its new home last
+                shares[home] = shares.get(home, 0) + part.buckets.bit_count()
         fields = ("name", "text", "of", "kind", "user", "receives", "state", "reason", "generation")
         return {field: getattr(condition, field) for field in (*fields, "severity", "revision", "place")} | {
-            "gateways": self._total(GATEWAYS_GAUGE + condition.name) if condition.is_placed else 0,
-            "summarising_gateways": self._total(SUMMARISING_GAUGE + condition.name) if condition.is_placed else 0,
+            "gateways": self._gauge_total(GATEWAYS_GAUGE + condition.name) if condition.is_placed else 0,
+            "summarising_gateways": self._gauge_total(SUMMARISING_GAUGE + condition.name) if condition.is_placed else 0,
             "edit_pending": bool(condition.first_receives) and self._version_in_force() < self._sent_version,
             "skipped": skipped,
             "skipped_reason": skipped_reason,
@@ -267,7 +271,7 @@ class ConditionKeeper:
             "undivided": self._why_undivided(condition) if len(shares) == 1 else "",
         }
 
-    def _total(self, gauge: str) -> int:
+    def _gauge_total(self, gauge: str) -> int:
         return sum(record.counters.get(gauge, 0) for record in self._shared.records.values())
 
     def _why_undivided(self, condition: Definition) -> str:
@@ -297,6 +301,7 @@ class ConditionKeeper:
             self._planner.propose()
 
     def _new_part_number(self) -> int:
+        """Use up a version of the list as a part number, because versions are persisted and never repeat."""
         self._shared.stored.conditions_version += 1
         self._distribute()
         return self._sent_version
@@ -306,7 +311,7 @@ class ConditionKeeper:
         """Whether the cluster is serving and the location of every durable session is known."""
         shared = self._shared
         serves = shared.state is State.SERVING and shared.recovery is None
-        return serves and shared.sessions.knows_all(shared.in_force.connection_points)
+        return serves and shared.sessions.knows_all(shared.current_view.connection_points)
 
     def _advance(self) -> None:
         """Distribute list changes, start conditions and send the replies that are due."""
@@ -325,14 +330,13 @@ class ConditionKeeper:
         if self._sent_version != shared.stored.conditions_version:
             self._sent_version = shared.stored.conditions_version
             shared.persist()
-            for peer, record in sorted(shared.records.items()):
-                if record.accepts_clients and record.join is not None:
-                    self._roster.send_definitions(peer)
+            for peer in shared.serving_connection_points():
+                self._roster.send_definitions(peer)
 
     def _start_unplaced(self) -> None:
         """Start each condition that lacks a durable session. One that had state is first reset, as lost."""
         shared = self._shared
-        started_ms, self._started_ms = self._started_ms, {}
+        started_ms, self._start_requested_ms = self._start_requested_ms, {}
         load: dict[Peer, int] = {}
         serving = [peer for peer in self._connection_points() if shared.records[peer].accepts_clients]
         for condition in list(self._list.by_name.values()):
@@ -350,11 +354,11 @@ class ConditionKeeper:
                 condition.generation in started_ms and shared.now_ms - started_ms[condition.generation] < START_AGAIN_MS
             ):
                 # The last StartCondition may still take effect.
-                self._started_ms[condition.generation] = started_ms[condition.generation]
+                self._start_requested_ms[condition.generation] = started_ms[condition.generation]
             elif load := load or self._sessions_by_home():
                 peer = min(load, key=load.__getitem__)
                 load[peer] += 1
-                self._started_ms[condition.generation] = shared.now_ms
+                self._start_requested_ms[condition.generation] = shared.now_ms
                 shared.out.append(Send(peer, StartCondition(condition.name)))
 
     def _sessions_by_home(self) -> dict[Peer, int]:
@@ -364,7 +368,7 @@ class ConditionKeeper:
         return {
             peer: shared.sessions.durable_count_at(peer.slot)
             for peer, record in records
-            if record.accepts_clients and record.join is not None and not record.moving
+            if record.accepts_clients and record.has_joined and not record.moving
         }
 
     def _connection_points(self) -> list[Peer]:

@@ -1,4 +1,10 @@
-"""The list of defined conditions and its access control. `conditions.py` runs the conditions."""
+"""The list of defined conditions and its access control. `conditions.py` runs the conditions.
+
+A condition's *kind* says where it comes from: `configured` from the configuration, `defined` from a request, and
+`shared` from subscriptions that share a rule. `receives` is its owner's permission to receive, which limits its input.
+Its *revision* identifies its definition, and detects concurrent edits. Its *generation* changes only when it must start
+again with empty state. The *version* counts the changes of the whole list.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +38,7 @@ class DefinitionList:
     def __init__(self, stored: StoredState, config: Config) -> None:
         self._stored = stored
         self.config = config
-        self._users = 0, UsersDocument()  # a cache: the version and the decoded user list
+        self._users_version, self._users = 0, UsersDocument()  # a cache of the decoded user list
         self.by_name = stored.conditions
 
     def define(
@@ -71,9 +77,7 @@ class DefinitionList:
         else:
             _check_not_configured(former)
             if not replaces:
-                how = "under another permission" if former.receives != wanted.receives else f"as {former.text!r}"
-                how = "with another severity" if _is_same(former, wanted) else how
-                how += f" with the place {former.place!r}" * (former.place != wanted.place)
+                how = _difference(former, wanted)
                 raise RefusedError(f"{wanted.name!r} is already defined, {how}; replace or remove it", code="exists")
         check_sources(wanted, {one.name: one for one in self.by_name.values() if _may_read(permission, one)})
         if wanted.of:
@@ -244,9 +248,9 @@ class DefinitionList:
         users = self._stored.users
         if users is None or not users.document:
             return None
-        if self._users[0] != users.version:
-            self._users = users.version, decode(users.document)
-        return self._users[1]
+        if self._users_version != users.version:
+            self._users_version, self._users = users.version, decode(users.document)
+        return self._users
 
     def _permission(self, definition: Definition) -> Permission | None:
         """Return the current permission of the definition's owner, or None if the owner is disabled or removed.
@@ -269,6 +273,14 @@ def _is_same(one: Definition, other: Definition) -> bool:
     return (one.text, one.of, one.receives, one.place) == (other.text, other.of, other.receives, other.place)
 
 
+def _difference(former: Definition, wanted: Definition) -> str:
+    """Describe how an existing condition differs from the requested one, for a refusal."""
+    if _is_same(former, wanted):
+        return "with another severity"
+    how = "under another permission" if former.receives != wanted.receives else f"as {former.text!r}"
+    return how if former.place == wanted.place else f"{how} with the place {former.place!r}"
+
+
 def _keeps_state(former: Definition, wanted: Definition) -> bool:
     if _is_same(former, wanted):
         return True
@@ -276,7 +288,8 @@ def _keeps_state(former: Definition, wanted: Definition) -> bool:
     # `since` and a new `warm` ask for the stored publications, and so does a `warm` that may find more than the state
     # has. Only `silent` keeps the newest reading of every key.
     is_warm = wanted.past.startswith("warm") and (wanted.past, wanted.filter) == (former.past, former.filter)
-    if wanted.past and not (is_warm and old.silent and not is_stateful(new.when, new.until)):
+    state_replaces_replay = is_warm and old.silent and not is_stateful(new.when, new.until)
+    if wanted.past and not state_replaces_replay:
         return False
     return bool(former.of) == bool(wanted.of) and can_carry(old, new)
 

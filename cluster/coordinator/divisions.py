@@ -28,12 +28,12 @@ def next_division(parts: Sequence[Part], homes: Mapping[int, int], slots: Sequen
 
     `homes` has the slot of each part, by number.
     """
-    held = {slot: sum(one.buckets.bit_count() for one in parts if homes[one.number] == slot) for slot in slots}
-    donor, taker = max(held, key=held.__getitem__), min(held, key=held.__getitem__)
-    if held[donor] - held[taker] <= 1:
+    counts = {slot: sum(one.buckets.bit_count() for one in parts if homes[one.number] == slot) for slot in slots}
+    donor, taker = max(counts, key=counts.__getitem__), min(counts, key=counts.__getitem__)
+    if counts[donor] - counts[taker] <= 1:
         return None
     share = BUCKETS // len(slots)
-    count = max(1, min(held[donor] - share, share - held[taker]))
+    count = max(1, min(counts[donor] - share, share - counts[taker]))
     donor_parts = sorted((one for one in parts if homes[one.number] == donor), key=lambda one: one.buckets.bit_count())
     # Parts are never merged, so prefer one that can move as a whole.
     part = next((one for one in reversed(donor_parts) if one.buckets.bit_count() <= count), donor_parts[0])
@@ -45,6 +45,7 @@ def parts_after(parts: tuple[Part, ...], report: PartReport) -> tuple[Part, ...]
     part = report.part
     if report.event == "large":  # the condition has enough keys to be divided
         return parts or (Part(0, ALL_BUCKETS),)
+    # "given": the part `part.donor` has handed buckets to the new part. A repeated report finds them gone already.
     if report.event == "given" and any(one.number == part.donor and one.buckets & part.buckets for one in parts):
         return (*(replace(one, buckets=one.buckets & ~part.buckets) for one in parts), part)
     if report.event == "published":  # the new part no longer waits for its donor, which is dropped if it is empty
@@ -76,7 +77,7 @@ class DivisionPlanner:
         former, self._proposed = self._proposed, {}
         for condition in shared.stored.conditions.values():
             homes = self._homes(condition) if len(self._proposed) < AT_ONCE else None
-            division = homes and next_division(condition.parts, homes, shared.in_force.connection_points)
+            division = homes and next_division(condition.parts, homes, shared.current_view.connection_points)
             if not homes or not division:
                 continue
             proposal = former.get(condition.generation)

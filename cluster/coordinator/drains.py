@@ -40,7 +40,7 @@ class Drains:
         self._has_store = config.store.url is not None
         self._operations = operations
         self._scaling = scaling
-        self._pause_ms, self._due_ms = RETRY_MS, 0
+        self._pause_ms, self._next_attempt_ms = RETRY_MS, 0
         self._obstacle = ""
         """Why the last attempt to move slices could not start."""
         self.actors: Mapping[str, int] | None = None
@@ -74,17 +74,17 @@ class Drains:
         stored = self._shared.stored
         nodes = [machine.id for machine in chosen]
         if new := [machine for machine in chosen if machine.id not in stored.draining]:
-            self._check(new)
+            self._check_drainable(new)
             stored.draining = [*stored.draining, *(machine.id for machine in new)]
             stored.released = [*stored.released, *(machine.id for machine in new if is_release)]
-            self._pause_ms, self._due_ms = RETRY_MS, 0
-        if not is_release:
+            self._pause_ms, self._next_attempt_ms = RETRY_MS, 0
+        if not is_release:  # an operator's request takes the drain over from the autoscaler
             stored.released = [node for node in stored.released if node not in nodes]
         self._shared.persist()
         self._move_slices()
         return nodes
 
-    def _check(self, chosen: list[Machine]) -> None:
+    def _check_drainable(self, chosen: list[Machine]) -> None:
         shared = self._shared
         name = self.name_of(chosen[0]) if len(chosen) == 1 else chosen[0].address
         if shared.state is not State.SERVING:
@@ -113,6 +113,7 @@ class Drains:
     def _why_no_capacity(self, peers: list[Peer], others: list[Machine]) -> str:
         """Return why these slices do not fit on the other machines, or an empty string if they do."""
         sizes = self._shared.stored.drain_sizes
+        # Slices beyond the stored sizes are replacements that an aborted attempt has left, and need no new capacity.
         already_replaced = len(self._target_slices()) - slices_in(sizes) if sizes else 0
         count = len(peers) - already_replaced
         # The slices of a worker share one process, so they count once.
@@ -124,10 +125,10 @@ class Drains:
         nodes = [machine.id for machine in self._named(name) if machine.id in self._shared.stored.draining]
         if not nodes:
             raise TargetError(f"{name} is in service; there is no drain to undo")
-        self._end(nodes)
+        self._end_drains(nodes)
         return nodes
 
-    def _end(self, nodes: list[str]) -> None:
+    def _end_drains(self, nodes: list[str]) -> None:
         stored = self._shared.stored
         stored.draining = [node for node in stored.draining if node not in nodes]
         stored.released = [node for node in stored.released if node not in nodes]
@@ -146,14 +147,14 @@ class Drains:
         stored = self._shared.stored
         if stored.drain_sizes:
             stored.drain_sizes = {}
-            self._end([node for node in stored.draining if self._slices(node)])
+            self._end_drains([node for node in stored.draining if self._slices_on(node)])
 
     # Steps
 
     def tick(self) -> None:
         stored, known = self._shared.stored, self._machines.known
         if known and (gone := [node for node in stored.draining if node not in known]):
-            self._end(gone)
+            self._end_drains(gone)
         if stored.draining or stored.drain_sizes:
             self._move_slices()
 
@@ -162,16 +163,17 @@ class Drains:
         if not self._is_cluster_settled():
             return
         peers, sizes = self._to_replace(set(stored.draining)), sizes_in(stored.target)
-        if not peers and (not stored.drain_sizes or slices_in(stored.drain_sizes) == len(self._target_slices())):
+        are_sizes_restored = not stored.drain_sizes or slices_in(stored.drain_sizes) == len(self._target_slices())
+        if not peers and are_sizes_restored:
             if stored.drain_sizes:
                 stored.drain_sizes = {}
                 shared.persist()
             self._pause_ms, self._obstacle = RETRY_MS, ""
             return
         self._obstacle = self._why_no_capacity(peers, self._machines.usable())
-        if self._obstacle or shared.now_ms < self._due_ms:
+        if self._obstacle or shared.now_ms < self._next_attempt_ms:
             return
-        self._due_ms, self._pause_ms = shared.now_ms + self._pause_ms, min(2 * self._pause_ms, RETRY_MS_MAX)
+        self._next_attempt_ms, self._pause_ms = shared.now_ms + self._pause_ms, min(2 * self._pause_ms, RETRY_MS_MAX)
         stored.drain_sizes = stored.drain_sizes or sizes  # persisted together with the operation
         try:
             self._scaling.evacuate(peers, stored.drain_sizes)
@@ -180,7 +182,7 @@ class Drains:
 
     def _is_cluster_settled(self) -> bool:
         shared = self._shared
-        is_changing = self._operations.running or shared.transition is not None or shared.recovery is not None
+        is_changing = self._operations.running or shared.is_changing_view
         return shared.state is State.SERVING and not is_changing and shared.stored.repair is None
 
     def _target_slices(self) -> list[Peer]:
@@ -190,7 +192,7 @@ class Drains:
         records = self._shared.records
         return [peer for peer in self._target_slices() if peer in records and records[peer].node in nodes]
 
-    def _slices(self, node: str) -> list[Peer]:
+    def _slices_on(self, node: str) -> list[Peer]:
         return sorted(peer for peer, record in self._shared.records.items() if record.node == node)
 
     @property
@@ -203,7 +205,7 @@ class Drains:
         """Whether the coordinator is all that is left to move off its machine."""
         known, stored = self._machines.known, self._shared.stored
         here = [node for node in stored.draining if node in known and known[node].node.is_local]
-        return bool(here) and not self._slices(here[0]) and self._is_cluster_settled() and not stored.leaving
+        return bool(here) and not self._slices_on(here[0]) and self._is_cluster_settled() and not stored.leaving
 
     # Progress
 
@@ -214,7 +216,7 @@ class Drains:
     def progress(self, node: str) -> dict[str, Any]:
         """Return the cluster's processes that still run on a draining Ray node, and what the drain is waiting for."""
         shared, machine = self._shared, self._machines.known.get(node)
-        slices = self._slices(node)
+        slices = self._slices_on(node)
         waiting = ""
         if machine is None and self._machines.known:
             state = "gone"

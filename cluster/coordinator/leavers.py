@@ -18,7 +18,7 @@ class Leavers:
         self._deadline_ms: int | None = None
         """When clients that have not migrated are disconnected; None if no migration is in progress."""
 
-    def full(self, leavers: Sequence[Peer]) -> list[int]:
+    def with_clients(self, leavers: Sequence[Peer]) -> list[int]:
         """Return the slots of the leaving connection points that still have clients."""
         records = self._shared.records
         return [peer.slot for peer in leavers if peer.layer == CONNECTION_POINT and not records[peer].emptied]
@@ -26,7 +26,7 @@ class Leavers:
     def move_clients(self, slots: Sequence[int]) -> None:
         """Ask the clients of these connection points to migrate to the remaining ones."""
         shared = self._shared
-        stay = [slot for slot in shared.in_force.connection_points if slot not in slots]
+        stay = [slot for slot in shared.current_view.connection_points if slot not in slots]
         addresses = []
         for slot in stay:
             join = shared.records[Peer(CONNECTION_POINT, slot)].join
@@ -38,51 +38,51 @@ class Leavers:
         shared.persist()
         self._deadline_ms = shared.now_ms + shared.settings.move_clients_ms
         for slot in to_ask:
-            shared.records[Peer(CONNECTION_POINT, slot)].asked = shared.stored.asked
+            shared.records[Peer(CONNECTION_POINT, slot)].move_request = shared.stored.asked
             shared.out.append(Send(Peer(CONNECTION_POINT, slot), MoveClients(addresses, shared.stored.asked)))
 
-    def take_moved(self, slots: Sequence[int]) -> bool:
+    def pop_needs_flush(self, slots: Sequence[int]) -> bool:
         """Return whether any client has migrated from these connection points since the last call.
 
         Migrated clients wait for a view change, which flushes the notifications in flight to their old connection
         point.
         """
         records = [self._shared.records[Peer(CONNECTION_POINT, slot)] for slot in slots]
-        if not any(record.moved for record in records):
+        if not any(record.needs_flush for record in records):
             return False
         for record in records:
-            record.moved = False
+            record.needs_flush = False
         return True
 
     def moved(self, peer: Peer, number: int) -> None:
         """Record that a client has migrated to another connection point.
 
-        `number` identifies the MoveClients request, and is 0 like `asked` if the removal has been cancelled. The
+        `number` identifies the MoveClients request, and is 0 (no request) if the removal has been cancelled. The
         deadline restarts, because a connection point migrates only a few clients at a time.
         """
         record = self._shared.records[peer]
-        if record.asked == number and not record.moved:
-            record.moved = True
+        if record.move_request == number and not record.needs_flush:
+            record.needs_flush = True
             if self._deadline_ms is not None:
                 self._deadline_ms = self._shared.now_ms + self._shared.settings.move_clients_ms
 
     def emptied(self, peer: Peer, number: int) -> None:
         """Record that a connection point has no clients left after the MoveClients request with this number."""
         record = self._shared.records[peer]
-        record.emptied = record.emptied or record.asked == number
+        record.emptied = record.emptied or record.move_request == number
 
     def left(self, peer: Peer) -> None:
         """Record that a leaving process has delivered all its messages, and stop it when possible."""
         self._shared.records[peer].left = True
         self.stop_departed()
 
-    def stay(self, wanted: Collection[Peer]) -> None:
+    def cancel_removal(self, wanted: Collection[Peer]) -> None:
         """Cancel the removal of these connection points, and let them accept clients again."""
         for peer in sorted(wanted):
             record = self._shared.records.get(peer)
             if record is not None and record.moving:
-                record.asked = 0
-                record.moved = record.emptied = False
+                record.move_request = 0
+                record.needs_flush = record.emptied = False
                 self._roster.open_to_clients([peer.slot])
 
     def disconnect_late(self) -> None:
@@ -98,7 +98,7 @@ class Leavers:
     def stop_departed(self) -> None:
         """Stop the processes that have finished leaving, unless a membership change or a recovery is in progress."""
         shared = self._shared
-        if shared.transition is not None or shared.recovery is not None:
+        if shared.is_changing_view:
             return
         gone = [member for member in shared.stored.leaving if shared.records[member.peer].left]
         if gone:
@@ -112,6 +112,6 @@ class Leavers:
         shared = self._shared
         for member in list(shared.stored.leaving):
             record = shared.records.get(member.peer)
-            if record is not None and record.join is None:
+            if record is not None and not record.has_joined:
                 shared.stored.leaving.remove(member)
                 self._roster.dismiss(member.peer)

@@ -5,6 +5,7 @@ A durable session's *home* is the slot of the connection point that stores it (`
 
 from __future__ import annotations
 
+from cluster.coordinator.sessions import UNKNOWN_HOME
 from cluster.coordinator.shared import SharedState
 from cluster.messages import (
     CONNECTION_POINT,
@@ -21,7 +22,6 @@ from cluster.messages import (
     TakeoverBarrier,
 )
 
-UNKNOWN_HOME = -1
 NO_CONNECTION = -1  # in a HomeFound that confirms a migration instead of answering a login
 
 
@@ -31,7 +31,7 @@ class Logins:
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
 
-    def take(
+    def handle(
         self,
         peer: Peer,
         message: SessionOpened | SessionClosed | DurableHomes | DurableMoved | DurableEnded | FindHome | ClientBegan,
@@ -59,7 +59,7 @@ class Logins:
         slot = barrier.visited[0]  # the sender, unless a connection point remains to be visited
         for other in sorted(shared.sessions.slots_of(barrier.client_id).difference(barrier.visited)):
             record = shared.records.get(Peer(CONNECTION_POINT, other))
-            if record is not None and record.join is not None and not shared.lost(record):
+            if record is not None and record.has_joined and not shared.lost(record):
                 slot = other
         shared.out.append(Send(Peer(CONNECTION_POINT, slot), barrier))
 

@@ -202,10 +202,7 @@ class Coordinator:
         self.environment: dict[str, object] = {}
         """Facts about the store, Ray and the web process, which the caller provides for the status document."""
         self.process: Mapping[str, object] | None = None
-        """The pids, hosts and restart counters of the coordinator and its standby process.
-
-        Set by the actor that hosts the coordinator.
-        """
+        """The pids, hosts and restart counters of the coordinator and its standby. Set by the hosting actor."""
         self.metrics_address = ""
         self.autoscaler: Autoscaler | None = None
         self.policy_scales_workers = False
@@ -246,7 +243,8 @@ class Coordinator:
             return len(self._shared.records)
         sizes = stored.drain_sizes or sizes_in(stored.target)
         if stored.repair is not None:
-            sizes = sizes | {"matchers": stored.repair[0], COPIES: stored.repair[1]}
+            partitions, copies = stored.repair
+            sizes = sizes | {"matchers": partitions, COPIES: copies}
         workers = filter(stored.target.peers.issuperset, {*self._shared.kept_workers(), *stored.workers})
         return slices_in(sizes) - sum(len(one) - 1 for one in workers)
 
@@ -265,7 +263,7 @@ class Coordinator:
             self._shared.persist()
         self._conditions.start()
         self._arrivals.start(cold=self._cold)
-        return self._taken()
+        return self._pop_instructions()
 
     def handle(self, event: Event) -> list[Instruction]:
         """Process one event, and return the instructions to execute in order."""
@@ -285,12 +283,12 @@ class Coordinator:
                 shared.machines.heard(shared.records[peer].node)
                 self._received(peer, message)
             case LaneUp(peer) | LaneDown(peer) if peer in shared.records:
-                self.watcher.lane(peer, up=isinstance(event, LaneUp))
-            case SpawnFailed(peer, incarnation, reason) if self._is(peer, incarnation):
+                self.watcher.lane_changed(peer, up=isinstance(event, LaneUp))
+            case SpawnFailed(peer, incarnation, reason) if self._is_current(peer, incarnation):
                 self.watcher.not_started(peer, reason)
-            case Loads(peer, incarnation, waits_for) if self._is(peer, incarnation):
-                self.watcher.loads(peer, waits_for)
-            case Died(peer, incarnation, reason) if self._is(peer, incarnation):
+            case Loads(peer, incarnation, waits_for) if self._is_current(peer, incarnation):
+                self.watcher.still_loading(peer, waits_for)
+            case Died(peer, incarnation, reason) if self._is_current(peer, incarnation):
                 self.watcher.died(peer, reason)
             case Nodes(nodes):
                 shared.machines.report(nodes, {record.node for record in shared.records.values()})
@@ -309,13 +307,13 @@ class Coordinator:
                 pass
         if shared.holds_publishers:
             self._gate.advance()
-        return self._taken()
+        return self._pop_instructions()
 
-    def _is(self, peer: Peer, incarnation: int) -> bool:
+    def _is_current(self, peer: Peer, incarnation: int) -> bool:
         record = self._shared.records.get(peer)
         return record is not None and record.incarnation == incarnation
 
-    def _taken(self) -> list[Instruction]:
+    def _pop_instructions(self) -> list[Instruction]:
         out, self._shared.out = self._shared.out, []
         return out
 
@@ -345,13 +343,13 @@ class Coordinator:
                 | FindHome()
                 | ClientBegan()
             ):
-                self._logins.take(peer, message)
+                self._logins.handle(peer, message)
             case AwaitClient():
                 self._shared.out += self._shared.sessions.await_client(peer.slot, message)
             case TakeoverBarrier():
                 self._logins.route(message)
             case ConditionRequest() | ConditionReport() | DefinitionsInForce() | DeviceRetired() | PartReport():
-                self._conditions.take(peer, message)
+                self._conditions.handle(peer, message)
             case UsersInForce():
                 self._users.in_force(peer, message)
             case PasswordsVerified():
@@ -411,8 +409,8 @@ class Coordinator:
             try:
                 self._splitting.before_growth(msgspec.json.decode(request.arguments))
             except TargetError as error:
-                return Answer(b"", str(error)), self._taken()
-        return self._requests.answer(request, self.autoscaler), self._taken()
+                return Answer(b"", str(error)), self._pop_instructions()
+        return self._requests.answer(request, self.autoscaler), self._pop_instructions()
 
     def operation(self, number: int) -> Operation | None:
         """Return the scaling operation with this number, or None if it is not in the history."""

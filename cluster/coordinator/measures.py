@@ -43,7 +43,7 @@ class ClusterMeasures:
     def changing(self) -> bool:
         """Whether a scaling operation, a membership change or a crash recovery is in progress."""
         shared = self._shared
-        return self._operations.running or shared.transition is not None or shared.recovery is not None
+        return self._operations.running or shared.is_changing_view
 
     def gauges(self) -> dict[str, int]:
         """Return the coordinator's counters and gauges. Per-layer keys end with the layer's name."""
@@ -63,7 +63,7 @@ class ClusterMeasures:
             "users_failed": int(bool(shared.users_failed)),
         }
         for record in shared.records.values():
-            if record.join is None:  # a process that waits for the store while starting exports no metrics yet
+            if not record.has_joined:  # a process that waits for the store while starting exports no metrics yet
                 gauges |= record.counters
         sharing = [peer for peer, one in observed.slices.items() if one.in_process > 1]
         names = {shared.records[peer].process for peer in sharing}

@@ -32,7 +32,7 @@ class MuteRequest(msgspec.Struct):
 class MuteKeeper:
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
-        self._measure()
+        self._update_is_full()
 
     def answer(self, arguments: bytes) -> MuteState:
         """Serve a MuteRequest. Raises RefusedError or msgspec.DecodeError."""
@@ -48,7 +48,7 @@ class MuteKeeper:
             stored.mutes = [one for one in stored.mutes if one.id != request.remove]
         elif request.changes:
             stored.held_alarms[request.sink] = {name: one for name, one in (held | request.changes).items() if one}
-            self._measure()
+            self._update_is_full()
         else:
             return MuteState(stored.mutes, self._is_full, held)
         self._shared.persist()
@@ -60,9 +60,9 @@ class MuteKeeper:
         for sink in stored.held_alarms.keys() - kept:
             del stored.held_alarms[sink]
             self._shared.persist()
-        self._measure()
+        self._update_is_full()
 
-    def _measure(self) -> None:
+    def _update_is_full(self) -> None:
         self._is_full = len(msgspec.msgpack.encode(self._shared.stored.held_alarms)) >= HELD_BYTES
 
     def _add(self, new: Mute) -> None:
@@ -76,9 +76,9 @@ class MuteKeeper:
         if max(len(new.note), len(new.by)) > NOTE_CHARACTERS:
             raise RefusedError(f"a mute's note and author have at most {NOTE_CHARACTERS} characters each", code="mute")
         mutes = [one for one in stored.mutes if one.until_s > new.from_s]  # drop those that have ended
-        # The quotas of SCOPE_MUTES_MAX apply only to restricted users, so this is empty for any other.
-        scopes = [one.scope for one in mutes if UNRESTRICTED not in (one.scope, new.scope)]
-        if max(len(mutes), 2 * len(scopes)) >= MUTES_MAX or scopes.count(new.scope) >= SCOPE_MUTES_MAX:
+        restricted = [one.scope for one in mutes if one.scope != UNRESTRICTED]
+        is_quota_used = len(restricted) >= MUTES_MAX / 2 or restricted.count(new.scope) >= SCOPE_MUTES_MAX
+        if len(mutes) >= MUTES_MAX or (new.scope != UNRESTRICTED and is_quota_used):
             raise RefusedError(
                 "there are too many mutes; end some, or mute a condition instead of its devices", code="too_many"
             )

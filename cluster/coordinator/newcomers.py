@@ -20,7 +20,7 @@ class Newcomers:
         self._roster = roster
         self.deadline_ms: int | None = None
 
-    def ready(self, newcomers: Sequence[Peer]) -> bool:
+    def ensure_started(self, newcomers: Sequence[Peer]) -> bool:
         """Start the new processes if necessary, and return whether all have installed the view."""
         shared = self._shared
         if not shared.leaving.isdisjoint(newcomers):
@@ -31,9 +31,9 @@ class Newcomers:
             self._roster.spawn(unknown)
         for peer in newcomers:
             record = shared.records[peer]
-            if record.join is not None and not record.view_sent:
+            if record.has_joined and not record.view_sent:
                 record.view_sent = True
-                shared.out.append(Send(peer, shared.in_force.install()))
+                shared.out.append(Send(peer, shared.current_view.install()))
         return all(shared.records[peer].installed for peer in newcomers)
 
     def extend_deadline(self) -> None:
@@ -46,7 +46,7 @@ class Newcomers:
         for peer in sorted(self._shared.records.keys() - wanted - present - self._shared.leaving):
             self._roster.dismiss(peer)
 
-    def overdue(self) -> list[Peer]:
+    def pop_overdue(self) -> list[Peer]:
         """Return the new processes that did not start in time. They are reported only once."""
         if self.deadline_ms is None or self._shared.now_ms <= self.deadline_ms:
             return []

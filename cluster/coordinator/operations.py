@@ -34,7 +34,6 @@ class Operations:
 
     @property
     def running(self) -> bool:
-        """Whether a scaling operation is in progress."""
         return self.present is not None and self.present.state == "running"
 
     @property
@@ -44,14 +43,14 @@ class Operations:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the cluster is idle, apart from a barrier."""
+        """Like `is_idle`, but also true during a *barrier*: a view change that only flushes the messages in flight."""
         shared = self._shared
         is_finishing = shared.stored.repair is not None or shared.stored.leaving
         return shared.state is State.SERVING and not self.changes_slices and not is_finishing
 
     @property
     def changes_slices(self) -> bool:
-        """Whether an operation, a recovery or a view change runs. A barrier changes only the epoch, and is ignored."""
+        """Whether an operation, a recovery or a view change runs. Barriers do not count."""
         step = self._shared.transition
         if step is not None and (step.before.members, step.before.owners) != (step.after.members, step.after.owners):
             return True
@@ -59,7 +58,7 @@ class Operations:
 
     @property
     def changes_placement(self) -> bool:
-        """Whether the current operation is a split, a growth or a merge."""
+        """Whether the current operation is one by which `splitting.py` adapts the processes to the load."""
         return self.present is not None and self.present.placement is not None
 
     def begin(
@@ -76,8 +75,8 @@ class Operations:
         stored.want(wanted)
         stored.strategy = strategy
         operation = self.present = Operation(stored.operation, wanted.slots, strategy, minimum, shared.now_ms)
-        operation.former = slots_of(shared.in_force)
-        operation.copies, operation.former_copies = len(wanted.grid), len(shared.in_force.serving)
+        operation.former = slots_of(shared.current_view)
+        operation.copies, operation.former_copies = len(wanted.grid), len(shared.current_view.serving)
         operation.placement, operation.cause = placement, cause
         self.history = [*self.history, operation][-HISTORY:]
         shared.persist(operation)
@@ -103,7 +102,7 @@ class Operations:
         """Note that the membership change now starting is a step of the running scaling operation, if any."""
         self._of_step = self.present if self.running else None
 
-    def account(self, transition: Transition, *, committed: bool) -> bool:
+    def record_step(self, transition: Transition, *, committed: bool) -> bool:
         """Add a membership change to the history of its scaling operation. Return False if it belongs to none.
 
         Called when the view change commits, and again when it ends.
@@ -134,7 +133,7 @@ class Operations:
         """Return the scaling operation with this number, or None if it is not in the history."""
         return next((one for one in reversed(self.history) if one.number == number), None)
 
-    def shown(self, operation: Operation) -> Operation:
+    def with_duration(self, operation: Operation) -> Operation:
         """Update the operation's duration if it is still running, and return the operation."""
         if operation is self.present and operation.state == "running":
             operation.duration_ms = self._shared.now_ms - operation.started_ms

@@ -107,7 +107,7 @@ class Placement:
     def _layout(self) -> Layout:
         """Return the machines of the slices that are meant to stay in the cluster."""
         shared = self._shared
-        wanted, guests = shared.stored.wanted, shared.guests()
+        wanted, guests = shared.stored.wanted, shared.hosted_by_connection_points()
         return {
             peer: record.node
             for peer, record in shared.records.items()

@@ -79,11 +79,11 @@ class OperatorQuery:
 
 
 class Queries:
-    """Tracks up to OPEN_MAX pending operator queries."""
+    """Tracks up to OPEN_MAX queries. `points` maps each connection point to why it is unreachable, or to None."""
 
     def __init__(self) -> None:
-        self._open: dict[int, OperatorQuery] = {}
-        self._asked = 0  # the number of the latest query
+        self._pending: dict[int, OperatorQuery] = {}
+        self._last_id = 0
 
     def ask(
         self,
@@ -123,35 +123,32 @@ class Queries:
             trouble = unreachable(peer)
             if trouble is not None:
                 raise TargetError(f"{peer}, which knows the answer, cannot be asked: it is {trouble}")
-        self._asked += 1
-        self._open[self._asked] = OperatorQuery(operator, set(holders), now_ms + ANSWER_MS, _joined_facts)
+        self._last_id += 1
+        self._pending[self._last_id] = OperatorQuery(operator, set(holders), now_ms + ANSWER_MS, _joined_facts)
         return [
-            Send(peer, Explain(self._asked, client, number, why.publisher, why.sequence))
+            Send(peer, Explain(self._last_id, client, number, why.publisher, why.sequence))
             for peer, client in sorted(holders.items())
         ]
 
     def ask_for_clients(
         self, operator: Peer, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
     ) -> list[Instruction]:
-        """Start a `clients` query. `points` maps each connection point to the reason it is unreachable, or None."""
         request = msgspec.json.decode(arguments or b"{}", type=ClientsRequest)
-        query = ListClients(self._asked + 1, request.prefix, request.order, request.top)
+        query = ListClients(self._last_id + 1, request.prefix, request.order, request.top)
         return self._ask_all(operator, query, partial(_joined_clients, request), points, now_ms)
 
     def ask_for_usage(self, operator: Peer, points: Mapping[Peer, str | None], now_ms: int) -> list[Instruction]:
-        """Start a `usage` query. `points` maps each connection point to the reason it is unreachable, or None."""
-        return self._ask_all(operator, ListUsage(self._asked + 1), _joined_usage, points, now_ms)
+        return self._ask_all(operator, ListUsage(self._last_id + 1), _joined_usage, points, now_ms)
 
     def ask_for_payloads(self, operator: Peer, points: Mapping[Peer, str | None], now_ms: int) -> list[Instruction]:
-        """Start a `payloads` query. `points` maps each connection point to the reason it is unreachable, or None."""
-        return self._ask_all(operator, ListUnreadPayloads(self._asked + 1), _joined_payloads, points, now_ms)
+        return self._ask_all(operator, ListUnreadPayloads(self._last_id + 1), _joined_payloads, points, now_ms)
 
     def ask_for_trace(
         self, operator: Peer, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
     ) -> list[Instruction]:
         """Start a `trace` query. Raises msgspec.DecodeError."""
         request = msgspec.json.decode(arguments, type=TraceRequest)
-        query = TraceClient(self._asked + 1, request.trace, request.client_id)
+        query = TraceClient(self._last_id + 1, request.trace, request.client_id)
         return self._ask_all(operator, query, _joined_traces, points, now_ms)
 
     def change_sessions(
@@ -160,7 +157,7 @@ class Queries:
         """Start a `resend` or `end_sink_sessions` request. Raises msgspec.DecodeError."""
         msgspec.json.decode(arguments, type=list[Letter] if command == "resend" else set[str])
         joined = _joined_outcomes if command == "resend" else _joined_ends
-        return self._ask_all(operator, ChangeSessions(self._asked + 1, command, arguments), joined, points, now_ms)
+        return self._ask_all(operator, ChangeSessions(self._last_id + 1, command, arguments), joined, points, now_ms)
 
     def _ask_all(
         self,
@@ -175,40 +172,40 @@ class Queries:
         join = partial(joined, [str(peer) for peer in sorted(points.keys() - asked)])
         if not asked:
             return [Send(operator, Answer(msgspec.json.encode(join([])), ""))]
-        self._asked = query.question
-        self._open[self._asked] = OperatorQuery(operator, asked, now_ms + ANSWER_MS, join)
+        self._last_id = query.question
+        self._pending[self._last_id] = OperatorQuery(operator, asked, now_ms + ANSWER_MS, join)
         return [Send(peer, query) for peer in sorted(asked)]
 
     def _check_limit(self) -> None:
-        if len(self._open) >= OPEN_MAX:
+        if len(self._pending) >= OPEN_MAX:
             raise TargetError(
                 f"{OPEN_MAX} questions wait for their answers already; try again in {ANSWER_MS // 1000} s"
             )
 
     def answered(self, peer: Peer, message: Explained) -> list[Instruction]:
         """Collect a connection point's reply, and respond to the operator after the last. Ignore late replies."""
-        query = self._open.get(message.question)
+        query = self._pending.get(message.question)
         if query is None or peer not in query.waits:
             return []
         query.waits.discard(peer)
         query.answers.append(msgspec.json.decode(message.document, type=Document))
         if query.waits:
             return []
-        del self._open[message.question]
+        del self._pending[message.question]
         return [Send(query.operator, Answer(msgspec.json.encode(query.join(query.answers)), ""))]
 
     def tick(self, now_ms: int) -> list[Instruction]:
         """Fail the queries that have timed out."""
-        late = [number for number, query in self._open.items() if now_ms > query.deadline_ms]
+        late = [number for number, query in self._pending.items() if now_ms > query.deadline_ms]
         return [self._fail(number, f"no answer within {ANSWER_MS} ms from") for number in late]
 
     def lost(self, peer: Peer) -> list[Instruction]:
         """Fail the queries that are waiting for a lost connection point."""
-        affected = [number for number, query in self._open.items() if peer in query.waits]
+        affected = [number for number, query in self._pending.items() if peer in query.waits]
         return [self._fail(number, "lost while it was asked:") for number in affected]
 
     def _fail(self, number: int, reason: str) -> Instruction:
-        query = self._open.pop(number)
+        query = self._pending.pop(number)
         return Send(query.operator, Answer(b"", f"{reason} {', '.join(map(str, sorted(query.waits)))}"))
 
 

@@ -52,6 +52,11 @@ RECONNECT_MS = 8000
 """The time for disconnected clients to return, and for their sessions to follow them, before the next measurement."""
 ANNOUNCE_MS = 1500
 """The time for a load balancer to notice which machines expect clients (`actors/listener/readiness.py`)."""
+SATURATED = 0.8  # the utilisation above which a connection point slows its clients
+BACKLOGGED = 0.95  # the utilisation above which a backlog would grow during a second measurement
+LEVEL_GAP = 0.05  # a plan is complete when all loads differ by at most this fraction of the mean
+CLIENT_GAP_MAX = 0.6  # a client with more than this fraction of the gap between donor and taker would overshoot
+FIXED_WEIGHT = 0.9  # the fraction of the fixed clients' load that counts towards a hot slot
 HOT_SHARE = 0.8  # the fraction of a hot slot's load that cannot be spread
 BATCH_MAX = 250  # the most clients that a donor moves at once
 ROUNDS_MAX = 8
@@ -70,10 +75,11 @@ def plan_shares(
     """Return each donor's shares, or nothing if no load exceeds `tolerance` times the mean or is below half of it.
 
     The second test fills a connection point that was added to many, which are then barely above the mean. A load
-    within `deviations` times the noise of the mean counts as even.
+    within `deviations` times the noise of the mean counts as even. `busy` is each slot's utilisation, from 0 to 1.
+    For the loads 90, 60 and 30, the first slot gets one Share: it is to give a load of 30 to the third.
     """
     # A saturated connection point slows its clients, which hides some demand. A factor with a step would oscillate.
-    factors = {slot: 1 + max(busy[slot] - 0.8, 0) for slot in measured.keys() - hot_slots(measured)}
+    factors = {slot: 1 + max(busy[slot] - SATURATED, 0) for slot in measured.keys() - hot_slots(measured)}
     loads = {slot: measured[slot].load * factors[slot] for slot in sorted(factors)}
     mean, noise = fmean(loads.values()), deviations * max(measured[slot].noise for slot in loads)
     if all(mean / 2 <= load <= tolerance * mean or abs(load - mean) <= noise for load in loads.values()):
@@ -82,9 +88,9 @@ def plan_shares(
     while True:  # pair the most and the least loaded slot, until all are nearly equal
         donor, taker = max(loads, key=loads.__getitem__), min(loads, key=loads.__getitem__)
         amount = min(loads[donor] - mean, mean - loads[taker])
-        if loads[donor] - loads[taker] <= 0.05 * mean:
+        if loads[donor] - loads[taker] <= LEVEL_GAP * mean:
             return shares
-        client_load_max = 0.6 * (loads[donor] - loads[taker])  # a larger client would overshoot
+        client_load_max = CLIENT_GAP_MAX * (loads[donor] - loads[taker])
         shares.setdefault(donor, []).append(Share(taker, amount / factors[donor], client_load_max / factors[donor]))
         loads[donor] -= amount
         loads[taker] += amount
@@ -108,7 +114,7 @@ def hot_slots(measured: Mapping[int, LoadMeasured]) -> list[int]:
     return [
         slot
         for slot, one in measured.items()
-        if max(one.hottest, 0.9 * one.fixed) > max(EVEN * mean, HOT_SHARE * one.load)
+        if max(one.hottest, FIXED_WEIGHT * one.fixed) > max(EVEN * mean, HOT_SHARE * one.load)
     ]
 
 
@@ -120,7 +126,11 @@ class RebalanceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Rebalancing:
-    """Decides when clients move between the connection points that stay, and how many."""
+    """Decides when clients move between the connection points that stay, and how many.
+
+    The state is `_next_step`. A round is this chain of methods, each of which schedules the next:
+    `_begin_interval`, `_await_interval`, `_measure`, `_plan`, `_begin_moves`, and `_shed` once per batch.
+    """
 
     def __init__(self, shared: SharedState, config: Config, operations: Operations, scaling: ScaleRequests) -> None:
         self._shared = shared
@@ -132,19 +142,19 @@ class Rebalancing:
         self._requests: dict[RebalanceRequest, dict[str, Any] | None] = {}
         """The latest requests of operators, each with its result once it has one."""
         self._next_step: Callable[[], None] = self._begin_interval
-        """The next step, which runs when `_awaited` is empty and `_due_ms` has come."""
+        """The next step, which runs when `_awaited` is empty and `_next_step_ms` has come."""
         self._awaited: set[int] = set()  # the slots whose reply is outstanding
-        self._number = self._due_ms = 0  # `_number` identifies the current requests
+        self._request_id = self._next_step_ms = 0
         self._progress_ms = 0  # when a measurement last began, or a client last moved
 
         self._measured: dict[int, LoadMeasured] = {}
-        self._reports: dict[Peer, Report | None] = {}
+        self._interval_reports: dict[Peer, Report | None] = {}
         """The metric reports at the start of the measured interval."""
         self._chosen: dict[int, ClientsChosen] = {}  # each donor's latest reply in this round
-        self._expected: dict[tuple[int, ...], tuple[int, int]] = {}
+        self._last_plan: dict[tuple[int, ...], tuple[int, int]] = {}
         """The number of sessions before the last round that moved any, and its planned change, by machine or slot."""
         self._busy_since_ms: dict[int, int] = {}  # by slot, since when it has been above BUSY_MIN
-        self._replace_ms = self._cross_machines_ms = 0
+        self._no_replacement_until_ms = self._no_crossing_until_ms = 0
         """When a connection point may be replaced again, and when clients may change machines again."""
         self._overloaded: Counter[int] = Counter()  # by slot, its successive overloaded measurements
         self._is_running = False  # whether a run is in progress
@@ -153,7 +163,7 @@ class Rebalancing:
         self._rounds = self._moved = 0  # the rounds and the moved clients of this run
         self._reconnects = 0  # the clients of this round that move by reconnecting
         self._failures = 0  # the recent failures, which index PAUSES_S
-        self._resume_ms = 0  # no run starts automatically before this time
+        self._no_run_until_ms = 0  # no run starts automatically before this time
 
     @property
     def is_filling(self) -> bool:
@@ -165,16 +175,16 @@ class Rebalancing:
         request = msgspec.json.decode(arguments, type=RebalanceRequest)
         if request not in self._requests:
             if not self._is_result_awaited():
-                self._restart()
+                self._abandon_round()
                 self._measured = {}
             if not request.plan and not self._is_running:
-                self._is_running, self._expected, self._cross_machines_ms = True, {}, 0
+                self._is_running, self._last_plan, self._no_crossing_until_ms = True, {}, 0
             self._requests = dict([*self._requests.items(), (request, None)][-REQUESTS_KEPT:])
         waits = "" if self._may_move() else "waiting for an operation or a recovery to end"
         return self._requests[request] or self._document("running", waits)
 
     def handle(self, slot: int, reply: LoadMeasured | ClientsChosen) -> None:
-        if reply.number != self._number or slot not in self._awaited:
+        if reply.number != self._request_id or slot not in self._awaited:
             return
         self._awaited.remove(slot)
         if isinstance(reply, LoadMeasured):
@@ -188,19 +198,19 @@ class Rebalancing:
     def tick(self) -> None:
         shared = self._shared
         if not self._may_move():
-            self._restart()
+            self._abandon_round()
             return
-        slots = tuple(shared.in_force.connection_points)
+        slots = tuple(shared.current_view.connection_points)
         if slots != self._slots:
             former, self._slots, self._measured = self._slots, slots, {}
-            self._rounds = self._failures = self._resume_ms = self._cross_machines_ms = 0
+            self._rounds = self._failures = self._no_run_until_ms = self._no_crossing_until_ms = 0
             self._was_uneven = False
-            self._restart()
+            self._abandon_round()
             if former and set(slots) - set(former) and self._may_start_run():
                 self._is_running = self._is_lopsided = True
         if (self._awaited or self._chosen) and shared.now_ms - self._progress_ms > STUCK_MS:
-            self._fail(f"no client has moved for {STUCK_MS // 1000} s")
-        elif not self._awaited and shared.now_ms >= self._due_ms:
+            self._fail_run(f"no client has moved for {STUCK_MS // 1000} s")
+        elif not self._awaited and shared.now_ms >= self._next_step_ms:
             self._next_step()
 
     def _may_move(self) -> bool:
@@ -213,7 +223,7 @@ class Rebalancing:
     def _may_start_run(self) -> bool:
         """Return whether a run may start automatically."""
         shared = self._shared
-        if not self._settings.automatic or len(self._slots) < 2 or shared.now_ms < self._resume_ms:
+        if not self._settings.automatic or len(self._slots) < 2 or shared.now_ms < self._no_run_until_ms:
             return False
         return len(shared.sessions) >= CLIENTS_MIN or max(map(self._utilisation, self._slots)) >= BUSY_MIN
 
@@ -222,20 +232,20 @@ class Rebalancing:
         useful_us = 0.0
         for peer in self._shared.in_process_of(Peer(CONNECTION_POINT, slot)):
             if (record := self._shared.records[peer]).measured is not None:
-                earlier = self._reports.get(peer) or record.measured_before
+                earlier = self._interval_reports.get(peer) or record.measured_before
                 useful_us += rate((earlier, record.measured), "useful_us") or 0
         return min(useful_us / 1e6, 1)
 
-    def _restart(self) -> None:
+    def _abandon_round(self) -> None:
         """Abandon the round. A batch in flight ends by itself."""
-        self._awaited, self._chosen, self._reports, self._expected = set(), {}, {}, {}
+        self._awaited, self._chosen, self._interval_reports, self._last_plan = set(), {}, {}, {}
         self._overloaded.clear()
         self._schedule(0, self._begin_interval)
 
     def _schedule(self, delay_ms: int, step: Callable[[], None]) -> None:
-        """Set the next step, and the number of the requests whose replies it waits for."""
-        self._due_ms, self._next_step = self._shared.now_ms + delay_ms, step
-        self._number = max(self._number + 1, self._shared.now_ms)  # differs from those of an earlier coordinator
+        """Set the next step, and the id of the requests whose replies it waits for."""
+        self._next_step_ms, self._next_step = self._shared.now_ms + delay_ms, step
+        self._request_id = max(self._request_id + 1, self._shared.now_ms)  # unique across coordinators
 
     def _ask(self, slot: int, request: MeasureLoad | ChooseClients | ShedClients) -> None:
         self._awaited.add(slot)
@@ -245,7 +255,7 @@ class Rebalancing:
         self._schedule(0, step or self._plan)
         self._progress_ms = self._shared.now_ms
         for slot in self._slots:
-            self._ask(slot, MeasureLoad(self._number))
+            self._ask(slot, MeasureLoad(self._request_id))
 
     def _begin_interval(self) -> None:
         """Take a measurement only to discard it, because it covers moves or an unknown time."""
@@ -255,19 +265,19 @@ class Rebalancing:
             self._busy_since_ms = {}
 
     def _await_interval(self) -> None:
-        self._reports = {peer: record.measured for peer, record in self._shared.records.items()}
+        self._interval_reports = {peer: record.measured for peer, record in self._shared.records.items()}
         # Visiting at most 2,000 sessions a second keeps the cost of watching below 1 % of a core.
         watch_ms = max(WATCH_INTERVAL_MS, *(one.sessions // 2 for one in self._measured.values()))
         self._schedule(RUN_INTERVAL_MS if self._is_result_awaited() else watch_ms, self._measure)
 
     def _machines(self) -> list[tuple[int, ...]]:
-        hosts = {one.slot: one.host for one in self._shared.in_force.members if one.layer == CONNECTION_POINT}
+        hosts = {one.slot: one.host for one in self._shared.current_view.members if one.layer == CONNECTION_POINT}
         return [tuple(slot for slot in self._slots if hosts[slot] == host) for host in sorted(set(hosts.values()))]
 
     def _shares(self, busy: Mapping[int, float], tolerance: float, deviations: float = 2) -> dict[int, list[Share]]:
         measured, machines, shares = self._measured, self._machines(), {}
         # The shares between machines come first, because fewer clients can fill them.
-        if self._shared.now_ms >= self._cross_machines_ms:
+        if self._shared.now_ms >= self._no_crossing_until_ms:
             shares = plan_between(machines, measured, busy, max(tolerance, UNEVEN), deviations)
         if len(machines) > 1 and plan_shares(measured, busy, tolerance, deviations) and tolerance <= UNEVEN:
             tolerance = EVEN  # or the tolerances between and within machines would add up
@@ -281,7 +291,7 @@ class Rebalancing:
         """Replace a connection point that fixed clients overload, so that they spread. Return whether that began."""
         now_ms, mean = self._shared.now_ms, fmean(measured.load for measured in self._measured.values())
         self._busy_since_ms = {slot: self._busy_since_ms.get(slot, now_ms) for slot in busy if busy[slot] >= BUSY_MIN}
-        if now_ms < self._replace_ms or min(busy.values()) >= BUSY_MIN or not self._may_start_run():
+        if now_ms < self._no_replacement_until_ms or min(busy.values()) >= BUSY_MIN or not self._may_start_run():
             return False
         for slot, since_ms in self._busy_since_ms.items():
             measured, closes_port = self._measured[slot], slot > 0 and self._has_own_ports
@@ -289,7 +299,7 @@ class Rebalancing:
             if would_spread and busy[slot] >= OVERLOADED and now_ms - since_ms >= BUSY_MS and not closes_port:
                 with contextlib.suppress(TargetError):  # the run then ends as uneven, and names the clients
                     number = self._scaling.relocate(Peer(CONNECTION_POINT, slot))
-                    self._replace_ms = now_ms + REPLACE_EVERY_MS
+                    self._no_replacement_until_ms = now_ms + REPLACE_EVERY_MS
                     cause = f"{FIXED} overload it, and spread only by reconnecting"
                     self._shared.out.append(Log(f"replacing connection_point {slot} (operation {number}): {cause}"))
                     return True
@@ -302,22 +312,22 @@ class Rebalancing:
             is_one_client = measured.hottest > HOT_SHARE * measured.load
             cause = "one client causes" if is_one_client else f"{FIXED}, which must not move, cause"
             return f"{cause} most of the load of connection_point {slot}"
-        is_paused = self._shared.now_ms < self._cross_machines_ms
+        is_paused = self._shared.now_ms < self._no_crossing_until_ms
         return "moves between machines pause, because the last ones had no effect" if is_paused else ""
 
     def _plan(self, *, is_confirmed: bool = False) -> None:
         """Act on a measurement: measure again, end the run, or ask the donors to choose clients."""
         busy = {slot: self._utilisation(slot) for slot in self._slots}
         if self._replace_overloaded(busy):
-            self._restart()
+            self._abandon_round()
             return
         shares = self._shares(busy, EVEN if self._rounds else UNEVEN)
         self._is_lopsided = bool(self._shares(busy, LOPSIDED))
-        is_confirmed |= max(busy.values()) > 0.95 and min(busy.values()) < BUSY_MIN  # a backlog grows meanwhile
+        is_confirmed |= max(busy.values()) > BACKLOGGED and min(busy.values()) < BUSY_MIN
         if not self._is_result_awaited():  # between runs, only a lasting overload starts one
             self._overloaded = Counter({slot: self._overloaded[slot] + 1 for slot in shares})
             if not self._may_start_run():
-                self._restart()
+                self._abandon_round()
                 return
             if max(self._overloaded.values(), default=0) < OVERLOADED_MEASUREMENTS:
                 self._await_interval()
@@ -327,20 +337,21 @@ class Rebalancing:
             self._schedule(CONFIRM_MS, lambda: self._measure(lambda: self._plan(is_confirmed=True)))
             return
         if not shares and (obstacle := self._obstacle()):
-            self._end("uneven", obstacle)
+            self._end_run("uneven", obstacle)
         elif not shares:
-            self._end("even")
+            self._end_run("even")
         elif self._rounds >= ROUNDS_MAX:
-            self._fail(f"the load is still shifting after {ROUNDS_MAX} rounds of moves")
+            self._fail_run(f"the load is still shifting after {ROUNDS_MAX} rounds of moves")
         else:
             self._schedule(0, self._begin_moves)
             for slot, planned in shares.items():
+                # These takers have no space for the donors' rule state.
                 full = [one.taker for one in planned if self._budgets.refusal(dict.fromkeys(shares, 0), [one.taker])]
-                self._ask(slot, ChooseClients(self._number, planned, full))
+                self._ask(slot, ChooseClients(self._request_id, planned, full))
 
     def _was_undone(self) -> bool:
         """Return whether no machine or slot shows even a fifth of the last round's change in sessions."""
-        achieved = [(self._sessions(slots) - before) / change for slots, (before, change) in self._expected.items()]
+        achieved = [(self._sessions(slots) - before) / change for slots, (before, change) in self._last_plan.items()]
         return max(achieved, default=1) < 1 / 5
 
     def _sessions(self, slots: tuple[int, ...]) -> int:
@@ -352,28 +363,28 @@ class Rebalancing:
         for donor, chosen in self._chosen.items():
             changes.update({donor: -sum(chosen.waiting.values()), **chosen.waiting})
         if not any(changes.values()):
-            self._end("uneven", refusal or "the remaining clients must not move, or would overload another slice")
+            self._end_run("uneven", refusal or "the remaining clients must not move, or would overload another slice")
             return
         self._reconnects = sum(one.reconnects for one in self._chosen.values())
         for request, result in self._requests.items():
             if request.plan and result is None:
                 self._requests[request] = self._document("planned")
         if not self._is_running:  # only a plan was requested
-            self._restart()
+            self._abandon_round()
             return
         if self._was_undone():
             reason = "the moves had no effect; they were abandoned, or a load balancer sent the clients back"
-            if self._expected.keys() <= set(self._machines()):
-                self._cross_machines_ms = self._pause("rebalancing between machines", reason)
-                self._restart()
+            if self._last_plan.keys() <= set(self._machines()):
+                self._no_crossing_until_ms = self._back_off("rebalancing between machines", reason)
+                self._abandon_round()
             else:
-                self._fail(reason)
+                self._fail_run(reason)
             return
         self._rounds += 1
         # Record the planned change for `_was_undone`: by machine if clients change machines, and otherwise by slot.
         net = {slots: change for slots in self._machines() if (change := sum(changes[slot] for slot in slots))}
         net = net or {(slot,): change for slot, change in changes.items() if change}
-        self._expected = {slots: (self._sessions(slots), change) for slots, change in net.items()}
+        self._last_plan = {slots: (self._sessions(slots), change) for slots, change in net.items()}
         self._schedule(ANNOUNCE_MS if self._reconnects and len(self._machines()) > 1 else 0, self._shed)
 
     def _drop_refused(self) -> str:
@@ -404,27 +415,27 @@ class Rebalancing:
             taker = max(waiting, key=waiting.__getitem__)
             count = min(waiting[taker], BATCH_MAX, max(pace // len(donors), 1))
             join = self._shared.records[Peer(CONNECTION_POINT, taker)].join
-            self._ask(donor, ShedClients(self._number, taker, "" if join is None else join.client_address, count))
-            self._due_ms += 1000 * count // pace
+            self._ask(donor, ShedClients(self._request_id, taker, "" if join is None else join.client_address, count))
+            self._next_step_ms += 1000 * count // pace
 
-    def _pause(self, what: str, reason: str) -> int:
+    def _back_off(self, what: str, reason: str) -> int:
         """Count and log a failure, and return when to try again."""
         now_ms = self._shared.now_ms
-        if now_ms - max(self._resume_ms, self._cross_machines_ms) > 1000 * PAUSES_S[-1]:
+        if now_ms - max(self._no_run_until_ms, self._no_crossing_until_ms) > 1000 * PAUSES_S[-1]:
             self._failures = 0
         pause_s = PAUSES_S[min(self._failures, len(PAUSES_S) - 1)]
         self._failures += 1
         self._shared.out.append(Log(f"{what} pauses for {pause_s} s: {reason}"))
         return now_ms + 1000 * pause_s
 
-    def _fail(self, reason: str) -> None:
-        self._resume_ms = self._pause("rebalancing", reason)
-        self._expected, self._was_uneven = {}, True
-        self._end("uneven", reason)
+    def _fail_run(self, reason: str) -> None:
+        self._no_run_until_ms = self._back_off("rebalancing", reason)
+        self._last_plan, self._was_uneven = {}, True
+        self._end_run("uneven", reason)
 
-    def _end(self, state: str, reason: str = "") -> None:
-        expected = self._expected  # kept, because the clients may return only after the load has looked even
-        self._restart()
+    def _end_run(self, state: str, reason: str = "") -> None:
+        expected = self._last_plan  # kept, because the clients may return only after the load has looked even
+        self._abandon_round()
         result = self._document(state, reason)
         self._requests = {request: known or result for request, known in self._requests.items()}
         if self._moved:
@@ -433,7 +444,7 @@ class Rebalancing:
         if reason and not self._was_uneven:
             self._shared.out.append(Log(f"the load stays uneven: {reason}"))
         self._was_uneven = bool(reason)
-        self._is_running, self._expected, self._rounds, self._moved = False, expected, 0, 0
+        self._is_running, self._last_plan, self._rounds, self._moved = False, expected, 0, 0
 
     def _document(self, state: str, reason: str = "") -> dict[str, Any]:
         total = sum(measured.load for measured in self._measured.values()) or 1

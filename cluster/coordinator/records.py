@@ -33,9 +33,9 @@ class SliceRecord:
     connected: bool = True  # whether its lane to the coordinator is up
     view_sent: bool = False  # whether a slice that scaling adds has been sent the view
     installed: bool = False  # whether it has installed the view and connected to its peers
-    asked: int = 0
+    move_request: int = 0
     """The number of the pending request to migrate this connection point's clients away, or 0 if there is none."""
-    moved: bool = False
+    needs_flush: bool = False
     """Whether a client that migrated away still waits for notifications that were routed to this connection point."""
     emptied: bool = False
     """Whether this connection point's last client has left since it was asked to migrate its clients."""
@@ -64,14 +64,18 @@ class SliceRecord:
     """The `Spawn.process` of this incarnation. After a failed start, the process in which to try again."""
 
     @property
+    def has_joined(self) -> bool:
+        """Whether the slice has sent Join to this coordinator, and has not been killed since."""
+        return self.join is not None
+
+    @property
     def is_running(self) -> bool:
-        """Whether the slice is starting or has joined, and has not been killed since."""
-        return self.is_starting or self.join is not None
+        return self.is_starting or self.has_joined
 
     @property
     def moving(self) -> bool:
         """Whether this connection point's clients have been asked to migrate to other connection points."""
-        return self.asked > 0
+        return self.move_request > 0
 
     def member(self, peer: Peer) -> Member:
         """Return this process's identity and address, as listed in a cluster view."""

@@ -1,7 +1,8 @@
 """Replaces dead processes and announces the new membership to the cluster. `recovery.py` describes the phases.
 
 A dead matcher fails over if another copy holds all its key groups intact. The matcher is removed from the view, the
-recovery ends without starting a process or rebuilding an index, and `repairs.py` restores the grid afterwards.
+recovery ends without starting a process or rebuilding an index, and `repairs.py` restores the grid afterwards. Every
+other dead member keeps its slot, and restarts as a new incarnation. A dead slice that was leaving is not replaced.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class Recoveries:
         repairs: Repairs,
     ) -> None:
         self._shared = shared
-        self._writes = config.output.path is not None
+        self._writes_output = config.output.path is not None
         self._roster = roster
         self._queries = queries
         self._leavers = leavers
@@ -53,13 +54,10 @@ class Recoveries:
         self._repairs = repairs
         self.recoveries: list[dict[str, object]] = []
         self.recovered = 0  # the number of completed recoveries
-        self._configured = sizes_of(config)
+        self._configured_sizes = sizes_of(config)
 
     def dead_incarnations(self) -> dict[Peer, int]:
-        """Return the dead processes that are being replaced, each with its incarnation number.
-
-        They come from the persisted state, so they survive a coordinator restart.
-        """
+        """Return the incarnation of each dead slice that is being replaced, even by a previous coordinator."""
         return {Peer(layer, slot): incarnation for layer, slot, incarnation in self._shared.stored.replaced}
 
     def replace(self, dead: Sequence[Peer], reason: str) -> None:
@@ -69,7 +67,7 @@ class Recoveries:
         dead = [*dead, *sorted(neighbours.difference(dead))]
         recovery = shared.recovery
         if recovery is None:
-            recovery = shared.recovery = Recovery(shared.now_ms, self.dead_incarnations(), self._writes)
+            recovery = shared.recovery = Recovery(shared.now_ms, self.dead_incarnations(), self._writes_output)
         self._steps.interrupt(reason)
         for peer in [peer for peer in sorted(shared.records) if not shared.in_view(peer)]:
             self._roster.dismiss(peer)
@@ -82,7 +80,7 @@ class Recoveries:
         for peer in dead:
             self._kill(peer, killed)
         shared.stored.leaving = [member for member in shared.stored.leaving if member.peer not in dead]
-        to_restart = [peer for peer in dead if shared.in_force.member(peer) is not None]
+        to_restart = [peer for peer in dead if shared.current_view.member(peer) is not None]
         for peer in set(dead) - set(to_restart):
             del shared.records[peer]
         self._roster.spawn(to_restart)
@@ -95,29 +93,38 @@ class Recoveries:
         `connect` assigns a new one and sends the view to the slices.
         """
         shared = self._shared
-        view = shared.in_force
-        # The recovery waits for a worker's new process anyway, and a repair would start the matcher outside it.
-        rebuilt = shared.guests() if shared.stored.workers_by else ()
-        died = [peer.slot for peer in view.peers(MATCHER) if peer in dead and peer not in rebuilt]
-        empty = [peer.slot for peer in recovery.replaced if peer.layer == MATCHER]  # their subscriptions are lost
-        owners, slots = fail_over(view.owners, died, empty)
+        view = shared.current_view
+        candidates = set(dead).intersection(view.peers(MATCHER))
+        if shared.stored.workers_by:
+            # The cluster consists of workers, which are processes with one slice of each layer. A worker's matcher
+            # restarts with it: the recovery waits for that process anyway, and a repair would start it elsewhere.
+            candidates -= shared.hosted_by_connection_points()
+        without_subscriptions = [peer.slot for peer in recovery.replaced if peer.layer == MATCHER]
+        owners, slots = fail_over(view.owners, [peer.slot for peer in candidates], without_subscriptions)
         if not slots:
             return
         dropped = [member for member in view.members if member.layer == MATCHER and member.slot in slots]
-        shared.view = View(view.epoch, tuple(member for member in view.members if member not in dropped), owners)
-        shared.stored.view = shared.view.install()
+        self._set_view(View(view.epoch, tuple(member for member in view.members if member not in dropped), owners))
         shared.stored.leaving = [*shared.stored.leaving, *dropped]
         shared.stored.repair = shared.stored.repair or shared.stored.target.shape
 
+    def _set_view(self, view: View) -> None:
+        """Make this the current view, both in memory and in the state that the next `persist` writes."""
+        self._shared.view, self._shared.stored.view = view, view.install()
+
     def _kill(self, peer: Peer, killed: set[str]) -> None:
-        """Kill a slice's process unless its name is in `killed`, and make the others close their links to the slice."""
+        """End a dead slice, which may only be hung, and make the others close their lanes to it.
+
+        Kill ends a whole process by the pid in its Join, so it is sent once per process; `killed` collects their names.
+        Stop ends only the slice. It is used if the pid is unknown, or if the process has been killed already.
+        """
         shared = self._shared
         record = shared.records[peer]
         shared.out += self._queries.lost(peer)
-        if record.join is not None:
+        if record.has_joined:
             member = record.member(peer)
         else:
-            member = next(one for one in (*shared.in_force.members, *shared.stored.leaving) if one.peer == peer)
+            member = next(one for one in (*shared.current_view.members, *shared.stored.leaving) if one.peer == peer)
         if peer.layer == CONNECTION_POINT:
             shared.sessions.close_all(peer.slot)
         self._roster.disconnect(member)
@@ -131,18 +138,18 @@ class Recoveries:
     def connect(self) -> None:
         """Announce the new cluster membership once all replacement processes have joined."""
         shared = self._shared
-        recovery, before = shared.recovery, shared.in_force
+        recovery, before = shared.recovery, shared.current_view
         assert recovery is not None, "nothing to recover from"
         peers = [member.peer for member in before.members]
-        if recovery.phase is not RecoveryPhase.STARTING or any(shared.records[peer].join is None for peer in peers):
+        if recovery.phase is not RecoveryPhase.STARTING or any(not shared.records[peer].has_joined for peer in peers):
             return
         members = tuple(shared.records[peer].member(peer) for peer in peers)
-        view = shared.view = View(Epoch(shared.stored.epoch + 1), members, before.owners)
+        view = View(Epoch(shared.stored.epoch + 1), members, before.owners)
+        self._set_view(view)
         shared.stored.epoch = view.epoch
-        shared.stored.view = view.install()
         shared.persist()
         recovery.now_ms = shared.now_ms
-        leavers = [member.peer for member in shared.stored.leaving if shared.records[member.peer].join is not None]
+        leavers = [member.peer for member in shared.stored.leaving if shared.records[member.peer].has_joined]
         shared.out += recovery.connect(view, [*peers, *leavers])
 
     def answered(self, peer: Peer, message: Installed | Rebuilt) -> None:
@@ -157,9 +164,9 @@ class Recoveries:
         if recovery.phase is RecoveryPhase.CONNECTING:
             shared.out += recovery.rebuild()
         else:
-            self._over(recovery)
+            self._finish_recovery(recovery)
 
-    def _over(self, recovery: Recovery) -> None:
+    def _finish_recovery(self, recovery: Recovery) -> None:
         """End the recovery, so that the connection points retransmit lost messages and resume client traffic."""
         shared = self._shared
         assert recovery.view is not None, "recovered without a view"
@@ -181,8 +188,8 @@ class Recoveries:
         )
         self._leavers.remove_stopped()
         self._leavers.stop_departed()
-        if self._configured != {COPIES: 1} | shared.stored.configured:  # older data directories omit the copies
-            self._scaling.scale_as_configured(self._configured)
+        if self._configured_sizes != {COPIES: 1} | shared.stored.configured:  # older data directories omit the copies
+            self._scaling.scale_as_configured(self._configured_sizes)
         self._steps.advance()
         self._repairs.advance()
 
@@ -196,11 +203,10 @@ class Recoveries:
         limit_ms = shared.settings.start_timeout_ms
         for peer in sorted(shared.records.keys() & (recovery.replaced.keys() - recovery.retries.keys())):
             record = shared.records[peer]
-            if record.join is None and shared.now_ms - record.heard_ms > limit_ms:
+            if not record.has_joined and shared.now_ms - record.heard_ms > limit_ms:
                 shared.out.append(Stop(peer, record.incarnation))
                 record.is_starting = False
                 shared.machines.suspect(record.node)
                 recovery.failed(peer, f"did not start within {limit_ms} ms")
-        due = recovery.due()
-        if due:
+        if due := recovery.pop_due_retries():
             self._roster.spawn(due)

@@ -39,15 +39,9 @@ class Recovery:
 
     now_ms: int
     replaced: dict[Peer, int] = field(default_factory=dict)
-    """The dead processes to replace, each with its incarnation number.
-
-    If several processes have died in one slot, the number is that of the last.
-    """
+    """The slices to replace, each with the incarnation that died last in its slot."""
     writes: bool = False
-    """Whether exit points write matched publications to disk.
-
-    If so, they must reread those files during the recovery to avoid writing duplicates.
-    """
+    """Whether exit points write the matched output, which they must then reread to avoid writing duplicates."""
     phase: RecoveryPhase = RecoveryPhase.STARTING
     view: View | None = None  # the new view, once all replacements have joined
     waiting: set[Peer] = field(default_factory=set)  # the slices whose reply this phase still needs
@@ -56,16 +50,13 @@ class Recovery:
     """The time of the next attempt, in ms, for each process that failed to start."""
     times: PhaseTimes = field(default_factory=PhaseTimes)
     started_ms: int = field(init=False)
-    _waits: dict[Peer, int] = field(default_factory=dict)  # each slice's latest backoff, in ms
+    _backoffs_ms: dict[Peer, int] = field(default_factory=dict)  # each slice's latest backoff, in ms
 
     def __post_init__(self) -> None:
         self.started_ms = self.times.since_ms = self.now_ms
 
     def begin(self, now_ms: int) -> None:
-        """Set the recovery's start time.
-
-        Needed if the recovery began before the coordinator's first clock tick, when the time was still unknown.
-        """
+        """Set the start time of a recovery that began before the first Tick, when the time was unknown."""
         self.now_ms = self.started_ms = self.times.since_ms = now_ms
 
     def died(self, peers: Mapping[Peer, int]) -> None:
@@ -78,12 +69,12 @@ class Recovery:
         """Schedule a retry for a process that failed to start, unless one is already scheduled."""
         if peer in self.retries:
             return
-        wait = min(self._waits.get(peer, RETRY_MS // 2) * 2, RETRY_MS_MAX)
-        self._waits[peer] = wait
+        wait = min(self._backoffs_ms.get(peer, RETRY_MS // 2) * 2, RETRY_MS_MAX)
+        self._backoffs_ms[peer] = wait
         self.retries[peer] = self.now_ms + wait
         self.troubles[peer] = f"{reason}; retrying in {wait} ms"
 
-    def due(self) -> list[Peer]:
+    def pop_due_retries(self) -> list[Peer]:
         """Return the processes whose failed start is due for a retry, and unschedule them."""
         due = sorted(peer for peer, at in self.retries.items() if at <= self.now_ms)
         for peer in due:

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from cluster.coordinator.shared import SharedState
-from cluster.messages import CONNECTION_POINT, Peer, ReferralQuotas, Referred, Send
+from cluster.messages import Peer, ReferralQuotas, Referred, Send
 
 _NONE = Referred({}, {})
 
@@ -39,16 +39,12 @@ class ReferralDistribution:
         """Serve the `burst` request, and return the subscribers at each partner. Raises msgspec.DecodeError."""
         request = msgspec.json.decode(arguments, type=BurstRequest)
         shared = self._shared
-        reports = self._reports = {
-            peer: self._reports.get(peer, _NONE)
-            for peer, record in sorted(shared.records.items())
-            if peer.layer == CONNECTION_POINT and record.accepts_clients and record.join is not None
-        }
+        reports = self._reports = {peer: self._reports.get(peer, _NONE) for peer in shared.serving_connection_points()}
         used = {peer: Counter(one.served) + Counter(one.pending) for peer, one in reports.items()}
         free = {url: limit - sum(one[url] for one in used.values()) for url, limit in request.limits.items()}
         self._round += 1  # rotates the remainder of the division
         for index, (peer, used_here) in enumerate(used.items()):
-            turn = (index + self._round) % len(used)
+            turn = (index + self._round) % len(used)  # over all turns, the shares below add up to exactly `spare`
             quotas = {
                 url: used_here[url] + (spare + turn) // len(used) if spare > 0 else 0 for url, spare in free.items()
             }

@@ -85,9 +85,8 @@ class Reloads:
         version = 1 if shared.stored.reload is None else shared.stored.reload.version + 1
         shared.stored.reload = Reload(version, msgspec.json.encode(self.changes))
         shared.persist()
-        for peer, record in sorted(shared.records.items()):
-            if record.accepts_clients and record.join is not None:
-                self._roster.send_reload(peer)
+        for peer in shared.serving_connection_points():
+            self._roster.send_reload(peer)
         self._conditions.use(self.config)
         self._conditions.start()
 

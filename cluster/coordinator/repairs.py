@@ -17,10 +17,7 @@ from cluster.coordinator.target import COPIES, TargetError
 
 
 class Repairs:
-    """Replaces the matchers that were lost in a failover.
-
-    It starts scaling operations until the numbers of partitions and replicas are as before.
-    """
+    """Starts scaling operations until the numbers of partitions and copies are as before the failover."""
 
     def __init__(self, shared: SharedState, operations: Operations, scaling: ScaleRequests) -> None:
         self._shared = shared
@@ -30,17 +27,14 @@ class Repairs:
         self._next_try_ms = 0
 
     def advance(self) -> None:
-        """Start a scaling operation to replace the matchers lost in a failover, if any.
-
-        Waits for the retry backoff, and for any running scaling or recovery.
-        """
+        """Start a repair if one is needed, its backoff has elapsed, and nothing else is changing."""
         shared = self._shared
         if shared.stored.repair is None or shared.state is not State.SERVING:
             return
-        if self._operations.running or shared.transition is not None or shared.recovery is not None:
+        if self._operations.running or shared.is_changing_view:
             return
         partitions, copies = shared.stored.repair
-        view = shared.in_force
+        view = shared.current_view
         if [len(matchers) for matchers in view.serving_matchers] == [partitions] * copies:
             shared.stored.repair = None
             shared.persist()

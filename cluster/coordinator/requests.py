@@ -95,7 +95,7 @@ class OperatorRequests:
                 case "busiest":
                     document = self._busiest(arguments)
                 case "transitions":
-                    operations = [self._operations.shown(one) for one in self._operations.history]
+                    operations = [self._operations.with_duration(one) for one in self._operations.history]
                     document = {"operations": msgspec.to_builtins(operations)}
                 case "conditions":
                     document = self._conditions.answer(request.arguments)
@@ -181,6 +181,6 @@ class OperatorRequests:
         record = self._shared.records.get(peer)
         if record is None:
             return "unknown"
-        if record.join is None:
+        if not record.has_joined:
             return "starting"
         return "lost" if self._shared.lost(record) else None

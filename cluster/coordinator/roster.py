@@ -29,7 +29,7 @@ def send_witnesses(shared: SharedState) -> None:
     if witnesses is None:
         return
     for peer, record in sorted(shared.records.items()):
-        if peer.layer == CONNECTION_POINT and record.join is not None and record.witnesses_sent != witnesses:
+        if peer.layer == CONNECTION_POINT and record.has_joined and record.witnesses_sent != witnesses:
             record.witnesses_sent = witnesses
             shared.out.append(Send(peer, witnesses))
 
@@ -92,7 +92,7 @@ class Roster:
     def disconnect(self, member: Member) -> None:
         """Make the coordinator and all other processes close their links to this process."""
         for other, record in sorted(self._shared.records.items()):
-            if other != member.peer and record.join is not None:
+            if other != member.peer and record.has_joined:
                 self._shared.out.append(Send(other, Gone(member)))
         self._shared.out.append(Disconnect(member))
 
@@ -101,13 +101,13 @@ class Roster:
         record = self._shared.records.pop(peer)
         if peer.layer == CONNECTION_POINT:
             self._shared.sessions.remove_slot(peer.slot)
-        if record.join is not None:
+        if record.has_joined:
             self.disconnect(record.member(peer))
         self._shared.out.append(Stop(peer, record.incarnation))
 
     def open_to_clients(self, connection_points: Sequence[int]) -> None:
         """Open these connection points to clients, provided that the user list is known."""
-        epoch = self._shared.in_force.epoch
+        epoch = self._shared.current_view.epoch
         if self._shared.stored.users is None:
             return  # `UserDistribution` calls this again when the list arrives
         send_witnesses(self._shared)

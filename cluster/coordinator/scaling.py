@@ -1,4 +1,9 @@
-"""The scaling requests: `scale` starts an operation, `plan` previews one, and `abort` cancels it."""
+"""The scaling requests: `scale` starts an operation, `plan` previews one, and `abort` cancels it.
+
+A request becomes a *target*, the slots that each layer should have, towards which `steps.py` then works. A *worker* is
+a process with one slice of each layer. A pending *repair* is the (partitions, copies) of matchers to restore after a
+failover.
+"""
 
 from __future__ import annotations
 
@@ -112,7 +117,7 @@ class ScaleRequests:
         lost = [str(peer) for peer in sorted(shared.records) if shared.lost(shared.records[peer])]
         if lost:
             raise TargetError(f"lost: {', '.join(lost)}; retry scaling after the recovery")
-        owners = shared.in_force.owners
+        owners = shared.current_view.owners
         minimum = len(moved_groups(owners, arrange(owners, wanted.grid)))
         if shared.stored.repair is not None and names_matchers:
             shared.stored.repair = wanted.shape
@@ -140,7 +145,7 @@ class ScaleRequests:
     def plan(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Return what `scale` would do with these arguments, without doing it."""
         target, strategy = self._target(arguments)
-        view = self._shared.in_force
+        view = self._shared.current_view
         owners = arrange(view.owners, target.grid)
         present, wanted = slots_of(view), target.slots
         moves = Counter(f"{move.source} -> {move.target}" for move in group_moves(view.owners, owners))
@@ -156,7 +161,7 @@ class ScaleRequests:
             "moves": dict(moves),
             "bytes_moved_about": self._waves.subscription_bytes() * moves.total() // KEY_GROUPS,
             "strategy": strategy,
-            "view_changes_about": max(-(-moved // self._waves.groups(strategy, owners)), 1),
+            "view_changes_about": max(-(-moved // self._waves.group_limit(strategy, owners)), 1),
         }
 
     def abort(self) -> dict[str, Any]:
@@ -201,7 +206,7 @@ class ScaleRequests:
                 counts = dict(zip(("matchers", COPIES), shared.stored.repair, strict=True)) | counts
             elif not self._operations.running:
                 # A repair that keeps failing must not block the scaling of other layers.
-                present = _serving_only(present, shared.in_force)
+                present = _serving_only(present, shared.current_view)
         wanted = self._resized(present, counts, replaced)
         if strategy == "stop_swap" and wanted.slots[ACCESS_POINT] != list(shared.view.access_points):
             # Two access points could release one client's buffered subscription changes out of order.
@@ -234,10 +239,12 @@ class ScaleRequests:
         """Return the target with a new worker for each one that is replaced, and with those that are starting."""
         shared, peers = self._shared, wanted.peers
         workers, known = shared.kept_workers(), shared.records.keys() | shared.stored.target.peers
-        new_workers = by_position(without(wanted, known).slots)[: sum(worker[0] in replaced for worker in workers)]
+        replaced_count = sum(connection_point in replaced for connection_point, *_ in workers)
+        new_workers = by_position(without(wanted, known).slots)[:replaced_count]
+        partitions, _ = wanted.shape
         staying = sorted(filter(peers.issuperset, {*workers, *shared.stored.workers}))
         # If only workers remain, their slots must ascend together in all layers (see `worker_target`).
-        if new_workers and wanted.shape[0] == 1 and peers == set().union(*staying, *new_workers):
+        if new_workers and partitions == 1 and peers == set().union(*staying, *new_workers):
             return self._only_workers(wanted)
         return wanted._replace(workers=(*staying, *new_workers))
 
@@ -289,5 +296,5 @@ class ScaleRequests:
     def _taken_slots(self) -> set[Peer]:
         """Return the slots that are still occupied by processes about to stop."""
         shared = self._shared
-        view = shared.in_force if shared.transition is None else shared.transition.after
+        view = shared.current_view if shared.transition is None else shared.transition.after
         return shared.records.keys() - {member.peer for member in view.members}

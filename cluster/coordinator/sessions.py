@@ -1,5 +1,8 @@
 """Tracks the connection point at which each client is logged in, and the one that stores its durable session.
 
+A *client id* is the name that a client chooses, an *instance* is one run of that client, and a *client number*
+identifies one login and contains its connection point's slot.
+
 Each client id has one login. If it logs in at two connection points, the login reported last wins and the other is
 closed. Reports can arrive out of order when a client switches connection points. A session displaced by the same client
 instance therefore closes with the reason `moved`, and the client reconnects if that session was the newer one.
@@ -35,6 +38,8 @@ from cluster.messages import (
     slot_of,
 )
 from cluster.wire.results import PUBLISHER_PREFIX, publisher_of
+
+UNKNOWN_HOME = -1
 
 
 class SessionRegistry:
@@ -85,17 +90,16 @@ class SessionRegistry:
 
     @property
     def durable_count(self) -> int:
-        """The number of known durable sessions."""
         return len(self._homes)
 
     def find_or_assign_home(self, slot: int, query: FindHome, slots: Iterable[int]) -> int:
         """Return the connection point that owns a client's durable session.
 
-        A session without an owner is assigned to `slot`, the connection point that asks. Returns -1 if the home is
-        unknown because one of `slots` has not listed its sessions yet.
+        A session without an owner is assigned to `slot`, the connection point that asks. It gets UNKNOWN_HOME
+        instead while one of `slots` has not listed its sessions yet.
         """
         if not self.knows_all(slots):
-            return self._homes.get(query.client_id, [-1])[-1]
+            return self._homes.get(query.client_id, [UNKNOWN_HOME])[-1]
         return self._homes.setdefault(query.client_id, [slot])[-1]
 
     def knows_all(self, slots: Iterable[int]) -> bool:
@@ -137,30 +141,28 @@ class SessionRegistry:
 
     def handle(self, message: SessionOpened | SessionClosed) -> list[Instruction]:
         """Record a login or logout, and return the messages that close the client's older sessions elsewhere."""
-        match message:
-            case SessionOpened(client_id, client, instance):
-                logins = self._logins.setdefault(client_id, {})
-                logins.pop(client, None)
-                if message.continues:
-                    # A moved MQTT connection yields to a newer login. MQTT instances are ordered by login time.
-                    is_outdated = any(other > instance for other in logins.values())
-                    logins[client] = instance
-                    return [Send(Peer(CONNECTION_POINT, slot_of(client)), SessionTaken(client, False))] * is_outdated
-                # Notify all older sessions: one may have ignored an earlier notice during a client migration.
-                notices: list[Instruction] = [
-                    Send(Peer(CONNECTION_POINT, slot_of(older)), SessionTaken(older, older_instance == instance))
-                    for older, older_instance in logins.items()
-                    if slot_of(older) != slot_of(client)
-                ]
-                logins[client] = instance
-                # A device that returns under a new client id is recognised by its will.
-                awaited_id = client_id if client_id in self._awaited else self._by_will.get(message.will_digest, "")
-                for slot, request in list(self._awaited.get(awaited_id, {}).items()):
-                    notices += self.await_client(slot, request, has_returned=awaited_id != client_id)
-                return notices
-            case SessionClosed(client_id, client):
-                self._remove_login(client_id, client)
-        return []
+        client_id, client = message.client_id, message.client
+        if isinstance(message, SessionClosed):
+            self._remove_login(client_id, client)
+            return []
+        logins = self._logins.setdefault(client_id, {})
+        logins.pop(client, None)  # so that it becomes the newest
+        logins[client] = instance = message.instance
+        if message.continues:
+            # A moved MQTT connection yields to a newer login. MQTT instances are ordered by login time.
+            is_outdated = any(other > instance for other in logins.values())
+            return [Send(Peer(CONNECTION_POINT, slot_of(client)), SessionTaken(client, False))] if is_outdated else []
+        # Notify all older sessions: one may have ignored an earlier notice during a client migration.
+        notices: list[Instruction] = [
+            Send(Peer(CONNECTION_POINT, slot_of(older)), SessionTaken(older, older_instance == instance))
+            for older, older_instance in logins.items()
+            if slot_of(older) != slot_of(client)
+        ]
+        # A device that returns under a new client id is recognised by its will.
+        awaited_id = client_id if client_id in self._awaited else self._by_will.get(message.will_digest, "")
+        for slot, request in list(self._awaited.get(awaited_id, {}).items()):
+            notices += self.await_client(slot, request, has_returned=awaited_id != client_id)
+        return notices
 
     def await_client(self, slot: int, request: AwaitClient, *, has_returned: bool = False) -> list[Instruction]:
         """Return the reply if the client has logged in again, and otherwise keep the request until it does."""

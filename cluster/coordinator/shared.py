@@ -20,6 +20,9 @@ class SharedState:
     """The state that the coordinator's components share, such as the cluster view and the list of processes.
 
     A view change (`transition`) and a `recovery` never run at the same time.
+
+    There is one current view. `view` is None until the cluster has formed, `current_view` is the same object for code
+    that runs only after that, and `stored.view` is its form on disk.
     """
 
     def __init__(self, config: Config, stored: StoredState) -> None:
@@ -43,14 +46,13 @@ class SharedState:
         """The instructions that the hosting actor will execute after the current event."""
 
     @property
-    def in_force(self) -> View:
-        """The current cluster view. Must not be read before the first view has been decided."""
+    def current_view(self) -> View:
         assert self.view is not None, "no view is agreed upon yet"
         return self.view
 
     def in_view(self, peer: Peer) -> bool:
         """Return whether a process is in the current cluster view, or was removed but has not stopped yet."""
-        return self.in_force.member(peer) is not None or peer in self.leaving
+        return self.current_view.member(peer) is not None or peer in self.leaving
 
     @property
     def leaving(self) -> set[Peer]:
@@ -66,7 +68,7 @@ class SharedState:
             other for other, one in self.records.items() if one.process == name and (one.is_running or other == peer)
         ]
 
-    def guests(self) -> set[Peer]:
+    def hosted_by_connection_points(self) -> set[Peer]:
         """Return the slices of the other layers that are in the process of a connection point."""
         names = {one.process for peer, one in self.records.items() if peer.layer == CONNECTION_POINT} - {""}
         return {peer for peer, one in self.records.items() if peer.layer != CONNECTION_POINT and one.process in names}
@@ -75,7 +77,7 @@ class SharedState:
         """Return the slices of each process that has exactly one member of each layer."""
         processes: dict[str, Worker] = {}
         for layer in DATA_LAYERS if self.view is not None else ():
-            for peer in self.in_force.peers(layer):
+            for peer in self.current_view.peers(layer):
                 if name := self.records[peer].process:
                     processes[name] = (*processes.get(name, ()), peer)
         return [peers for peers in processes.values() if tuple(peer.layer for peer in peers) == DATA_LAYERS]
@@ -84,9 +86,17 @@ class SharedState:
         """Return the workers that are replaced only as a whole. The shared process of a small cluster is not."""
         return self.workers() if self.stored.workers_by else []
 
+    def serving_connection_points(self) -> list[Peer]:
+        """Return the connection points that have joined and were opened to clients, in slot order."""
+        return sorted(peer for peer, record in self.records.items() if record.accepts_clients and record.has_joined)
+
+    @property
+    def is_changing_view(self) -> bool:
+        return self.transition is not None or self.recovery is not None
+
     def lost(self, record: SliceRecord) -> bool:
         """Return whether a broker process has joined but is currently unreachable."""
-        return record.join is not None and (not record.connected or self.silent(record))
+        return record.has_joined and (not record.connected or self.silent(record))
 
     def silent(self, record: SliceRecord) -> bool:
         """Return whether a broker process, or its machine, has been silent for long enough to be considered dead.

@@ -1,4 +1,4 @@
-"""Chooses the process in which a slice starts.
+"""Chooses the process in which a slice starts, by `processes.placement`. Slices with one process name run together.
 
 * With `separate`, each slice has its own process, and with `shared` all are in one.
 * With `auto`, a cluster with one slice per layer starts in one process. A slice that is added later gets its own,
@@ -30,11 +30,11 @@ class Sharing:
         """Discard the placement of a stopped cluster, unless it has several workers that the settings allow."""
         shared = self._shared
         allowed = ("auto", BY_LOAD), ("auto", BY_REQUEST), ("separate", BY_REQUEST)
-        points = {*shared.in_force.connection_points, *shared.stored.target.slots[CONNECTION_POINT]}
+        points = {*shared.current_view.connection_points, *shared.stored.target.slots[CONNECTION_POINT]}
         if len(points) > 1 and (self.placement, shared.stored.workers_by) in allowed:
             return
         shared.stored.workers_by = ""
-        is_small = len(shared.in_force.members) == len(DATA_LAYERS) and self.placement != "separate"
+        is_small = len(shared.current_view.members) == len(DATA_LAYERS) and self.placement != "separate"
         for record in shared.records.values():
             record.process = "stopped" if is_small else ""  # slices with a common name restart in one process
 
@@ -48,17 +48,25 @@ class Sharing:
         if peer in records and (former := records[peer].process):  # a replacement
             if former in running:
                 return former
-            for record in records.values():  # the neighbours follow, even if their start is retried later
-                if record.process == former:
-                    record.process = new_process
+            self._rename_process(former, new_process)
             return new_process
         if peer not in records and (worker := next((one for one in shared.stored.workers if peer in one), None)):
-            first = next((records[one] for one in worker if one in records), None)
-            if first is None:  # this is the first slice of a new worker
-                return new_process
-            first.process = first.process or Spawn.own_process(first.incarnation)
-            return first.process
+            return self._join_worker(worker) or new_process
         operation = self._operations.present
         if peer not in records and operation is not None and operation.placement == MERGE:
             return records[Peer(CONNECTION_POINT, operation.wanted[CONNECTION_POINT][0])].process
         return new_process if peer.layer == CONNECTION_POINT and self.placement == "auto" else ""
+
+    def _rename_process(self, lost: str, replacement: str) -> None:
+        """Make all slices of a lost process restart in its replacement, even those whose start is retried later."""
+        for record in self._shared.records.values():
+            if record.process == lost:
+                record.process = replacement
+
+    def _join_worker(self, worker: tuple[Peer, ...]) -> str | None:
+        """Return the process of a worker's first existing slice, naming it if necessary. None for a new worker."""
+        for peer in worker:
+            if (record := self._shared.records.get(peer)) is not None:
+                record.process = record.process or Spawn.own_process(record.incarnation)
+                return record.process
+        return None

@@ -1,4 +1,7 @@
-"""Keeps the latest reports of the sink process and of Web Push, for the status document and the metrics."""
+"""Keeps the latest reports of the sink process and of Web Push, for the status document and the metrics.
+
+A report has one *row* of status fields per sink. The sink process polls, so requests to it travel in the replies.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +87,11 @@ class SinkReports:
             self._report, self._reported_ms = msgspec.convert(report, SinksReport), now_ms
             self._record_queues()
         self._reported_ms = self._reported_ms or now_ms  # before the first report, silence counts from the first call
-        silent_ms = now_ms - self._reported_ms
+        sinks = self._sink_rows(silent_ms=now_ms - self._reported_ms) | self._push_rows()
+        return orders | {"revision": self._report.revision, "pid": self._report.pid, "sinks": sinks}
+
+    def _sink_rows(self, silent_ms: int) -> dict[str, dict[str, Any]]:
+        """Return the reported rows with what only the cluster knows: backlogs, silence and missing conditions."""
         sinks: dict[str, dict[str, Any]]
         sinks = {name: row | {"has_queue": self._has_queue(row)} for name, row in self._report.sinks.items()}
         for row, record, name in product(sinks.values(), self._shared.records.values(), BACKLOG_GAUGES):
@@ -96,7 +103,7 @@ class SinkReports:
             missing = [repr(one) for one in row.get("conditions", ()) if one not in self._shared.stored.conditions]
             if missing and row["state"] != "disabled":
                 row["warning"] = f"there is no condition {' or '.join(missing)}, which its filter names"
-        return orders | {"revision": self._report.revision, "pid": self._report.pid, "sinks": sinks | self._push_rows()}
+        return sinks
 
     def _has_queue(self, row: Mapping[str, Any]) -> bool:
         """Return whether a durable session collects what the sink's present settings ask for."""

@@ -1,5 +1,8 @@
 """Gives a cluster that stays busy more processes, by a split or by adding workers, and merges them when it stays quiet.
 
+A small cluster runs its four slices in one shared process. A *split* gives each slice its own, and a *merge* undoes
+that. A *worker* is a further process with one slice of each layer.
+
 All are ordinary scaling operations. A split replaces the access point, the matcher and the exit point. The connection
 point keeps its process, so no client reconnects. `sharing.py` chooses where the replacements start.
 
@@ -73,7 +76,7 @@ class Splitting:
         if cores is None:
             self._busy_ms = self._quiet_ms = 0
             return
-        points, quiet_cores = shared.in_force.peers(CONNECTION_POINT), settings.busy_cores / 2
+        points, quiet_cores = shared.current_view.peers(CONNECTION_POINT), settings.busy_cores / 2
         # Each slice reports the CPU use of its whole process, so a shared process must count only once.
         total = sum(used / len(shared.in_process_of(peer)) for peer, used in cores.items())
         if has_workers := shared.stored.workers_by == BY_LOAD:  # the load has already added workers
@@ -81,13 +84,12 @@ class Splitting:
             is_quiet = resources is not None and total < quiet_cores * (len(points) - 1)
         else:
             to_split, to_merge = self._slices_to_split(), self._slices_to_merge()
-            load = max((cores[peer] for peer in to_split or (points if to_merge else ())), default=0.0)
+            # Before a split, the shared process is watched. After it, a busy connection point can still get workers.
+            watched = to_split or (points if to_merge else ())
+            load = max((cores[peer] for peer in watched), default=0.0)
             is_quiet = bool(to_merge) and total < quiet_cores
             self._count_work(shared.in_process_of(to_split[0]) if to_split else list(cores))
-        if is_quiet and elapsed_ms:
-            self._quiet_mean += (total - self._quiet_mean) * elapsed_ms / (self._quiet_ms + elapsed_ms)
-        self._busy_ms = max(self._busy_ms + elapsed_ms * (1 if load >= settings.busy_cores else -SETBACK), 0)
-        self._quiet_ms = max(self._quiet_ms + elapsed_ms * (1 if is_quiet else -SETBACK), 0)
+        self._count_time(elapsed_ms, total, is_busy=load >= settings.busy_cores, is_quiet=is_quiet)
         if self._busy_ms >= 1000 * settings.split_after_s:
             self._busy_ms = 0
             subject = "each worker" if has_workers else "the shared process" if to_split else "the connection point"
@@ -101,6 +103,12 @@ class Splitting:
                 self._shrink(int(max(self._quiet_mean, total) / quiet_cores) + 1, cause)
             else:
                 self._scaling.move(to_merge, self._sizes(), MERGE, cause)
+
+    def _count_time(self, elapsed_ms: int, cores: float, *, is_busy: bool, is_quiet: bool) -> None:
+        if is_quiet and elapsed_ms:  # a running mean, weighted by time
+            self._quiet_mean += (cores - self._quiet_mean) * elapsed_ms / (self._quiet_ms + elapsed_ms)
+        self._busy_ms = max(self._busy_ms + elapsed_ms * (1 if is_busy else -SETBACK), 0)
+        self._quiet_ms = max(self._quiet_ms + elapsed_ms * (1 if is_quiet else -SETBACK), 0)
 
     def _count_work(self, peers: list[Peer]) -> None:
         if not self._busy_ms:
@@ -122,25 +130,25 @@ class Splitting:
         is_split_better = self._movable_work >= MOVABLE_BETTER * self._settings.busy_cores * self._work
         if not shared.stored.workers_by and (is_split_better or set(self._sizes().values()) != {1}):
             return False
-        present = len(shared.in_force.connection_points)
+        present = len(shared.current_view.connection_points)
         cores, memory, fill = resources()
         # A new worker holds all subscriptions, so it may need as much memory as the largest process.
         size = max(one.measured.counters.get("resident_bytes", 0) for one in records if one.measured) or 1
-        is_shared = any(one.join and one.join.shared_client_address for one in records)
+        can_spread = self._moves_clients and any(one.join and one.join.shared_client_address for one in records)
         are_loops_busy = sum(map(self._work_of, shared.records)) >= present * self._settings.busy_cores / 2
         limits = {  # each possible obstacle, and the number of workers that it allows
-            "the load is in threads, such as those that check passwords": MAX_COPIES * are_loops_busy,
+            "the load is in threads, such as those that check passwords": MAX_COPIES if are_loops_busy else 0,
             "no further core is usable": min(cores, MAX_COPIES),
             "too little memory is free": present + (memory * (MEMORY_FILL - fill) / size if fill < MEMORY_FILL else 0),
             "there are too few clients to spread": len(shared.sessions) / CLIENTS_PER_WORKER,
-            "growth needs shared ports and rebalancing.automatic": MAX_COPIES * (is_shared and self._moves_clients),
+            "growth needs shared ports and rebalancing.automatic": MAX_COPIES if can_spread else 0,
         }
         obstacle = min(limits, key=limits.__getitem__)
         return self._resize(int(min(max(limits[obstacle], present), 2 * present)), GROWTH, cause, obstacle)
 
     def _shrink(self, needed: int, cause: str) -> None:
         fewest, obstacle = self._scaling.budgets.floor()
-        for count, peer in enumerate(self._shared.in_force.peers(CONNECTION_POINT), 1):
+        for count, peer in enumerate(self._shared.current_view.peers(CONNECTION_POINT), 1):
             report = self._shared.records[peer].measured
             if count > fewest and report is not None and report.counters.get("fixed_clients"):
                 fewest, obstacle = count, f"{peer} has clean MQTT subscribers that would miss messages in a move"
@@ -148,7 +156,7 @@ class Splitting:
 
     def _resize(self, count: int, placement: str, cause: str, obstacle: str) -> bool:
         """Scale to `count` workers. If there are that many, complete what an abort has left, or log the obstacle."""
-        shared, view = self._shared, self._shared.in_force
+        shared, view = self._shared, self._shared.current_view
         is_complete = not shared.stored.workers_by or len(shared.workers()) == len(view.serving) == count
         if count != len(view.connection_points) or not is_complete:
             try:
@@ -183,8 +191,8 @@ class Splitting:
 
     def _split(self, cause: str) -> bool:
         shared = self._shared
-        reports = [record.measured for record in shared.records.values()]
-        if any(report is not None and report.node is not None and report.node[1] < 2 for report in reports):
+        machines = [one.measured.node for one in shared.records.values() if one.measured and one.measured.node]
+        if any(cores < 2 for _, cores in machines):
             obstacle = "with fewer than two cores"
         elif self._movable_work < MOVABLE_MIN * self._settings.busy_cores * self._work:
             obstacle = "while the connection point does most of the work; another connection point would"
@@ -199,12 +207,12 @@ class Splitting:
         shared = self._shared
         if not self._operations.is_idle:
             return False
-        if shared.stored.workers_by and len(shared.in_force.connection_points) == 1:
+        if shared.stored.workers_by and len(shared.current_view.connection_points) == 1:
             shared.stored.workers_by = ""  # it is a small cluster again
             shared.persist()
         if shared.stored.workers_by == BY_REQUEST:
             return False
-        if self._operation != shared.stored.operation:
+        if self._operation != shared.stored.operation:  # an operation has ended: count again, and back off after aborts
             self._operation = shared.stored.operation
             self._busy_ms = self._quiet_ms = 0
             latest = reversed(self._operations.history)
@@ -233,7 +241,7 @@ class Splitting:
     def _slices_to_merge(self) -> list[Peer]:
         """Return the slices that a merge would move. There are none unless each layer has one slice."""
         shared = self._shared
-        target_process = shared.records[shared.in_force.peers(CONNECTION_POINT)[0]].process
+        target_process = shared.records[shared.current_view.peers(CONNECTION_POINT)[0]].process
         if not target_process or set(self._sizes().values()) != {1}:
             return []
         return [peer for peer, record in shared.records.items() if record.process != target_process]

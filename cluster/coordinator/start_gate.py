@@ -71,9 +71,7 @@ class StartGate:
             return
         shared.stored.awaited, self.missed, self.opened_ms = None, list(missing), shared.now_ms
         shared.persist()
-        for peer, record in sorted(shared.records.items()):
-            if record.accepts_clients and record.join is not None:
-                shared.out.append(Send(peer, AdmitPublishers()))
+        shared.out += [Send(peer, AdmitPublishers()) for peer in shared.serving_connection_points()]
 
     def _missing(self) -> dict[str, bool]:
         """Return the receivers that are not ready, each with whether it is still worth waiting for."""
@@ -83,7 +81,8 @@ class StartGate:
         are_edits_applied = min(versions, default=0) >= shared.stored.conditions_version
         for name, condition in shared.stored.conditions.items():
             is_ready = condition.state == "running" and all(map(shared.sessions.stored_at, part_ids(condition)))
-            is_ready &= are_edits_applied or not condition.first_receives
+            was_edited = bool(condition.first_receives)  # only an edit without a restart sets this field
+            is_ready &= are_edits_applied or not was_edited
             if not is_ready and not condition.is_stopped and condition.kind != "shared":
                 missing[f"condition {name}"] = True
         for name, row in self._sinks.answer()["sinks"].items() if self._awaits_sinks else ():

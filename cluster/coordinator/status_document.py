@@ -58,7 +58,7 @@ class StatusDocument:
         worker_numbers = {peer: worker[0].slot for worker in workers for peer in worker}
         for peer, _ in self._roster.processes():
             row = self._row(peer, shared.records[peer])
-            if peer in measures and shared.records[peer].join is not None:
+            if peer in measures and shared.records[peer].has_joined:
                 row["measures"] = measures[peer]
                 row["totals"] = totals(peer.layer, pairs[peer][1])
             if peer in worker_numbers:
@@ -78,7 +78,7 @@ class StatusDocument:
             "recovery": None if recovery is None else self._recovery(recovery),
             "recovered": self._recoveries.recovered,
             "recoveries": self._recoveries.recoveries,
-            "operation": None if operation is None else msgspec.to_builtins(self._operations.shown(operation)),
+            "operation": None if operation is None else msgspec.to_builtins(self._operations.with_duration(operation)),
             "metrics_address": metrics_address or None,
             "measures": of_cluster(pairs, () if view is None else view.partitions),
             "members": members,
@@ -137,7 +137,7 @@ class StatusDocument:
 
     def _state(self, peer: Peer, record: SliceRecord) -> str:
         shared = self._shared
-        if record.join is None:
+        if not record.has_joined:
             return "starting"
         if shared.lost(record):
             return "lost"

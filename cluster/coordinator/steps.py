@@ -1,6 +1,8 @@
 """Runs a scaling operation as a series of membership changes, called steps.
 
-Each step is one view change, and is planned only when it starts.
+Each step is one view change (`transition.py`), and is planned only when it starts, by comparing the current view with
+the *target*: the slots that each layer should have in the end. *Newcomers* are only in the target, and *leavers* only
+in the view. A step is *decided* once its commit is persisted, and can then no longer be aborted.
 """
 
 from __future__ import annotations
@@ -40,48 +42,43 @@ class Steps:
         self._newcomers = newcomers
         self._leavers = leavers
         self._waves = waves
-        self._due = False  # whether the next step was deferred to the next tick
+        self._is_step_deferred = False  # whether the next step was deferred to the next tick
 
     def advance(self) -> None:
         """Start the next step of the scaling operation, unless a step is running or a prerequisite is missing."""
         shared = self._shared
-        if shared.state is not State.SERVING or shared.view is None:
-            return
-        if shared.transition is not None or shared.recovery is not None:
+        if shared.state is not State.SERVING or shared.view is None or shared.is_changing_view:
             return
         wanted = {Peer(layer, slot) for layer, some in shared.stored.wanted.items() for slot in some}
         present = {member.peer for member in shared.view.members}
         self._newcomers.dismiss_unwanted(wanted, present)
-        self._leavers.stay(wanted)
+        self._leavers.cancel_removal(wanted)
         if not self._operations.running:
-            self._finish_moves()
+            self._flush_for_moved_clients()
             return  # after an abort the key groups stay where they are
         newcomers = sorted(wanted - present)
-        if not self._newcomers.ready(newcomers):
+        if not self._newcomers.ensure_started(newcomers):
             return
         leavers = sorted(present - wanted)
         owners = arrange(shared.view.owners, shared.stored.target.grid)
         if not newcomers and not leavers and owners == shared.view.owners:
             self._operations.end("done")
-            self._finish_moves()
+            self._flush_for_moved_clients()
             return
         view = self._next_view(newcomers, leavers, owners)
         if view is not None:
             self._begin(view)
 
-    def _finish_moves(self) -> None:
+    def _flush_for_moved_clients(self) -> None:
         """Flush the notifications in flight to clients that moved although their connection point now stays."""
-        if self._leavers.take_moved(self._shared.in_force.connection_points):
+        if self._leavers.pop_needs_flush(self._shared.current_view.connection_points):
             self.flush()
 
     def _next_view(self, newcomers: Sequence[Peer], leavers: Sequence[Peer], owners: bytes) -> View | None:
-        """Return the cluster view for the next scaling step, or None if the step must wait.
-
-        A step waits for clients to migrate away from the connection points that are being removed.
-        """
+        """Return the next step's view. If only clients keep a leaver in the view, move them; None means to wait."""
         shared = self._shared
-        before = shared.in_force
-        with_clients = self._leavers.full(leavers)
+        before = shared.current_view
+        with_clients = self._leavers.with_clients(leavers)
         view = next_view(
             before,
             shared.stored.epoch + 1,
@@ -89,12 +86,12 @@ class Steps:
             owners,
             [shared.records[peer].member(peer) for peer in newcomers],
             with_clients,
-            self._waves.groups(shared.stored.strategy, owners, is_urgent=self._operations.changes_placement),
+            self._waves.group_limit(shared.stored.strategy, owners, is_urgent=self._operations.changes_placement),
         )
         if view is not None:
             return view
         self._leavers.move_clients(with_clients)
-        if not self._leavers.take_moved(before.connection_points):
+        if not self._leavers.pop_needs_flush(before.connection_points):
             return None
         # Changing only the epoch flushes the notifications that are in flight to migrated clients.
         return self._same_view()
@@ -105,12 +102,12 @@ class Steps:
 
     def _same_view(self) -> View:
         """Return the current cluster view with the next epoch."""
-        before = self._shared.in_force
+        before = self._shared.current_view
         return View(Epoch(self._shared.stored.epoch + 1), before.members, before.owners)
 
     def _begin(self, view: View) -> None:
         shared = self._shared
-        before = shared.in_force
+        before = shared.current_view
         self._newcomers.deadline_ms = None
         shared.stored.epoch = view.epoch
         shared.persist()
@@ -123,18 +120,18 @@ class Steps:
     def resume(self, peers: tuple[Peer, ...], reason: str) -> None:
         """Finish the view change that a coordinator crash interrupted: complete it if committed, else abort it."""
         shared = self._shared
-        before = after = shared.in_force
+        before = after = shared.current_view
         undecided = self.undecided
         if undecided:
             self.abandon(reason)
             after = View(Epoch(shared.stored.epoch), before.members, before.owners)
-        shared.transition = Transition(before, after, peers, False, shared.now_ms)
+        shared.transition = Transition(before, after, peers, park=False, now_ms=shared.now_ms)
         shared.out += shared.transition.abort(reason, ()) if undecided else shared.transition.commit()
 
     @property
     def undecided(self) -> bool:
         """Whether the coordinator crashed during a view change that it had not committed."""
-        return self._shared.stored.epoch > self._shared.in_force.epoch
+        return self._shared.stored.epoch > self._shared.current_view.epoch
 
     def abandon(self, reason: str) -> None:
         """Abort the scaling operation whose current step was uncommitted when the coordinator crashed."""
@@ -148,7 +145,7 @@ class Steps:
         if transition is None:
             return
         transition.now_ms = shared.now_ms
-        self._ended(transition, transition.answered(peer, message))
+        self._start_next_phase(transition, transition.answered(peer, message))
 
     def left(self, peer: Peer) -> None:
         """Stop waiting for replies from a process that has left the cluster.
@@ -158,11 +155,11 @@ class Steps:
         transition = self._shared.transition
         if transition is not None:
             transition.now_ms = self._shared.now_ms
-            self._ended(transition, transition.without(peer))
+            self._start_next_phase(transition, transition.without(peer))
 
-    def _ended(self, transition: Transition, phase: TransitionPhase | None) -> None:
+    def _start_next_phase(self, transition: Transition, completed: TransitionPhase | None) -> None:
         shared = self._shared
-        match phase:
+        match completed:
             case TransitionPhase.PREPARING:
                 shared.out += transition.copy()
             case TransitionPhase.COPYING:
@@ -170,7 +167,7 @@ class Steps:
             case TransitionPhase.SWITCHING:
                 shared.out += transition.retire()
             case TransitionPhase.RETIRING | TransitionPhase.ABORTING:
-                self._over(transition)
+                self._finish_step(transition)
             case _:
                 pass
 
@@ -182,15 +179,15 @@ class Steps:
         shared.stored.view = transition.after.install()
         shared.stored.leaving = [*shared.stored.leaving, *leavers]
         self._operations.attach_transition()  # a later operation may have taken over this view change
-        if not self._operations.account(transition, committed=True):
+        if not self._operations.record_step(transition, committed=True):
             shared.persist()
         shared.out += transition.commit()
-        former, shared.view = shared.in_force, transition.after
+        former, shared.view = shared.current_view, transition.after
         self._roster.open_to_clients(
             [slot for slot in shared.view.connection_points if slot not in former.connection_points]
         )
 
-    def _over(self, transition: Transition) -> None:
+    def _finish_step(self, transition: Transition) -> None:
         """Finish the cluster view change, and go on to the next scaling step.
 
         After a slow step, the next one waits for a clock tick to let the queues drain.
@@ -198,25 +195,22 @@ class Steps:
         shared = self._shared
         shared.transition = None
         committed = transition.phase is TransitionPhase.COMMITTED
-        self._enter(transition, committed=committed)
+        self._record_step(transition, committed=committed)
         self._leavers.remove_stopped()
         self._leavers.stop_departed()
-        self._waves.over(transition)
+        self._waves.adapt_to(transition)
         if not committed:
             self.advance()  # a new target may have been set in the meantime
             return
-        self._due = self._waves.pause and shared.stored.strategy == "waves" and transition.groups > 0
-        if not self._due:
+        self._is_step_deferred = self._waves.pause and shared.stored.strategy == "waves" and transition.groups > 0
+        if not self._is_step_deferred:
             self.advance()
 
-    def _enter(self, transition: Transition, *, committed: bool) -> None:
-        """Record a cluster view change in the history and metrics.
-
-        A change that only repeats a commit after a coordinator crash is not recorded.
-        """
+    def _record_step(self, transition: Transition, *, committed: bool) -> None:
+        """Record a view change in the history and metrics."""
         if transition.before is transition.after:
-            return
-        self._operations.account(transition, committed=committed)
+            return  # `resume` has only repeated the commit of a previous coordinator
+        self._operations.record_step(transition, committed=committed)
         moved = (transition.groups, transition.entries, transition.bytes)
         self._shared.ledger.transition(transition.times.spent_ms, *moved, committed=committed, over=transition.over)
 
@@ -232,24 +226,24 @@ class Steps:
         shared = self._shared
         self._operations.end("aborted", reason)
         transition = shared.transition
-        if transition is not None and not transition.decided and transition.phase is not TransitionPhase.ABORTING:
+        if transition is not None and transition.can_abort:
             gone = [peer for peer, record in shared.records.items() if shared.lost(record)]
             shared.out += transition.abort(reason, gone)
-        self._stay()
+        self._reset_target()
         if transition is None:
             self.advance()
         elif transition.over:
-            self._over(transition)
+            self._finish_step(transition)
 
     def keep_current_slots(self, reason: str) -> None:
         """Abort the scaling operation and keep the cluster at its current size. A committed step still completes."""
         self._operations.end("aborted", reason)
-        self._stay()
+        self._reset_target()
 
-    def _stay(self) -> None:
+    def _reset_target(self) -> None:
         shared = self._shared
         transition = shared.transition
-        view = shared.in_force if transition is None or not transition.decided else transition.after
+        view = shared.current_view if transition is None or not transition.decided else transition.after
         shared.stored.want(target_of(view))
         self._newcomers.deadline_ms = None
         shared.persist()
@@ -262,11 +256,11 @@ class Steps:
         """
         self._newcomers.deadline_ms = None
         transition = self._shared.transition
-        if transition is not None and not transition.decided and transition.phase is not TransitionPhase.ABORTING:
+        if transition is not None and transition.can_abort:
             self.abort(reason)
         if self._shared.transition is not None:
             transition, self._shared.transition = self._shared.transition, None
-            self._enter(transition, committed=transition.decided)
+            self._record_step(transition, committed=transition.decided)
 
     def watch(self) -> None:
         """Abort a scaling operation that depends on an unreachable process, or whose current step has timed out."""
@@ -281,7 +275,7 @@ class Steps:
         lost = [peer for peer in transition.peers if peer in shared.records and shared.lost(shared.records[peer])]
         if transition.phase is TransitionPhase.ABORTING:
             for peer in lost:
-                self._ended(transition, transition.without(peer))
+                self._start_next_phase(transition, transition.without(peer))
         elif not transition.decided:
             limit_ms = shared.settings.prepare_timeout_ms
             if lost:
@@ -292,6 +286,6 @@ class Steps:
 
     def start_deferred(self) -> None:
         """Start the scaling step that was deferred to this clock tick, if any."""
-        if self._due:
-            self._due = False
+        if self._is_step_deferred:
+            self._is_step_deferred = False
             self.advance()

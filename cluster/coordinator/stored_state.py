@@ -49,10 +49,7 @@ class StoredState(msgspec.Struct, array_like=True):
     conditions: dict[str, Definition] = {}
     conditions_version: int = 0
     grid: Grid = []
-    """The target layout of the matchers: a list of slots for each replica set.
-
-    Empty if there is only one replica set.
-    """
+    """The target's matcher slots, as one list per copy. Empty if there is only one copy."""
     repair: tuple[int, int] | None = None
     """The numbers of matcher partitions and replicas to restore after a failover; None if none are missing."""
     placed: dict[int, str] = {}
@@ -80,7 +77,7 @@ class StoredState(msgspec.Struct, array_like=True):
     processes: dict[int, str] = {}
     """The `Spawn.process` of each slice that has one, by incarnation."""
     workers: tuple[Worker, ...] = ()
-    """`Target.workers`."""
+    """The slices that are to share a process, for each worker of the target."""
     workers_by: str = ""
     """What has decided the number of workers: BY_REQUEST, BY_LOAD, or "" if the cluster does not scale by workers."""
     mutes: list[Mute] = []
@@ -150,7 +147,6 @@ class Operation(msgspec.Struct):
 
 
 def encode_state(stored: StoredState) -> bytes:
-    """Encode the coordinator's state as MessagePack."""
     return msgspec.msgpack.encode(stored)
 
 
@@ -160,7 +156,6 @@ def decode_state(data: bytes) -> StoredState:
 
 
 def encode_operation(operation: Operation) -> bytes:
-    """Encode an operation as JSON."""
     return msgspec.json.encode(operation)
 
 

@@ -135,13 +135,13 @@ def wanted_target(
     # Each layer is resized as a grid; all but the matchers have a single row.
     grids = {layer: [list(slots)] for layer, slots in present.slots.items()}
     grids[MATCHER] = [list(present.grid[index]) if index < len(present.grid) else [] for index in range(sizes[COPIES])]
-    # Slots that this request frees stay in `held`. Their processes run until the transition ends, so no new slice can
-    # use them.
-    held = {*taken, *present.peers}
+    # Slots that this request frees stay in `occupied`. Their processes run until the transition ends, so no new slice
+    # can use them.
+    occupied = {*taken, *present.peers}
     for name, layer in PLURALS.items():
         for slots in grids[layer]:
             del slots[sizes[name] :]
-            slots += _reserve_slots(layer, held, sizes[name] - len(slots))
+            slots += _reserve_slots(layer, occupied, sizes[name] - len(slots))
     if not isinstance(replaced, list | tuple):
         raise TargetError(f"replace is {replaced!r}; expected a list of [layer, slot]")
     # Replacing comes after resizing, so a slice that the request removes anyway is reported as not in the cluster.
@@ -157,11 +157,11 @@ def wanted_target(
             raise TargetError(f"{layer} {slot} is not in the cluster; its slots are {known}")
         # The replacement joins the same row, which keeps a matcher's copy at its size.
         row.remove(slot)
-        row += _reserve_slots(layer, held, 1)
+        row += _reserve_slots(layer, occupied, 1)
     return Target({layer: sorted(chain(*grid)) for layer, grid in grids.items()}, [*map(sorted, grids[MATCHER])])
 
 
-def worker_target(points: Mapping[int, Collection[Peer]], held: set[Peer]) -> Target:
+def worker_target(points: Mapping[int, Collection[Peer]], occupied: set[Peer]) -> Target:
     """Return the target in which each of these connection points is a worker, and nothing else runs.
 
     Routes pair the slices by their position in the layer, so the slots must ascend together in all layers. A slice
@@ -169,7 +169,7 @@ def worker_target(points: Mapping[int, Collection[Peer]], held: set[Peer]) -> Ta
 
     Args:
         points: By slot, the slices that a connection point's process has already.
-        held: The slots that are not free.
+        occupied: The slots that are not free.
     """
     slots: Slots = {CONNECTION_POINT: sorted(points)}
     for layer in DATA_LAYERS[1:]:
@@ -177,7 +177,7 @@ def worker_target(points: Mapping[int, Collection[Peer]], held: set[Peer]) -> Ta
         for point in sorted(points):
             lowest_allowed = chosen[-1] + 1 if chosen else 0
             reusable = [peer.slot for peer in points[point] if peer.layer == layer and peer.slot >= lowest_allowed]
-            chosen += sorted(reusable)[:1] or _reserve_slots(layer, held, 1, lowest_allowed)
+            chosen += sorted(reusable)[:1] or _reserve_slots(layer, occupied, 1, lowest_allowed)
     return Target(slots, [[slot] for slot in slots[MATCHER]], by_position(slots))
 
 
@@ -186,14 +186,14 @@ def by_position(slots: Slots) -> tuple[Worker, ...]:
     return tuple(zip(*([Peer(layer, slot) for slot in slots[layer]] for layer in DATA_LAYERS), strict=False))
 
 
-def _reserve_slots(layer: str, held: set[Peer], count: int, first: int = 0) -> list[int]:
-    """Return the `count` lowest free slots and add them to `held`. Raises TargetError if too few are free."""
-    free = list(islice((slot for slot in range(first, MAX_SLOTS + 1) if Peer(layer, slot) not in held), count))
+def _reserve_slots(layer: str, occupied: set[Peer], count: int, first: int = 0) -> list[int]:
+    """Return the `count` lowest free slots and add them to `occupied`. Raises TargetError if too few are free."""
+    free = list(islice((slot for slot in range(first, MAX_SLOTS + 1) if Peer(layer, slot) not in occupied), count))
     if len(free) < count:
         raise TargetError(
             f"all {MAX_SLOTS + 1} slots of the {layer}s are taken; retry after the leaving slices have stopped"
         )
-    held.update(Peer(layer, slot) for slot in free)
+    occupied.update(Peer(layer, slot) for slot in free)
     return free
 
 
@@ -203,7 +203,7 @@ def next_view(
     wanted: Target,
     owners: bytes,
     newcomers: Sequence[Member],
-    full: Collection[int],
+    with_clients: Collection[int],
     groups: int,
 ) -> View | None:
     """Return the next cluster view on the way to the scaling target, or None if nothing can change now.
@@ -211,7 +211,7 @@ def next_view(
     Args:
         owners: The final assignment of key groups.
         newcomers: The members to add.
-        full: The slots of connection points that must stay because they still have clients.
+        with_clients: The slots of connection points that must stay because they still have clients.
         groups: The maximum number of key groups to move. Each moves in all copies at once.
     """
     # Both arrays hold matcher slots, with a row for each copy and a column for each key group.
@@ -224,7 +224,7 @@ def next_view(
     tables[:, moves[:groups]] = final[:, moves[:groups]]
     members = [*view.members, *newcomers]
     if len(moves) <= groups:  # this view completes the moves, so the leaving slices can go
-        staying = wanted.peers | {Peer(CONNECTION_POINT, slot) for slot in full}
+        staying = wanted.peers | {Peer(CONNECTION_POINT, slot) for slot in with_clients}
         members = [member for member in members if member.peer in staying]
     if tables.tobytes() == view.owners and set(members) == set(view.members):
         return None
@@ -235,9 +235,10 @@ def _order_of_moves(before: Column, after: Column) -> list[int]:
     """Return the key groups that change matcher, in the order in which to move them.
 
     A *route* is a pair of an old and a new matcher. Every prefix of the result has about the same fraction of each
-    route's groups, so that each view spreads its work over the matchers.
+    route's groups, so that each view spreads its work over the matchers. If groups 0 to 3 take one route and 4 and 5
+    another, their fractions are 0, 1/4, 1/2, 3/4 and 0, 1/2, and the order is 0, 4, 1, 2, 5, 3.
     """
-    differs = before != after
+    differs = before != after  # (copies, key groups); `groups` and `routes` have an entry per moving group
     groups = np.flatnonzero(differs.any(axis=0))
     copies = differs.argmax(axis=0)[groups]  # the first copy in which a group moves decides its route
     routes = before[copies, groups].astype(np.int64) << 16 | after[copies, groups]

@@ -85,7 +85,6 @@ class Transition:
 
     @property
     def epoch(self) -> int:
-        """The number (epoch) of the new cluster view."""
         return self.after.epoch
 
     @property
@@ -99,8 +98,11 @@ class Transition:
         return self.phase in (TransitionPhase.SWITCHING, TransitionPhase.RETIRING, TransitionPhase.COMMITTED)
 
     @property
+    def can_abort(self) -> bool:
+        return not self.decided and self.phase is not TransitionPhase.ABORTING
+
+    @property
     def over(self) -> bool:
-        """Whether the change has completed or has finished aborting."""
         return self.phase in (TransitionPhase.COMMITTED, TransitionPhase.ABORTED)
 
     def start(self) -> list[Instruction]:
@@ -159,11 +161,8 @@ class Transition:
         return ended
 
     def failed(self, peer: Peer, message: Failed) -> str | None:
-        """Return the reason to abort the view change after a process reports a failure, or None to ignore the report.
-
-        A report is ignored if it is for another view change, or if this one is already committed or aborting.
-        """
-        if message.epoch != self.epoch or self.decided or self.phase is TransitionPhase.ABORTING:
+        """Return the reason to abort after a slice's failure, or None if the report is stale or comes too late."""
+        if message.epoch != self.epoch or not self.can_abort:
             return None
         return f"{peer}: {message.reason}"
 

@@ -96,7 +96,7 @@ class UserDistribution:
         """Pass newly verified passwords on. A connection point that has no users yet gets all with its first list."""
         if new := self._shared.passwords.add(message.fingerprints):
             for peer, record in sorted(self._shared.records.items()):
-                if record.users_sent and record.join is not None and peer != sender:
+                if record.users_sent and record.has_joined and peer != sender:
                     self._shared.out.append(Send(peer, PasswordsVerified(new)))
 
     def _install(self, document: bytes) -> None:
@@ -114,10 +114,9 @@ class UserDistribution:
         shared.persist()
         if former is None:  # the first list, for which a starting cluster has kept its clients out
             if shared.state is State.SERVING and shared.recovery is None:
-                points = shared.in_force.connection_points
+                points = shared.current_view.connection_points
                 staying = [slot for slot in points if not shared.records[Peer(CONNECTION_POINT, slot)].moving]
                 self._roster.open_to_clients(staying)
             return
-        for peer, record in sorted(shared.records.items()):
-            if record.accepts_clients and record.join is not None:
-                self._roster.send_users(peer)
+        for peer in shared.serving_connection_points():
+            self._roster.send_users(peer)

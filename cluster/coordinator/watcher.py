@@ -78,11 +78,11 @@ class SliceWatcher:
             shared.transition.now_ms = now_ms
         if shared.state is State.RESUMING:
             self._arrivals.resume()
-        self._watch()
+        self._handle_unreachable()
         self._recoveries.watch()
         send_witnesses(shared)
         shared.out += self._queries.tick(now_ms)
-        late = self._newcomers.overdue()
+        late = self._newcomers.pop_overdue()
         if late:
             for peer in late:
                 shared.machines.suspect(shared.records[peer].node)
@@ -92,6 +92,7 @@ class SliceWatcher:
         self._steps.start_deferred()
 
     def _discount_core_waits(self) -> None:
+        """Shorten each late slice's silence by its recent wait for a core. It stays late, so it is measured again."""
         late_ms = self._shared.now_ms - LATE_MS
         before, self._core_waits_ms = self._core_waits_ms, {}
         for record in self._shared.records.values():
@@ -105,20 +106,20 @@ class SliceWatcher:
         shared = self._shared
         return any(shared.now_ms - record.heard_ms > shared.lost_ms - 500 for record in shared.records.values())
 
-    def lane(self, peer: Peer, *, up: bool) -> None:
+    def lane_changed(self, peer: Peer, *, up: bool) -> None:
         """Record that the coordinator's link (lane) to a broker process is up or down."""
         self._shared.records[peer].connected = up
         if not up:
             self._shared.out += self._queries.lost(peer)
-        self._watch()
+        self._handle_unreachable()
 
-    def loads(self, peer: Peer, waits_for: str) -> None:
+    def still_loading(self, peer: Peer, waits_for: str) -> None:
         """Extend all start timeouts when one process makes progress, because starting processes compete for CPU."""
         shared = self._shared
-        if shared.records[peer].join is None:
-            shared.records[peer].counters = {waits_for: 1} if waits_for else {}
+        if not shared.records[peer].has_joined:
+            shared.records[peer].counters = {waits_for: 1} if waits_for else {}  # the gauge that says why it waits
         for record in shared.records.values():
-            if record.join is None:
+            if not record.has_joined:
                 record.heard_ms = shared.now_ms
         self._newcomers.extend_deadline()
 
@@ -143,12 +144,12 @@ class SliceWatcher:
             pass  # during startup and shutdown, the launching command detects the death itself
         elif not shared.in_view(peer):
             self._steps.abort(f"{peer} lost: {reason}")
-        elif record.join is None:
+        elif not record.has_joined:
             self.not_started(peer, reason)
         else:
             self._recoveries.replace([peer], f"{peer} lost: {reason}")
 
-    def _watch(self) -> None:
+    def _handle_unreachable(self) -> None:
         """Replace processes that have been silent for too long, and abort scaling that depends on unreachable ones."""
         shared = self._shared
         if shared.state is not State.SERVING:
@@ -156,7 +157,7 @@ class SliceWatcher:
         silent = [
             peer
             for peer, record in sorted(shared.records.items())
-            if record.join is not None and shared.silent(record) and shared.in_view(peer)
+            if record.has_joined and shared.silent(record) and shared.in_view(peer)
         ]
         if silent:
             names = ", ".join(map(str, silent))

@@ -33,11 +33,8 @@ class Waves:
         """Reset the number of key groups moved per step (wave), for a new scaling operation."""
         self._groups = self._shared.settings.wave_groups
 
-    def over(self, transition: Transition) -> None:
-        """Adjust the size and delay of the next scaling step after a step has ended.
-
-        Both depend on how long the step took to switch traffic to the new view.
-        """
+    def adapt_to(self, transition: Transition) -> None:
+        """Adjust the next wave's size and delay to how long this step took to switch the traffic."""
         settings = self._shared.settings
         switch_ms = transition.times.spent_ms.get(TransitionPhase.SWITCHING.value, 0)
         self.pause = switch_ms > settings.slow_switch_ms
@@ -46,7 +43,7 @@ class Waves:
         else:
             self._groups = min(2 * self._groups, settings.wave_groups)
 
-    def groups(self, strategy: str, owners: bytes, *, is_urgent: bool = False) -> int:
+    def group_limit(self, strategy: str, owners: bytes, *, is_urgent: bool = False) -> int:
         """Return how many subscription hash buckets the next scaling step may move.
 
         `owners` is the assignment of key groups to matchers at the end of the scaling operation. With `is_urgent`,
@@ -54,13 +51,14 @@ class Waves:
         """
         if strategy != "waves":
             return KEY_GROUPS
-        view = self._shared.in_force
+        view = self._shared.current_view
         tables = {table.tobytes() for table in tables_of(owners)}
         only_fills = all(view.copies[index].owners in tables for index in view.serving)  # no serving copy changes
         new_copies = max(len(tables) - len(view.serving), 1) if only_fills else 1
         total_bytes = self.subscription_bytes() * new_copies
+        by_load = KEY_GROUPS if only_fills or is_urgent else self._groups
         by_bytes = KEY_GROUPS if not total_bytes else self._shared.settings.wave_bytes * KEY_GROUPS // total_bytes
-        return max(min(KEY_GROUPS if only_fills or is_urgent else self._groups, by_bytes), 1)
+        return max(min(by_load, by_bytes), 1)
 
     def relocation_strategy(self) -> str:
         """Return the strategy for moving slices to another machine, which must not stop the traffic.
@@ -73,6 +71,6 @@ class Waves:
 
     def subscription_bytes(self) -> int:
         """Return the total size of all subscriptions, not counting replicas, from the matchers' latest heartbeats."""
-        view = self._shared.in_force
+        view = self._shared.current_view
         peers = view.copies[view.serving[0]].peers
         return sum(self._shared.records[peer].counters.get("subscription_bytes", 0) for peer in peers)

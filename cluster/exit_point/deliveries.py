@@ -24,26 +24,26 @@ def deliveries(
     runs: list[Run],
     results: Sequence[Result],
     skipped: Collection[int],
-    owed: list[Waiting],
+    awaited: list[Waiting],
     new_tokens: Callable[[list[Waiting]], range],
 ) -> tuple[int, list[tuple[int, Deliver]]]:
     """Return the number of delivered publications, and a (slot, message) pair for each connection point.
 
     Args:
         skipped: The batch positions of publications that must not be delivered.
-        owed: The pending acknowledgement of each run. It is updated to wait for every message that contains the run.
+        awaited: The pending acknowledgement of each run. It is updated to wait for every message that contains the run.
         new_tokens: Allocates a delivery token for each given run.
     """
     matched, parts = merged = joined(runs, results, skipped)
     if not matched:
         return 0, []
-    waiting = list(map(owed.__getitem__, matched))
+    waiting = list(map(awaited.__getitem__, matched))
     for (_, _, pending), count in zip(waiting, matched.values(), strict=True):
         _, rejected, duplicates = pending.outcome
         pending.outcome = (count, rejected, duplicates)
     for part in parts:
         for at in part.runs:
-            _, _, pending = owed[at]
+            _, _, pending = awaited[at]
             pending.waits += 1
             pending.handed += 1
     messages = deliver_messages(runs, merged, new_tokens(waiting))

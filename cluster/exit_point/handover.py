@@ -57,7 +57,7 @@ class Pending(msgspec.Struct, gc=False):
     outcome: tuple[int, int, int] = (0, 0, 0)
     """The numbers of matched, rejected and duplicate publications."""
     handed: int = 0
-    """The number of connection points that have yet to confirm receiving these publications' notifications."""
+    """The part of `waits` that connection points owe. The run's delivery token is deleted when it reaches 0."""
 
 
 REFUSED_BEFORE = "it was rejected when first sent"
@@ -76,10 +76,7 @@ class Publisher:
     follower: int | None = None
     """The slot of the publisher's new exit point, if it has moved."""
     covered: int = -1
-    """The publisher's last sequence number recorded in the on-disk log of matches, or -1.
-
-    Any later publications so far had no match.
-    """
+    """The last sequence number that the matched output covers, or -1 without one. Later ones had no match so far."""
     refused: array[int] = field(default_factory=lambda: _NONE_REFUSED)
     """The sequence numbers of rejected publications that the publisher may still retransmit, ascending."""
     first: int = 1
@@ -109,8 +106,8 @@ class Publisher:
         may have changed since.
         """
         first_new = run.first_sequence + duplicates
-        fresh = [rejection for rejection in rejections if rejection[0] >= first_new]
-        repeated = [rejection for rejection in rejections if rejection[0] < min(first_new, self.first)]
+        fresh = [(sequence, reason) for sequence, reason in rejections if sequence >= first_new]
+        repeated = [(sequence, reason) for sequence, reason in rejections if sequence < min(first_new, self.first)]
         if duplicates and self.refused:
             reasons = dict(rejections)
             repeated += [
@@ -129,10 +126,11 @@ Waiting = tuple[PublisherKey, Publisher, Pending]
 
 
 def _state(key: PublisherKey, publisher: Publisher, pending: int) -> PublisherState:
+    name, instance, home = key
     refused = publisher.refused.tobytes()
     accepted = publisher.accepted_us, publisher.accepted, publisher.accepted_by
     return PublisherState(
-        *key[:2], publisher.released, pending, publisher.covered, refused, publisher.first, *accepted, key[2]
+        name, instance, publisher.released, pending, publisher.covered, refused, publisher.first, *accepted, home
     )
 
 
@@ -157,26 +155,26 @@ class Handover:
         self._awaited_exit_points = (
             set(view.exit_points) - {slot} if self._routes_change and slot in after.exit_points else set()
         )
-        self._keys: deque[PublisherKey] | None = None  # publishers still to be copied; None before Begin
-        self._ready = False  # whether step 1 is done
+        self._uncopied: deque[PublisherKey] | None = None  # publishers still to be copied; None before Begin
+        self._is_copied = False  # whether step 1 is done
         self._changed: dict[PublisherKey, None] = {}  # publishers that changed after being copied
-        self._coming: dict[PublisherKey, Publisher] = {}  # received, and installed in step 4
+        self._arriving: dict[PublisherKey, Publisher] = {}  # received, and installed in step 4
         self.departed: dict[PublisherKey, Publisher] = {}  # moved away, with runs that are still unacknowledged here
 
     @property
-    def taken(self) -> bool:
+    def has_all_states(self) -> bool:
         """Whether all other exit points have finished sending their publishers' state."""
         return not self._awaited_exit_points
 
-    def _follower(self, key: PublisherKey) -> int | None:
+    def _new_exit_point(self, key: PublisherKey) -> int | None:
         name, _, home = key
         follower = exit_point_from(self._after, name, home)
         return None if follower == self._slot else follower
 
     def begin(self, out: list[Instruction]) -> None:
         """Start sending the state of the publishers that move away to their new exit points."""
-        if self._keys is None:
-            self._keys = deque(self._publishers if self._routes_change and not self.released else ())
+        if self._uncopied is None:
+            self._uncopied = deque(self._publishers if self._routes_change and not self.released else ())
             self.step(out)
 
     def touched(self, key: PublisherKey) -> None:
@@ -186,13 +184,13 @@ class Handover:
 
     def step(self, out: list[Instruction]) -> bool:
         """Send the next batch of publisher states to their new exit points, and return whether more remain."""
-        if self._keys is None or self._ready:
+        if self._uncopied is None or self._is_copied:
             return False
         states: dict[int, list[PublisherState]] = {}
-        for _ in range(min(STEP_PUBLISHERS, len(self._keys))):
-            key = self._keys.popleft()
+        for _ in range(min(STEP_PUBLISHERS, len(self._uncopied))):
+            key = self._uncopied.popleft()
             publisher = self._publishers.get(key)
-            follower = self._follower(key)
+            follower = self._new_exit_point(key)
             if publisher is None or follower is None:
                 continue
             states.setdefault(follower, []).append(_state(key, publisher, pending=0))
@@ -200,16 +198,13 @@ class Handover:
                 self._changed[key] = None
         for slot, batch in states.items():
             out.append(Send(Peer(EXIT_POINT, slot), PublisherStates(self.epoch, batch, last=False)))
-        if not self._keys:
-            self._ready = True
+        if not self._uncopied:
+            self._is_copied = True
             out.append(Send(COORDINATOR_PEER, Ready(self.epoch, 0, 0)))
-        return bool(self._keys)
+        return bool(self._uncopied)
 
     def release(self, out: list[Instruction]) -> None:
-        """Start the final phase of handing publishers over to their new exit points.
-
-        Call this once all publications of the old cluster view have been passed on for delivery.
-        """
+        """Do step 2, once all publications of the old view have been passed on for delivery."""
         self.released = True
         if self._routes_change:
             self._remove_departing(out)
@@ -222,7 +217,7 @@ class Handover:
         """Remove the publishers that move away, and resend each state that has changed since it was copied."""
         states: dict[int, list[PublisherState]] = {}
         for key in list(self._publishers):
-            follower = self._follower(key)
+            follower = self._new_exit_point(key)
             if follower is None:
                 continue
             publisher = self._publishers.pop(key)
@@ -257,7 +252,7 @@ class Handover:
         Acknowledging these publishers any earlier could overtake acknowledgements from their old exit point.
         """
         for state in message.states:
-            coming = self._coming.setdefault((state.publisher, state.instance, state.home), Publisher())
+            coming = self._arriving.setdefault((state.publisher, state.instance, state.home), Publisher())
             if state.released >= coming.released:
                 coming.released, coming.refused, coming.first = state.released, array("Q", state.refused), state.first
                 coming.accepted_us, coming.accepted = state.accepted_us, state.accepted
@@ -269,17 +264,17 @@ class Handover:
         if message.last:
             self._awaited_exit_points.discard(slot)
             if not self._awaited_exit_points:
-                came, self._coming = self._coming, {}
+                came, self._arriving = self._arriving, {}
                 self._publishers.update(came)
                 return came
         return {}
 
     def coming_or_departed(self, key: PublisherKey) -> Publisher:
         """Return the state of an arriving or departed publisher, which must have unacknowledged publications."""
-        return self._coming[key] if key in self._coming else self.departed[key]
+        return self._arriving[key] if key in self._arriving else self.departed[key]
 
     @property
     def finished(self) -> bool:
         """Whether all state has been sent and received, and the departed publishers have all their acknowledgements."""
         departing = any(publisher.pending for publisher in self.departed.values())
-        return self._handed_over and self.taken and not departing
+        return self._handed_over and self.has_all_states and not departing

@@ -7,7 +7,9 @@ the same client and publication merge into one notification, with subscription n
 A message normally contains only its own clients' publications. If every connection point needs most publications, all
 messages share one publication table, which is cheaper than selecting publications for each.
 
-A *place* is the index of a publication in the batch, counted across all runs.
+A *place* is the index of a publication in the batch, counted across all runs. For example, as (place, client,
+subscription numbers), the rows (0, B, [4]), (1, A, [2]) of one matcher and (0, B, [7]) of another become the
+notifications (1, A, [2]) and (0, B, [4, 7]). *Bounds* cut a column into segments: [0, 2, 5] means [0:2] and [2:5].
 """
 
 from __future__ import annotations
@@ -41,10 +43,7 @@ class NotificationShare(NamedTuple):
 
 
 Joined = tuple[dict[int, int], list[NotificationShare]]
-"""The merged match results of one batch.
-
-The fields are the number of delivered publications per run, and each connection point's notifications.
-"""
+"""A batch's merged results: the number of delivered publications by run index, and each connection point's share."""
 
 
 class _Rows(NamedTuple):
@@ -60,6 +59,7 @@ class _Rows(NamedTuple):
         hits = order  # indexes into `numbers`; the same as `order` if every row has one match
         if len(self.numbers) > len(self.matches) and len(order):
             # Twice as fast as `ranges`: no row is empty, so the indexes are a cumulative sum of jumps and ones.
+            # For the matches [2, 3] and the order [1, 0], that sum turns [2, 1, 1, -4, 1] into [2, 3, 4, 0, 1].
             last = self.matches.cumsum(dtype=_I64).take(order) - 1
             ends = matches.cumsum(dtype=_I64)
             jumps = last - matches + 1
@@ -113,10 +113,7 @@ class _Publications:
         return u32(self._lengths)[self._source[places]]
 
     def payloads(self, places: Column, bounds: Sequence[int]) -> list[bytes]:
-        """Return the payloads of the selected publications, concatenated per message.
-
-        `places` holds their positions in the batch, and `bounds` splits `places` by message.
-        """
+        """Return the concatenated payloads of each message. `bounds` cuts `places` by message."""
         whole = len(self._lengths) // 4 if self._is_one_answer else 0
         if all(end - begin == whole for begin, end in pairwise(bounds)):
             return [self._payload] * (len(bounds) - 1)  # every message needs the only result's whole payload
@@ -160,10 +157,7 @@ def _merged(rows: _Rows) -> _Rows:
 
 
 def _bounds(differs: Column) -> Column:
-    """Return the boundaries between groups of equal consecutive rows.
-
-    `differs[i]` says whether rows i and i + 1 differ.
-    """
+    """Return the bounds of the groups of equal rows. `differs[i]` is whether rows i and i + 1 differ."""
     edges = np.empty(len(differs) + 2, np.bool_)
     edges[0] = edges[-1] = True
     edges[1:-1] = differs
@@ -174,6 +168,7 @@ def _distinct(items: Column, bounds: Column, limit: int) -> tuple[Column, Column
     """Deduplicate each segment of `items`, whose values must be below `limit`.
 
     Returns the sorted distinct values per segment, their segment bounds, and each item's index within them (uint32).
+    The items [5, 3, 5, 4] with the bounds [0, 3, 4] give [3, 5, 4], [0, 2, 3] and [1, 0, 1, 0].
     """
     # Flag the values in a table with a row per segment. Running sums then rank them without sorting.
     segments = len(bounds) - 1
@@ -218,10 +213,7 @@ def _split(rows: _Rows, batch: _Publications, run_count: int) -> Joined:
 def _tables(
     batch: _Publications, places: Column, bounds: Column, run_count: int
 ) -> list[tuple[list[int], tuple[bytes, bytes, bytes, bytes]]]:
-    """Build the publication data for each Deliver message.
-
-    `places` holds the publications' positions in the batch, and `bounds` splits `places` by message.
-    """
+    """Return (run indexes, publication columns) for each Deliver message. `bounds` cuts `places` by message."""
     runs, run_bounds, run = _distinct(batch.run[places], bounds, run_count)
     used, by_place = runs.tolist(), bounds.tolist()
     columns = zip(

@@ -1,5 +1,7 @@
 """The exit point's state machine: merges matcher results, and delivers each publication once and in order.
 
+A *run* is a publisher's consecutive publications within a batch. It is *settled* when its acknowledgement is sent.
+
 Ordering: each access point numbers the publications for this exit point consecutively. A batch is complete when every
 matcher in `expect` has replied. Batches visit different matcher copies and complete in any order, so they are released
 (passed on for delivery) strictly by sequence number.
@@ -123,11 +125,11 @@ class ExitPoint:
         self._homes: set[int | None] = set()  # the values of `Run.home` that have occurred in the keys of `_publishers`
         self._gathered: list[BatchShare] = []  # complete and in order, to be released together
         # The epoch of the last Install or Recover. Messages from earlier epochs are ignored.
-        self._since = 0
+        self._oldest_epoch = 0
         self._settlement = Settlement(incarnation)
         self._written = Written(has_store=config.store.url is not None) if config.output.path is not None else None
         self._rounds = OpenRounds(self._settlement, self._track_reading)
-        self._rebuilding: int | None = None  # the recovery's epoch, while the output is being scanned
+        self._rebuild_epoch: int | None = None  # the recovery's epoch, while the output is being scanned
         self._cuts = Cuts(slot, self._progress)
         self._out: list[Instruction] = []
         self.counters = dict.fromkeys(
@@ -155,7 +157,7 @@ class ExitPoint:
             if self._settlement.acknowledgements:
                 self._send_acknowledgements()
         elif isinstance(event, Stored | NotStored | OutputMarks | OutputSealed | OutputState):
-            self._about_output(event)
+            self._handle_output_event(event)
         elif isinstance(event, OutputCut):
             self._out += self._cuts.committed(event)
         elif isinstance(event, WritesWait):
@@ -172,8 +174,8 @@ class ExitPoint:
                 self._settled_before(message)
             case Install(epoch):
                 self._view = view_of(message)
-                self._since = epoch
-                self._adopt(self._view)
+                self._oldest_epoch = epoch
+                self._adopt_orphaned_logs(self._view)
             case NameClients(names, ended, queues):
                 if self._written is not None and queues is not None:
                     self._written.set_queues(peer.slot, queues)
@@ -199,16 +201,17 @@ class ExitPoint:
             case PublisherStates(epoch):
                 if handover is not None and handover.epoch == epoch:
                     for key, publisher in handover.arrived(peer.slot, message).items():
-                        self._homes.add(key[2])
+                        _, _, home = key
+                        self._homes.add(home)
                         self._settle(key, publisher)
-                    self._go_on()
+                    self._advance_view_change()
             case EpochEnded(epoch):
                 if handover is not None and handover.epoch == epoch:
                     handover.epoch_ended(peer.slot, self._out)
-                    self._go_on()
+                    self._advance_view_change()
             case Commit(epoch):
-                # `_go_on` sends EpochDone when the handover has finished, without waiting for Commit. Commit only
-                # repeats it, for a coordinator that has restarted and missed it.
+                # EpochDone is sent when the handover has finished, without waiting for Commit. Commit only repeats it,
+                # for a coordinator that has restarted and missed it.
                 if self._epoch_done_sent or (self._view is not None and self._view.epoch == epoch):
                     self._out.append(Send(COORDINATOR_PEER, EpochDone(epoch)))
             case Retire(epoch):
@@ -224,24 +227,20 @@ class ExitPoint:
                 raise AssertionError(f"{self._peer} got {type(message).__name__} from {peer}")
 
     def gauges(self) -> dict[str, int]:
-        """Return the exit point's counters and gauges."""
         written = {} if self._written is None else self._written.gauges()
-        return (
-            self.counters
-            | written
-            | {
-                "publishers": len(self._publishers),
-                "unacknowledged_runs": len(self._settlement.tokens) + len(self._rounds.by_token),
-                "incomplete_shares": sum(len(stream.shares) for stream in self._streams.values()),
-            }
-        )
+        sizes = {
+            "publishers": len(self._publishers),
+            "unacknowledged_runs": len(self._settlement.tokens) + len(self._rounds.by_token),
+            "incomplete_shares": sum(len(stream.shares) for stream in self._streams.values()),
+        }
+        return self.counters | written | sizes
 
     # Joining -----------------------------------------------------------------------------------------------------
 
     def _join(self, matcher: Peer, result: Result) -> None:
         assert matcher.layer == MATCHER, f"{self._peer} got a Result from {matcher}"
         key = (result.epoch, result.access_point)
-        if result.epoch < self._since:
+        if result.epoch < self._oldest_epoch:
             return
         stream = self._streams[key]
         if result.sequence < stream.next:
@@ -252,9 +251,9 @@ class ExitPoint:
             share = stream.shares[result.sequence] = BatchShare(result.expect, unpacked(result.runs), count)
         assert matcher.slot in share.expect, f"{matcher} answers, {sorted(share.expect)} were asked"
         share.results[matcher.slot] = result
-        self._advance(key)
+        self._release_complete(key)
         if stream.end is not None:
-            self._go_on()
+            self._advance_view_change()
         if self._cuts.pending:
             self._out += self._cuts.step()
 
@@ -264,10 +263,10 @@ class ExitPoint:
             for key, stream in self._streams.items()
         }
 
-    def _advance(self, key: tuple[int, int]) -> None:
+    def _release_complete(self, key: tuple[int, int]) -> None:
         """Deliver one access point's fully matched batches in order, unless they must wait for a view change."""
         stream = self._streams[key]
-        if not self._open(key):
+        if not self._may_release(key):
             return
         while (head := stream.shares.get(stream.next)) is not None and len(head.results) == len(head.expect):
             del stream.shares[stream.next]
@@ -284,6 +283,7 @@ class ExitPoint:
             self._release(share)
 
     def _release(self, share: BatchShare) -> None:
+        """Deduplicate a complete batch, append it to the matched output, deliver it, and track its acknowledgements."""
         results = [share.results[slot] for slot in sorted(share.results)]
         # An earlier reading of these publishers may still be tracked in a round. It needs its own state now, so that
         # the new acknowledgements queue behind it.
@@ -294,7 +294,7 @@ class ExitPoint:
         if is_round and (self._written is None or self._written.takes_round(share.runs)):
             self._release_round(share.runs, results)
             return
-        owed: list[Waiting] = []  # the pending acknowledgement of each run
+        awaited: list[Waiting] = []  # the pending acknowledgement of each run
         skipped: set[int] = set()  # batch positions of duplicates, and of publications known to have no match
         skips: list[int] = []  # the number of leading duplicates in each run
         summaries: set[int] = set()  # batch positions of gateways' summaries
@@ -330,7 +330,7 @@ class ExitPoint:
                 rejected += newly_rejected
                 pending.outcome = (0, newly_rejected, duplicates)
             publisher.pending.append(pending)
-            owed.append((key, publisher, pending))
+            awaited.append((key, publisher, pending))
             first += run.count
         released = share.count - len(skipped)
         written: tuple[tuple[str, int, int], ...] = ()
@@ -338,8 +338,8 @@ class ExitPoint:
             written = self._written.before_recovery(share.runs)  # first, because writing deletes the passed marks
             skipped |= self._written.undelivered(share.runs) - summaries
             if to_write := matched_places(results) - (skipped | summaries if summaries else skipped):
-                self._write(share, results, to_write, skips, owed)
-        matched, messages = deliveries(share.runs, results, skipped, owed, self._settlement.new_tokens)
+                self._write(share, results, to_write, skips, awaited)
+        matched, messages = deliveries(share.runs, results, skipped, awaited, self._settlement.new_tokens)
         if summaries:
             summary_runs = tuple(run for run in runs if run.has_summaries)
             messages = [(slot, replace(message, summaries=summary_runs)) for slot, message in messages]
@@ -352,7 +352,7 @@ class ExitPoint:
         counters["matched"] += matched
         counters["unmatched"] += released - matched - rejected
         # A run that waits for neither a connection point nor the disk will get no further event, so it is settled now.
-        for key, publisher, pending in owed:
+        for key, publisher, pending in awaited:
             if not pending.waits:
                 self._settle(key, publisher)
 
@@ -421,21 +421,21 @@ class ExitPoint:
                 return
 
     def _write(
-        self, share: BatchShare, results: list[Result], places: set[int], skips: list[int], owed: list[Waiting]
+        self, share: BatchShare, results: list[Result], places: set[int], skips: list[int], awaited: list[Waiting]
     ) -> None:
         """Append matched publications to the on-disk log.
 
         `places` holds their batch positions. With `ack="stored"` or a store, acknowledgements wait for a sync.
         """
         assert self._written is not None, "an output that is not written"
-        publishers = [publisher for _, publisher, _ in owed]
+        publishers = [publisher for _, publisher, _ in awaited]
         append = self._written.append(results[0].epoch, share.runs, publishers, results, places, skips)
         if append is None:
             return
         self._out.append(append)
         if append.sync:
             first = 0
-            for run, waiting in zip(share.runs, owed, strict=True):
+            for run, waiting in zip(share.runs, awaited, strict=True):
                 if run.stored or self._written.has_store:
                     sequences = [run.first_sequence + at for at in range(run.count) if first + at in places]
                     if sequences:
@@ -451,7 +451,7 @@ class ExitPoint:
 
     def _settled_before(self, message: PublisherSettled) -> None:
         """Acknowledge the publications that the publisher's previous exit point has reported as delivered."""
-        if message.epoch < self._since:
+        if message.epoch < self._oldest_epoch:
             return
         key = (message.publisher, message.instance, message.home)
         publisher = self._publishers.get(key)
@@ -463,26 +463,25 @@ class ExitPoint:
             self._settle(key, publisher)
 
     def _settle(self, key: PublisherKey, publisher: Publisher) -> None:
-        """Acknowledge the publisher's completed publications in order, stopping at the first incomplete one."""
-        if self._settlement.settle(key, publisher, self._handover, self._out):
-            self._go_on()
+        if self._settlement.settle(key, publisher, self._handover, self._out):  # a departed publisher has finished
+            self._advance_view_change()
 
     def _send_acknowledgements(self) -> None:
         known = () if self._view is None else self._view.connection_points
         if self._next is not None:
             known += self._next.connection_points
-        self._settlement.send(known, self._since, self._out)
+        self._settlement.send(known, self._oldest_epoch, self._out)
 
     # Matched output ----------------------------------------------------------------------------------------------
 
-    def _about_output(self, event: Stored | NotStored | OutputMarks | OutputSealed | OutputState) -> None:
+    def _handle_output_event(self, event: Stored | NotStored | OutputMarks | OutputSealed | OutputState) -> None:
         assert self._written is not None, f"{self._peer} has no output"
         match event:
             case OutputMarks(marks, epoch):
                 self._written.learn(marks)
-                if self._rebuilding is not None and epoch in (None, self._rebuilding):
-                    self._out.append(Send(COORDINATOR_PEER, Rebuilt(self._rebuilding)))
-                    self._rebuilding = None
+                if self._rebuild_epoch is not None and epoch in (None, self._rebuild_epoch):
+                    self._out.append(Send(COORDINATOR_PEER, Rebuilt(self._rebuild_epoch)))
+                    self._rebuild_epoch = None
             case OutputSealed():
                 self._out.append(Flush())
             case OutputState():
@@ -491,7 +490,7 @@ class ExitPoint:
             case Stored():
                 self._written.stored(event)
                 self._settle_stored()
-                self._go_on()
+                self._advance_view_change()
             case NotStored():
                 # The shell reports this before the rows are delivered, so their acknowledgements are still pending.
                 departed = {} if self._handover is None else self._handover.departed
@@ -500,7 +499,7 @@ class ExitPoint:
                     if publisher := self._publishers.get(key := (name, instance, None)) or departed.get(key):
                         self._written.wait_for_space(event.number, key, publisher, sequence)
                 self._end_output_waits(self._written.take_failed(event))
-                self._go_on()
+                self._advance_view_change()
 
     def _settle_stored(self) -> None:
         """Stop waiting for the rows that are durable. A full backlog delays this, but never during a view change."""
@@ -515,16 +514,16 @@ class ExitPoint:
 
     def _rebuild(self, epoch: int) -> None:
         """After a crash, read each publisher's last written sequence number from the on-disk output, if any."""
-        if epoch != self._since:
+        if epoch != self._oldest_epoch:
             return
         if self._written is None:
             self._out.append(Send(COORDINATOR_PEER, Rebuilt(epoch)))
         else:
             assert self._view is not None, "a recovery without a view"
-            self._rebuilding = epoch
+            self._rebuild_epoch = epoch
             self._out.append(ReadOutput(epoch, tuple(self._view.exit_points)))
 
-    def _adopt(self, view: View) -> None:
+    def _adopt_orphaned_logs(self, view: View) -> None:
         """Take over and commit the on-disk logs of removed exit points, if this one has the lowest slot."""
         if self._written is not None and view.exit_points and self._slot == min(view.exit_points):
             self._out.append(AdoptOutput(tuple(view.exit_points)))
@@ -544,13 +543,13 @@ class ExitPoint:
         self._epoch_done_sent = False
         self._settle_stored()
 
-    def _over(self, epoch: int, access_point: int) -> bool:
+    def _is_stream_finished(self, epoch: int, access_point: int) -> bool:
         """Return whether all publications from an access point in the given epoch have been forwarded."""
         assert self._view is not None, "a stream before a view"
         stream = self._streams[epoch, access_point]
         return stream.next == stream.end and stream.ended.issuperset(self._view.matchers)
 
-    def _open(self, key: tuple[int, int]) -> bool:
+    def _may_release(self, key: tuple[int, int]) -> bool:
         """Return whether a stream may be released, by the table in the module's docstring."""
         epoch, access_point = key
         assert self._view is not None, "a result before a view"
@@ -560,8 +559,8 @@ class ExitPoint:
         assert self._handover is not None, "a next view without a handover"
         assert epoch == self._next.epoch, f"{self._peer} serves {self._view.epoch} and {self._next.epoch}, not {epoch}"
         if not (reroutes(self._view, self._next, ACCESS_POINT) or reroutes(self._view, self._next, EXIT_POINT)):
-            return self._over(self._view.epoch, access_point)
-        return self._handover.released and self._handover.taken
+            return self._is_stream_finished(self._view.epoch, access_point)
+        return self._handover.released and self._handover.has_all_states
 
     def _stream_end(self, matcher: Peer, message: StreamEnd) -> None:
         if self._view is None or message.epoch != self._view.epoch:
@@ -569,24 +568,22 @@ class ExitPoint:
         stream = self._streams[message.epoch, message.access_point]
         stream.end = message.sequence
         stream.ended.add(matcher.slot)
-        self._go_on()
+        self._advance_view_change()
 
-    def _go_on(self) -> None:
-        """Advance a pending cluster membership change as far as possible.
-
-        This hands over publishers, delivers the waiting batches of the new view, and reports completion.
-        """
+    def _advance_view_change(self) -> None:
+        """Hand over publishers, release the new view's waiting batches and report EpochDone, as far as possible."""
         handover = self._handover
         if self._view is None or self._next is None or handover is None:
             return
         view, after = self._view, self._next
         # If a publisher's next exit point committed later rows first, a crash here would leave a gap below its mark.
         waits = self._written is not None and self._written.has_volatile_rows and view.exit_points != after.exit_points
-        if not handover.released and not waits and all(self._over(view.epoch, slot) for slot in view.access_points):
+        finished = (self._is_stream_finished(view.epoch, slot) for slot in view.access_points)
+        if not handover.released and not waits and all(finished):
             self._send_acknowledgements()
             handover.release(self._out)
         for slot in after.access_points:
-            self._advance((after.epoch, slot))
+            self._release_complete((after.epoch, slot))
         if handover.finished and not self._epoch_done_sent:
             self._epoch_done_sent = True
             self._out.append(Send(COORDINATOR_PEER, EpochDone(after.epoch)))
@@ -603,7 +600,7 @@ class ExitPoint:
     def _recover(self, view: View) -> None:
         """Discard all in-flight state after a crash in the cluster, and install this cluster view."""
         self._view = view
-        self._since = view.epoch
+        self._oldest_epoch = view.epoch
         self._next = self._handover = None
         self._epoch_done_sent = False
         self._cuts.pending.clear()
@@ -611,10 +608,10 @@ class ExitPoint:
         self._publishers.clear()
         self._settlement.reset()
         self._rounds.clear()
-        self._rebuilding = None
+        self._rebuild_epoch = None
         if self._written is not None:
             self._written.reset()
-        self._adopt(view)
+        self._adopt_orphaned_logs(view)
         if self._slot not in view.exit_points:
             self._leave()
 

@@ -73,33 +73,33 @@ class WrittenMarks:
         for at in indexes:
             run, first = matched.runs[at], firsts[at]
             key = run.publisher, run.instance
-            self._raise(key, run.first_sequence + run.count - 1)
+            self._raise_watermark(key, run.first_sequence + run.count - 1)
             if run.count == 1 and run.settled == run.first_sequence - 1 and not run.skipped and first in places:
                 self.unmatched.pop(key, None)  # fast path for a device's matched reading
                 continue
             ranges = self.unmatched.get(key) or Ranges()
-            # The gaps between the run's hits are unmatched. `shift` converts a batch position to a sequence number.
-            shift = run.first_sequence - first
+            # The gaps between the hits are unmatched: a run of 10 to 14 with a hit at 12 adds 10..11 and 13..14.
+            shift = run.first_sequence - first  # converts a batch position to a sequence number
             decided = first + run.skipped  # the first batch position that is not classified yet
             if run.since:  # the publications between the previous record and this run had no match
-                _add(ranges, run.since, decided - 1 + shift)
+                _add_range(ranges, run.since, decided - 1 + shift)
             stop = first + run.count
             for place in hits[bisect_left(hits, decided) : bisect_left(hits, stop)]:
-                _add(ranges, decided + shift, place - 1 + shift)
+                _add_range(ranges, decided + shift, place - 1 + shift)
                 decided = place + 1
-            _add(ranges, decided + shift, stop - 1 + shift)
+            _add_range(ranges, decided + shift, stop - 1 + shift)
             ranges.forget(run.settled)  # acknowledged publications are never retransmitted
-            self._keep(key, ranges)
+            self._set_unmatched(key, ranges)
 
     def put(self, key: Key, upto: int, unmatched: Iterable[tuple[int, int]]) -> None:
         """Raise a publisher's last written sequence number, and replace its ranges of unmatched publications."""
-        self._raise(key, upto)
-        self._keep(key, Ranges(unmatched))
+        self._raise_watermark(key, upto)
+        self._set_unmatched(key, Ranges(unmatched))
 
     def merge(self, other: WrittenMarks) -> None:
         """Merge in the watermarks from another exit point's log."""
         for key, upto in other.upto.items():
-            self._raise(key, upto)
+            self._raise_watermark(key, upto)
         for key, ranges in other.unmatched.items():
             own = self.unmatched.setdefault(key, Ranges())
             for first, last in ranges.pairs():
@@ -115,17 +115,17 @@ class WrittenMarks:
         key, _ = self.upto.popitem(last=False)
         self.unmatched.pop(key, None)
 
-    def _raise(self, key: Key, upto: int) -> None:
+    def _raise_watermark(self, key: Key, upto: int) -> None:
         self.upto[key] = max(upto, self.upto.get(key, 0))
         self.upto.move_to_end(key)
 
-    def _keep(self, key: Key, ranges: Ranges) -> None:
+    def _set_unmatched(self, key: Key, ranges: Ranges) -> None:
         if len(ranges):
             self.unmatched[key] = ranges
         else:
             self.unmatched.pop(key, None)
 
 
-def _add(ranges: Ranges, first: int, last: int) -> None:
+def _add_range(ranges: Ranges, first: int, last: int) -> None:
     if first <= last:
         ranges.add_range(first, last)

@@ -34,6 +34,7 @@ def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[st
     a message on a side topic keeps its mark (`About`). `wire/content.py` describes the content attributes.
     """
     attributes = _decode(publication)
+    # The raw content is kept. It is a string in the attribute CONTENT, and a long one continues in numbered attributes.
     if with_payload and type(text := attributes.get(CONTENT)) is str and not text.startswith(PER_SEPARATOR):
         if CONTINUED not in attributes and '"expires_s"' not in text:
             return attributes
@@ -41,6 +42,7 @@ def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[st
         if (content := take_content(attributes)) is None:
             return attributes
         return {**content_attributes(msgspec.structs.replace(content, expires_s=None), sys.maxsize), **attributes}
+    # The raw content is dropped. In a condition's result, the same attribute lists the key's attributes, and stays.
     if CONTENT in attributes and not (
         SCOPE_ATTRIBUTE in attributes and str(attributes[CONTENT]).startswith(PER_SEPARATOR)
     ):
@@ -100,8 +102,7 @@ def merge(answers: Sequence[HitColumns]) -> Found:
                 merged[place] = payload, {clients[at]: answer.numbers[offset:stop]}
                 at, offset = at + 1, stop
                 continue
-            entry = merged.setdefault(place, (payload, {}))
-            by_client = entry[1]
+            _, by_client = merged.setdefault(place, (payload, {}))
             for client, size in zip(clients[at : at + count], matches[at : at + count], strict=True):
                 stop = offset + 4 * size
                 numbers = answer.numbers[offset:stop]

@@ -116,7 +116,7 @@ class Settlement:
         self,
         key: PublisherKey,
         publisher: Publisher,
-        last: Pending,
+        run: Pending,  # the last of the `runs` runs that are acknowledged together
         runs: int,
         rejected: list[tuple[int, str]],
         outcome: Outcome,
@@ -125,19 +125,17 @@ class Settlement:
     ) -> None:
         """Queue an acknowledgement for the publisher's connection point or, if it has moved, its new exit point."""
         if publisher.follower is None:
-            acknowledgements, outcomes = self.acknowledgements[slot_of(last.client)]
-            acknowledgements.append((last.client, last.last, rejected))
+            acknowledgements, outcomes = self.acknowledgements[slot_of(run.client)]
+            acknowledgements.append((run.client, run.last, rejected))
             outcomes.append(outcome)
             return
         assert handover is not None, f"{key} has a follower without a handover"
-        settled = PublisherSettled(handover.epoch, *key[:2], runs, last.client, last.last, rejected, outcome, key[2])
+        name, instance, home = key
+        settled = PublisherSettled(handover.epoch, name, instance, runs, run.client, run.last, rejected, outcome, home)
         out.append(Send(Peer(EXIT_POINT, publisher.follower), settled))
 
     def send(self, connection_points: Collection[int], epoch: int, out: list[Instruction]) -> None:
-        """Send the buffered acknowledgements to the connection points.
-
-        They carry `epoch`, the view number of the last start or recovery.
-        """
+        """Send the buffered acknowledgements. `epoch` is that of the last start or recovery."""
         for slot, done in self.acknowledgements.items():
             if slot in connection_points:  # otherwise it has left, and its clients have retransmitted
                 out.append(Send(Peer(CONNECTION_POINT, slot), Acknowledge(*done, epoch)))

@@ -12,6 +12,8 @@ A group with a key (`per`) ranks its members by the publication's key instead, s
 long as the members do. A *divided* condition runs in several parts, which do not compete: each receives the keys in its
 hash buckets (`rules/keys.py`). While a key moves, two parts have its bucket, and both need its readings.
 
+A *hit* is one match of a publication and a subscription. The *draw* is the hash of the publication or its key. Among
+equally preferred members, the one with the highest hash of the draw and its own name wins.
 `keep_one_member` handles small batches, and `chosen_hits` makes the same choice with numpy.
 """
 
@@ -92,11 +94,12 @@ def _choose(
             elif member is None or (member.buckets or 0) & _bucket(keys[member.per]):
                 kept[client].append(number)
     for matching in groups.values():
-        key = keys.get(matching[0][2].per)
+        _, _, first_member = matching[0]
+        key = keys.get(first_member.per)
         group_draw = draw if key is None else _mixed(crc32(key))
         *_, chosen = max(
             (
-                result is None or _takes(member, result),
+                result is None or _accepts_result(member, result),
                 member.is_connected,
                 _mixed(group_draw ^ member.name),
                 member.name,
@@ -148,7 +151,7 @@ def chosen_hits(
     of_results = np.flatnonzero(np.array([one.publisher.startswith(PUBLISHER_PREFIX) for one in runs])[run])
     if len(of_results):
         for hit, payload in zip(of_results.tolist(), payloads(place[of_results]), strict=True):
-            if not _takes(listed[member[hit]], _attributes(payload)):
+            if not _accepts_result(listed[member[hit]], _attributes(payload)):
                 rank[hit] -= 2
     sequence = sequence_of[place].astype(U64)
     if any(one.split for one in runs):  # all readings of a split message draw with its first sequence
@@ -213,7 +216,7 @@ def _seed(run: Run) -> int:
     return int.from_bytes(blake2b(f"{run.instance} {run.publisher}".encode(), digest_size=8).digest())
 
 
-def _takes(member: GroupMember, result: dict[str, Any]) -> bool:
+def _accepts_result(member: GroupMember, result: dict[str, Any]) -> bool:
     """Return whether a member is permitted to receive a condition's result, and subscribes to it."""
     if member.result_grant is not None:
         scope, granted = member.result_grant

@@ -39,22 +39,21 @@ class Written:
     def __init__(self, *, has_store: bool = False) -> None:
         self.has_store = has_store
         self._marks = WrittenMarks()  # as of the last recovery, for publishers that have not passed them
-        self._number = 0  # the number of the last write that was requested
-        self._synced = 0  # the number of the last write that is durable
+        self._last_requested = 0  # the number of the last write that was requested
+        self._last_synced = 0  # the number of the last write that is durable
         self.state = OutputState(rows=0, segments=0, bytes=0, errors=0, full=False, pending=0)
         # Both queues hold (number of the write, acknowledgement, sequence numbers to reject if the write fails).
-        self._waiting: deque[tuple[int, Waiting, list[int]]] = deque()
-        self._owed: deque[tuple[int, Waiting, list[int]]] = deque()  # apart, because each failure scans `_waiting`
+        self._awaiting_sync: deque[tuple[int, Waiting, list[int]]] = deque()
+        self._awaiting_space: deque[tuple[int, Waiting, list[int]]] = deque()  # owed rows; apart, so failures skip them
         self._queues_at: dict[int, frozenset[int]] = {}  # by connection point; see `set_queues`
         self._queues: frozenset[int] = frozenset()  # the union of those
         self.counters = dict.fromkeys(("output_appended", "output_lost", "output_overloaded"), 0)
 
     def gauges(self) -> dict[str, int]:
-        """Return the matched output's counters and gauges."""
         state = self.state
         return self.counters | {
-            DISK_FULL: int(bool(self._owed)),
-            "output_unstored_runs": len(self._waiting) + len(self._owed),
+            DISK_FULL: int(bool(self._awaiting_space)),
+            "output_unstored_runs": len(self._awaiting_sync) + len(self._awaiting_space),
             "output_rows": state.rows,
             "output_segments": state.segments,
             "output_bytes": state.bytes,
@@ -68,7 +67,8 @@ class Written:
     @property
     def has_volatile_rows(self) -> bool:
         """Whether a crash of this process would lose rows that were appended."""
-        return bool(self._owed or (self.has_store and self._waiting and self._waiting[-1][0] > self._synced))
+        last_awaited_write = self._awaiting_sync[-1][0] if self._awaiting_sync else 0
+        return bool(self._awaiting_space) or (self.has_store and last_awaited_write > self._last_synced)
 
     def set_queues(self, connection_point: int, queues: frozenset[int]) -> None:
         """Record which subscriptions of a connection point use the output as their queue."""
@@ -87,8 +87,8 @@ class Written:
 
     def reset(self) -> None:
         """Forget the publications that wait for a disk sync, which publishers retransmit after a recovery."""
-        self._waiting.clear()
-        self._owed.clear()
+        self._awaiting_sync.clear()
+        self._awaiting_space.clear()
 
     def covered(self, run: Run) -> int:
         """Return the last sequence number that is on disk or acknowledged, for a publisher that is new here."""
@@ -117,20 +117,20 @@ class Written:
         runs: Sequence[Run],
         publishers: Sequence[Publisher],
         answers: Sequence[HitColumns],
-        found: Collection[int],
+        places: Collection[int],
         skips: Sequence[int],
     ) -> AppendOutput | None:
         """Return the instruction that appends a batch to the output, or None if all its rows are already written.
 
         Args:
             publishers: The publisher of each run.
-            found: The batch positions of the publications to write, excluding duplicates. Must not be empty.
+            places: The batch positions of the publications to write, excluding duplicates. Must not be empty.
             skips: The number of leading duplicates in each run.
         """
         skips = list(skips)
-        rows = len(found)
+        rows = len(places)
         if self._marks:
-            rows -= self._written_before(runs, found, skips)
+            rows -= self._skip_written(runs, places, skips)
             if not rows:
                 return None
         matched_runs: list[MatchedRun] = []
@@ -151,7 +151,7 @@ class Written:
             )
             publisher.covered = max(publisher.covered, run.last_sequence)
             sync |= run.stored
-        return self._numbered(Matched(epoch, rows, matched_runs, hits_of(answers)), sync=sync)
+        return self._next_append(Matched(epoch, rows, matched_runs, hits_of(answers)), sync=sync)
 
     def takes_round(self, runs: Sequence[Run]) -> bool:
         """Return whether `append_round` can write these device readings: none needs a sync or has a watermark."""
@@ -171,14 +171,14 @@ class Written:
             )
             for run in runs
         ]
-        return [self._numbered(Matched(results[0].epoch, rows, matched_runs, hits), sync=False)]
+        return [self._next_append(Matched(results[0].epoch, rows, matched_runs, hits), sync=False)]
 
-    def _numbered(self, matched: Matched, *, sync: bool) -> AppendOutput:
-        self._number += 1
+    def _next_append(self, matched: Matched, *, sync: bool) -> AppendOutput:
+        self._last_requested += 1
         self.counters["output_appended"] += matched.rows
-        return AppendOutput(self._number, matched, sync, self._queues)
+        return AppendOutput(self._last_requested, matched, sync, self._queues)
 
-    def _written_before(self, runs: Sequence[Run], found: Collection[int], skips: list[int]) -> int:
+    def _skip_written(self, runs: Sequence[Run], places: Collection[int], skips: list[int]) -> int:
         """Skip retransmitted publications that were already written to disk before a crash.
 
         Raises the per-run counts in `skips`, and returns the number of additional rows skipped.
@@ -190,7 +190,7 @@ class Written:
             if mark:
                 before = min(mark - run.first_sequence + 1, run.count)
                 if before > skips[at]:
-                    rows += sum(first <= place < first + before for place in found)
+                    rows += sum(first <= place < first + before for place in places)
                     skips[at] = before
                 if run.last_sequence >= mark:
                     self._marks.remove(key)
@@ -199,16 +199,16 @@ class Written:
 
     def wait(self, number: int, waiting: Waiting, sequences: list[int]) -> None:
         """Delay an acknowledgement until write `number` is on disk. If the write fails, `sequences` are rejected."""
-        self._waiting.append((number, waiting, sequences))
+        self._awaiting_sync.append((number, waiting, sequences))
 
     def wait_for_space(self, number: int, key: PublisherKey, publisher: Publisher, sequence: int) -> None:
         """Delay a publisher's acknowledgements from `sequence` on, until the owed rows of write `number` are stored."""
         if pending := next((one for one in publisher.pending if one.last >= sequence), None):
             pending.waits += 1
-            self._owed.append((number, (key, publisher, pending), []))
+            self._awaiting_space.append((number, (key, publisher, pending), []))
 
     def stored(self, event: Stored) -> None:
-        self._synced = event.upto
+        self._last_synced = event.upto
 
     def take_stored(self, *, may_withhold: bool) -> list[Waiting]:
         """Remove and return the waiting publications whose rows are durable.
@@ -217,8 +217,8 @@ class Written:
         """
         done: list[Waiting] = []
         if not (may_withhold and self.has_store and self.state.full):
-            for waiting in (self._waiting, self._owed):
-                while waiting and waiting[0][0] <= self._synced:
+            for waiting in (self._awaiting_sync, self._awaiting_space):
+                while waiting and waiting[0][0] <= self._last_synced:
                     done.append(waiting.popleft()[1])
         return done
 
@@ -227,15 +227,14 @@ class Written:
         done: list[Waiting] = []
         self.counters["output_lost"] += event.rows
         kept: deque[tuple[int, Waiting, list[int]]] = deque()
-        for number, waiting, sequences in self._waiting:
+        for number, waiting, sequences in self._awaiting_sync:
             if number == event.number:
-                key, _, pending = waiting
-                # `event.owed` has (publisher, instance, last sequence) of the runs whose rows were kept.
-                if not any(owed[:2] == key[:2] and owed[2] == pending.last for owed in event.owed):
+                (name, instance, _), _, pending = waiting
+                if (name, instance, pending.last) not in event.owed:  # the writer has kept the rows of owed runs
                     pending.rejected += [(sequence, event.reason) for sequence in sequences]
                     self.counters["output_overloaded"] += len(sequences)
                 done.append(waiting)
             else:
                 kept.append((number, waiting, sequences))
-        self._waiting = kept
+        self._awaiting_sync = kept
         return done

@@ -4,6 +4,8 @@ An announcement is a filter that every reading of the source satisfies, with two
 only at exponential size: a reading may omit the `optional` attributes, and a closed announcement rules out all
 attributes that it does not name.
 
+An *atom* is one test of a filter, and a *draft* holds the atoms of one `or` branch by attribute.
+
 The overlap test errs in one direction only. If some announced reading matches the filter, the test says so.
 """
 
@@ -94,7 +96,7 @@ class Announcement:
                 if (is_possible and name not in self.optional) or not _accepts_absence(atoms):
                     return None
                 combined = (Kinds(name, ABSENT),)
-            for atom in atoms:
+            for atom in atoms:  # an area tests two attributes, so it is compared with the whole alternative
                 if isinstance(atom, GeoAtom) and implies(draft, replace(atom, negated=not atom.negated)):
                     return None
             both[name] = combined

@@ -32,14 +32,14 @@ class Box(NamedTuple):
     ranges: dict[str, tuple[float, float]]
     needed: int
     """How many of these attributes the other box must have, unless it is open: all for a filter, none for a source."""
-    is_open: bool
+    is_open: bool  # whether it allows any value for the attributes that are not in `ranges`
 
 
 def filter_box(conjunction: Conjunction) -> Box:
     """Return the box of the attributes that one `or` branch of a filter requires."""
     tests = by_attribute(conjunction).items()
     ranges = {name: _range(atoms[0]) for name, atoms in tests if not holds(atoms[0], {})}
-    return Box(ranges, len(ranges), True)
+    return Box(ranges, needed=len(ranges), is_open=True)
 
 
 def source_box(announcement: Announcement) -> Box:
@@ -49,7 +49,7 @@ def source_box(announcement: Announcement) -> Box:
     for name in announcement.names:
         each = [_range(draft[name][0]) if name in draft else _UNBOUNDED for draft in drafts]
         ranges[name] = min(low for low, _ in each), max(high for _, high in each)
-    return Box(ranges, 0, announcement.is_open)
+    return Box(ranges, needed=0, is_open=announcement.is_open)
 
 
 def _range(atom: AnyAtom) -> tuple[float, float]:
@@ -105,10 +105,11 @@ class Boxes(Generic[T]):
         self._free.append(row)
         for name in self._entries.pop(row)[1]:
             column = self._columns[name]
-            place, last = column.places.pop(row), (column.rows.pop(), column.lows.pop(), column.highs.pop())
-            if last[0] != row:  # fill the gap with the last entry
-                column.rows[place], column.lows[place], column.highs[place] = last
-                column.places[last[0]] = place
+            gap = column.places.pop(row)
+            last_row, low, high = column.rows.pop(), column.lows.pop(), column.highs.pop()
+            if last_row != row:  # fill the gap with the last entry
+                column.rows[gap], column.lows[gap], column.highs[gap] = last_row, low, high
+                column.places[last_row] = gap
             elif not column.rows:
                 del self._columns[name]
 

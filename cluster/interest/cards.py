@@ -46,7 +46,8 @@ class SourceCard:
     @cached_property
     def fixed(self) -> Mapping[str, Scalar]:
         """The attributes that have the same value in every reading of the source."""
-        first, *others = ({one.attribute: one.values[0] for one in atoms if _is_fixed(one)} for atoms in self._lists)
+        lists = ([atom for atom in conjunction if type(atom) is OneOf] for conjunction in self._form)
+        first, *others = ({one.attribute: one.values[0] for one in atoms if _is_fixed(one)} for atoms in lists)
         return {name: value for name, value in first.items() if all(one.get(name) == value for one in others)}
 
     def range(self, name: str) -> tuple[float, float] | None:
@@ -55,13 +56,9 @@ class SourceCard:
         numbers = [end for end in ends if end is not None]
         return (min(numbers), max(numbers)) if len(numbers) == len(ends) else None
 
-    @property
-    def _lists(self) -> list[list[OneOf]]:
-        return [[atom for atom in conjunction if type(atom) is OneOf] for conjunction in self._form]
-
     @cached_property
     def _known(self) -> list[Draft]:
-        """The announcement, where a detail replaces the range of a varying attribute with the same name."""
+        """The tests of each announced `or` branch, by attribute. A detail replaces those of a varying attribute."""
         details: Draft = {name: (OneOf(name, (value,)),) for name, value in self.details.items()}
         details = {name: atoms for name, atoms in details.items() if name not in self.fixed}
         return [by_attribute(conjunction) | details for conjunction in self._form]

@@ -58,7 +58,7 @@ class SourceDirectory:
         """(version, source id) of the changes, in order. A source's id is the version at which it was added."""
         self._latest: dict[int, tuple[int, _Entry | None]] = {}
         """By source id, the version of the latest change, and the entry or None if it was removed."""
-        self._forgotten = 0
+        self._compacted_version = 0
         """The version of the latest removal that is no longer in the log."""
 
     def put(self, key: Hashable, publisher: str, number: int, form: NormalForm, details: bytes = b"") -> None:
@@ -87,7 +87,7 @@ class SourceDirectory:
         # cursor is valid only for the same process and permission, and while the log has every removal after it.
         view = f"{self._process}/{zlib.crc32(encode_normal(permitted)):x}"
         seen, removals_seen = request.versions
-        restarts = request.view != view or not self._forgotten <= removals_seen <= self._version
+        restarts = request.view != view or not self._compacted_version <= removals_seen <= self._version
         if restarts:
             # The client starts with an empty copy, so it needs all sources, but none of the removals so far.
             seen, removals_seen = 0, self._version
@@ -128,7 +128,7 @@ class SourceDirectory:
         if len(self._log) > 2 * (len(self._entries) + REMOVALS_KEPT):
             removals = sorted((version, id) for id, (version, entry) in self._latest.items() if entry is None)
             for version, removed in removals[:-REMOVALS_KEPT]:
-                self._forgotten = version
+                self._compacted_version = version
                 del self._latest[removed]
             self._log = sorted((version, id) for id, (version, _) in self._latest.items())
 

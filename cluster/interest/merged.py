@@ -2,7 +2,10 @@
 
 The merged filter matches every announced reading that any of the filters matches. Conjunctions that another one covers
 are dropped. If the rest exceeds the limits below, similar conjunctions are replaced by their *hull*, one conjunction
-that covers them all. The source then sends more than is wanted, and never less.
+that covers them all. The source then sends more than is wanted, and never less. For example, the hull of
+`no2 > 40 and zone == 1` and `no2 > 60` is `no2 >= 40`.
+
+A conjunction is one `or` branch of a filter, an *atom* is one of its tests, and a *draft* is its atoms by attribute.
 """
 
 from __future__ import annotations
@@ -114,9 +117,10 @@ def _groupings(conjunctions: list[Conjunction], count: int) -> Iterator[list[lis
     while True:
         yield [[drafts[index] for index in lower + upper] for _, lower, upper in groups]
         groups.sort(key=lambda group: group[0])
-        if len(groups) == count or not groups[-1][0]:
+        spread, lower, upper = groups[-1]
+        if len(groups) == count or not spread:
             return
-        _, lower, upper = groups.pop()
+        groups.pop()
         groups += [widest(lower), widest(upper)]
 
 

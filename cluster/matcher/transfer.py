@@ -44,10 +44,7 @@ from cluster.view.assignment import group_moves
 from cluster.wire.columns import U16, U32, U64, Column
 
 STEP_US = 1000
-"""The CPU time budget for one step of a subscription transfer, in microseconds.
-
-It is chosen so that a publication waits at most 2 ms.
-"""
+"""The CPU time budget for one step, in microseconds, chosen so that a publication waits at most 2 ms."""
 EARNED_US, EARNED_US_MOST = 4, 20_000
 """The extra transfer time granted per matched publication, and its maximum per step.
 
@@ -61,10 +58,7 @@ TAKE_US = 7
 TAKE_BYTES_PER_US = 10
 WINDOW_ENTRIES = 4096
 ACK_ENTRIES = 256
-"""The number of transferred subscriptions that a matcher acknowledges at once.
-
-An acknowledgement costs as much as ten subscriptions.
-"""
+"""The number of subscriptions that are acknowledged at once. An acknowledgement costs as much as ten of them."""
 CHUNK_ENTRIES = 256  # subscriptions per GroupCopy message
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -84,6 +78,7 @@ def _groups_of(entries: list[SubscriptionChange]) -> Column:
 
 def _count(tallies: dict[int, GroupTally], entries: list[SubscriptionChange], groups: Column) -> None:
     """Add one message's subscriptions to the count and checksum of their key groups."""
+    # Hash each stretch of entries with the same group: the groups [7, 7, 9] have the ends [2, 3].
     ends = [*(np.flatnonzero(groups[1:] != groups[:-1]) + 1).tolist(), len(entries)]
     first = 0
     for group, end in zip(groups[[end - 1 for end in ends]].tolist(), ends, strict=True):
@@ -99,7 +94,7 @@ class OutgoingGroups:
 
     groups: deque[int] = field(default_factory=deque)
     """The key groups whose subscriptions have not started to be sent."""
-    walking: int = 0
+    current_group: int = 0
     """The key group being sent. `subscriptions` holds the ids of its subscriptions that are still to be sent."""
     subscriptions: deque[int] = field(default_factory=deque)
     tallies: dict[int, GroupTally] = field(default_factory=dict)
@@ -108,7 +103,7 @@ class OutgoingGroups:
     ended: bool = False  # whether GroupsEnd was sent
 
     @property
-    def walked(self) -> bool:
+    def is_snapshot_sent(self) -> bool:
         """Whether the initial contents of all key groups have been sent. Later changes are forwarded separately."""
         return not self.groups and not self.subscriptions
 
@@ -228,23 +223,23 @@ class GroupTransfer:
         self._earned_us = 0
         if self._begun:
             for target, departure in self._departures.items():
-                budget_us = self._walk(target, departure, budget_us, out)
+                budget_us = self._send_snapshot(target, departure, budget_us, out)
         for source, arrival in self._arrivals.items():
-            budget_us = self._take(source, arrival, budget_us, out)
-        self._finish(out)
+            budget_us = self._apply_received(source, arrival, budget_us, out)
+        self._report_if_complete(out)
         return out, budget_us <= 0
 
-    def _walk(self, target: int, departure: OutgoingGroups, budget_us: int, out: list[Instruction]) -> int:
+    def _send_snapshot(self, target: int, departure: OutgoingGroups, budget_us: int, out: list[Instruction]) -> int:
         chunk: list[SubscriptionChange] = []
-        rows = self._table.rows_of(departure.walking)
-        gone = self._leftovers.of(departure.walking)
+        rows = self._table.rows_of(departure.current_group)
+        gone = self._leftovers.of(departure.current_group)
         while budget_us > 0 and departure.in_flight + len(chunk) < WINDOW_ENTRIES:
             if not departure.subscriptions:
                 if not departure.groups:
                     break
-                departure.walking = departure.groups.popleft()
-                rows = self._table.rows_of(departure.walking)
-                gone = self._leftovers.of(departure.walking)
+                departure.current_group = departure.groups.popleft()
+                rows = self._table.rows_of(departure.current_group)
+                gone = self._leftovers.of(departure.current_group)
                 departure.subscriptions.extend(rows)
                 continue
             subscription = departure.subscriptions.popleft()
@@ -266,7 +261,7 @@ class GroupTransfer:
         departure.in_flight += len(entries)
         return Send(Peer(MATCHER, target), GroupCopy(self.after.epoch, entries))
 
-    def _take(self, source: int, arrival: IncomingGroups, budget_us: int, out: list[Instruction]) -> int:
+    def _apply_received(self, source: int, arrival: IncomingGroups, budget_us: int, out: list[Instruction]) -> int:
         count = 0
         while budget_us > 0 and arrival.entries:
             entry, group = arrival.entries.popleft()
@@ -279,12 +274,12 @@ class GroupTransfer:
             arrival.unacknowledged = 0
         return budget_us
 
-    def _finish(self, out: list[Instruction]) -> None:
+    def _report_if_complete(self, out: list[Instruction]) -> None:
         """Send checksums to each finished receiver, and report readiness once all received data is verified."""
         if self._unmarked or self._reported or self._leftovers.urgent:
             return
         for target, departure in self._departures.items():
-            if departure.walked and not departure.ended:
+            if departure.is_snapshot_sent and not departure.ended:
                 departure.ended = True
                 out.append(Send(Peer(MATCHER, target), _end(self.after.epoch, departure.tallies)))
         if not all(departure.ended for departure in self._departures.values()):

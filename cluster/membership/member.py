@@ -60,10 +60,7 @@ DOWNSTREAM = {
 """The next layer on the data path, to which each layer opens its bidirectional links (lanes)."""
 
 OF_MEMBERSHIP = frozenset({Gone, Install, Recover, Prepare, Retire, LaneUp, LaneDown, Flushed, Tick})
-"""The message and event types that concern cluster membership.
-
-`SliceMember` handles them, in addition to or instead of the layer's state machine.
-"""
+"""The messages and events that `SliceMember` handles, in addition to or instead of the layer's state machine."""
 
 
 class StateMachine(Protocol):
@@ -108,7 +105,7 @@ class SliceMember:
         self._join = join
         self.measures = measures
         self._heartbeat_ms = config.timing.role_heartbeat_ms
-        self._reported_ms: int | None = None  # when the last heartbeat was sent
+        self._heartbeat_sent_ms: int | None = None
         self._view: View | None = None
         self._next: View | None = None
         self._up: set[Peer] = set()  # the peers whose lane is connected
@@ -127,8 +124,8 @@ class SliceMember:
         out = self.machine.handle(event)
         match event:
             case Tick(now_ms) if self._joined:
-                if self._reported_ms is None or now_ms - self._reported_ms >= self._heartbeat_ms:
-                    self._reported_ms = now_ms
+                if self._heartbeat_sent_ms is None or now_ms - self._heartbeat_sent_ms >= self._heartbeat_ms:
+                    self._heartbeat_sent_ms = now_ms
                     out = [*out, Send(COORDINATOR_PEER, Heartbeat(self.machine.gauges()))]
                 if self.measures is not None and self.measures.due(now_ms):
                     out = [*out, Send(COORDINATOR_PEER, self.measures.report(self.gauges(), now_ms))]
@@ -156,8 +153,8 @@ class SliceMember:
             case Received(_, Prepare() as prepare):
                 assert self._view is not None, "a second view before a first"
                 self._next = view_of(prepare)
-                within = self._within(self._view, self._next)
-                return [*out, *self._connect(self._downstream(self._next), within, Prepared(prepare.epoch))]
+                partners = self._transfer_partners(self._view, self._next)
+                return [*out, *self._connect(self._downstream(self._next), partners, Prepared(prepare.epoch))]
             case Received(_, Retire(epoch)):
                 if self._next is not None and self._next.epoch == epoch:
                     self._view = self._next
@@ -179,7 +176,7 @@ class SliceMember:
         """
         if not isinstance(message, Recover):
             return []
-        replaced = {Peer(*name) for name in message.replaced if name[0] == MATCHER}
+        replaced = {Peer(layer, slot) for layer, slot in message.replaced if layer == MATCHER}
         dropped = replaced - {member.peer for member in message.members}
         known = {member for view in (self._view, self._next) if view is not None for member in view.members}
         return [Disconnect(one) for one in sorted(known, key=lambda one: one.incarnation) if one.peer in dropped]
@@ -187,7 +184,7 @@ class SliceMember:
     def _downstream(self, view: View) -> list[Member]:
         return [member for member in view.members if member.layer == DOWNSTREAM[self.peer.layer]]
 
-    def _within(self, before: View, after: View) -> dict[Peer, Member]:
+    def _transfer_partners(self, before: View, after: View) -> dict[Peer, Member]:
         """Return the processes of this layer with which this one exchanges state when the membership changes."""
         slots: set[int] = set()
         if self.peer.layer == MATCHER:
@@ -202,15 +199,15 @@ class SliceMember:
         return {peer: member for peer, member in members if member is not None}
 
     def _connect(
-        self, dialled: list[Member], within: dict[Peer, Member], answer: Installed | Prepared
+        self, downstream: list[Member], partners: dict[Peer, Member], answer: Installed | Prepared
     ) -> list[Instruction]:
         """Connect to the peers that are not connected yet, and send `answer` once all links are up.
 
         Between two processes of the same layer, the one with the lower slot opens the connection.
         """
         self._answer = answer
-        self._missing = {member.peer for member in dialled} | set(within)
-        dialled = [*dialled, *(member for peer, member in within.items() if peer > self.peer)]
+        self._missing = {member.peer for member in downstream} | set(partners)
+        dialled = [*downstream, *(member for peer, member in partners.items() if peer > self.peer)]
         for member in dialled:
             if self._dialled.get(member.peer, member.incarnation) != member.incarnation:
                 self._up.discard(member.peer)  # the existing lane is to an older incarnation

@@ -30,6 +30,7 @@ def reroutes(view: View, after: View, layer: str) -> bool:
 
 def _in_range(view: View, connection_point: int, slots: tuple[int, ...], index: int) -> int:
     """Map an index into `slots` to a slot in the connection point's range. One that has left has all as its range."""
+    # With 2 connection points and 4 slots, the indexes 0 1 2 3 become 0 0 1 1 for the first, and 2 2 3 3 for the other.
     if connection_point in (all_ := view.connection_points):
         index = (all_.index(connection_point) * len(slots) + index) // len(all_)
     return slots[index]
@@ -47,7 +48,9 @@ def copy_of(view: View, access_point: int, client: int) -> int:
     so that its batches split into few parts. Fibonacci hashing spreads consecutive clients evenly over that range.
     """
     count = len(view.access_points)
-    within = (client // count * 0x9E3779B9) & 0xFFFFFFFF  # a fraction in 32-bit fixed point, as in `position`
+    # In 32-bit fixed point, `position` is the access point's index plus the client's hash as a fraction. It lies
+    # between 0 and `count`, and is then scaled to the number of copies.
+    within = (client // count * 0x9E3779B9) & 0xFFFFFFFF
     position = bisect_left(view.access_points, access_point) % count << 32 | within
     return view.serving_by_slot[position * len(view.serving) // count >> 32]
 

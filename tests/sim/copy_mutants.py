@@ -57,7 +57,7 @@ def copies_overtake(replace: Replace) -> None:
                 del stream.shares[sequence]
                 self._release(share)
 
-    replace(ExitPoint, "_advance", advance)
+    replace(ExitPoint, "_release_complete", advance)
 
 
 @mutant("during a view change a matcher answers for the first copy, not for the batch's", seeds=40, scenario=GROWING)

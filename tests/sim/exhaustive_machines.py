@@ -41,6 +41,7 @@ IRRELEVANT = frozenset(
             "traffic",
             "on_drop",
             "asked",
+            "move_request",
             "asked_us",
             "answered",
             "outcomes",

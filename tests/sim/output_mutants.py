@@ -56,7 +56,7 @@ def looked_up_early(replace: Replace) -> None:
         if isinstance(message, Recover):
             self._rebuild(message.epoch)
             self._out = [one for one in self._out if type(one).__name__ != "Rebuilt"]
-            self._rebuilding = None
+            self._rebuild_epoch = None
 
     replace(Recovery, "connect", early)
     replace(ExitPoint, "_received", look)
@@ -122,9 +122,9 @@ def stored_matches_alone(replace: Replace) -> None:
         for run, (_, _, pending) in zip(share.runs, owed, strict=True):
             if pending.waits and not any(hits[place][1] for place in found if first <= place < first + run.count):
                 pending.waits = 0
-                self._written._waiting = deque(  # type: ignore[union-attr]
+                self._written._awaiting_sync = deque(  # type: ignore[union-attr]
                     one
-                    for one in self._written._waiting
+                    for one in self._written._awaiting_sync
                     if one[1][2] is not pending  # type: ignore[union-attr]
                 )
             first += run.count

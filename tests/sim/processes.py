@@ -124,8 +124,8 @@ class SharingAssembly(CheckedAssembly):
         shared, last = self.coordinator._shared, self.coordinator._operations.history[-1:]
         if not self.coordinator.calm or shared.stored.leaving:
             return
-        processes = {one.peer: self.hosts[one.peer, one.incarnation] for one in shared.in_force.members}
-        for member in shared.in_force.members:
+        processes = {one.peer: self.hosts[one.peer, one.incarnation] for one in shared.current_view.members}
+        for member in shared.current_view.members:
             known = {shared.records[member.peer].process, shared.stored.processes.get(member.incarnation, "")}
             known, real = {name or Spawn.own_process(member.incarnation) for name in known}, processes[member.peer]
             require(known == {real}, f"{member.peer} runs in {real!r}, and the coordinator has {known}")
@@ -135,7 +135,7 @@ class SharingAssembly(CheckedAssembly):
             require(count == 1, f"the slices should share one process: {processes}")
         require(done != SPLIT or count == len(processes), f"slices share a process after a split: {processes}")
         if last and last[0].state == "done" and (workers := self._workers_asked.get(last[0].number)):
-            layers = {tuple(processes[peer] for peer in shared.in_force.peers(layer)) for layer in DATA_LAYERS}
+            layers = {tuple(processes[peer] for peer in shared.current_view.peers(layer)) for layer in DATA_LAYERS}
             require(len(layers) == 1 and count == workers, f"expected {workers} workers in one order: {processes}")
 
 

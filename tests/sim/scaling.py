@@ -342,7 +342,7 @@ class Scaling:
 
     def check_copies(self, wanted: int) -> None:
         """Check that all matcher copies hold the same subscriptions, `wanted` in number."""
-        view = self._world.assembly.coordinator._shared.in_force
+        view = self._world.assembly.coordinator._shared.current_view
         held = [
             {
                 subscription: change.normal_form

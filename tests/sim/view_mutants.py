@@ -91,11 +91,11 @@ def ready_without_the_end(replace: Replace) -> None:
     def finish(self: GroupTransfer, out: list[Instruction]) -> None:
         if self._unmarked or self._reported:
             return
-        if all(departure.walked for departure in self._departures.values()):
+        if all(departure.is_snapshot_sent for departure in self._departures.values()):
             self._reported = True
             out.append(Send(Peer("coordinator", 0), Ready(self.after.epoch, self.entries, self.bytes)))
 
-    replace(GroupTransfer, "_finish", finish)
+    replace(GroupTransfer, "_report_if_complete", finish)
 
 
 @mutant(
@@ -110,7 +110,7 @@ def no_digest(replace: Replace) -> None:
         if len(entries) > 1:
             entries.pop()
 
-    original_finish = GroupTransfer._finish
+    original_finish = GroupTransfer._report_if_complete
 
     def finish(self: GroupTransfer, out: list[Instruction]) -> None:
         for arrival in self._arrivals.values():
@@ -119,12 +119,12 @@ def no_digest(replace: Replace) -> None:
         original_finish(self, out)
 
     replace(GroupTransfer, "arrived", arrived)
-    replace(GroupTransfer, "_finish", finish)
+    replace(GroupTransfer, "_report_if_complete", finish)
 
 
 @mutant("a source sends without regard to what the target has taken", seeds=40, scenario="matchers")
 def credit_ignored(replace: Replace) -> None:
-    original = GroupTransfer._walk
+    original = GroupTransfer._send_snapshot
 
     def walk(self: GroupTransfer, target: int, departure: Any, left: int, out: list[Instruction]) -> int:
         flight, departure.in_flight = departure.in_flight, -(1 << 40)
@@ -132,7 +132,7 @@ def credit_ignored(replace: Replace) -> None:
         departure.in_flight += flight + (1 << 40)
         return left
 
-    replace(GroupTransfer, "_walk", walk)
+    replace(GroupTransfer, "_send_snapshot", walk)
 
 
 @mutant("a late copy of an aborted view change is taken for one of the present", seeds=220, scenario="matchers")
@@ -190,19 +190,19 @@ def swept_still_counts(replace: Replace) -> None:
 
 @mutant("a matcher is ready before what is in the way is swept out", seeds=0, scenario="matchers")
 def ready_before_the_sweep(replace: Replace) -> None:
-    original = GroupTransfer._finish
+    original = GroupTransfer._report_if_complete
 
     def finish(self: GroupTransfer, out: list[Instruction]) -> None:
         leftovers, self._leftovers = self._leftovers, Leftovers()
         original(self, out)
         self._leftovers = leftovers
 
-    replace(GroupTransfer, "_finish", finish)
+    replace(GroupTransfer, "_report_if_complete", finish)
 
 
 @mutant("what is still to be swept out after a recovery is copied", seeds=0, scenario="crash_all")
 def swept_is_copied(replace: Replace) -> None:
-    original = GroupTransfer._walk
+    original = GroupTransfer._send_snapshot
 
     def walk(self: GroupTransfer, target: int, departure: Any, left: int, out: list[Instruction]) -> int:
         leftovers, self._leftovers = self._leftovers, Leftovers()
@@ -210,7 +210,7 @@ def swept_is_copied(replace: Replace) -> None:
         self._leftovers = leftovers
         return left
 
-    replace(GroupTransfer, "_walk", walk)
+    replace(GroupTransfer, "_send_snapshot", walk)
 
 
 @mutant("a change for a group that has moved away is applied at its former owner", seeds=280, scenario="matchers")
@@ -275,13 +275,13 @@ def switch_overtakes_batch(replace: Replace) -> None:
 
 @mutant("an access point switches with the first connection point, not the last", seeds=100, scenario="access_points")
 def switch_with_the_first_connection_point(replace: Replace) -> None:
-    original = AccessPoint._switch_of
+    original = AccessPoint._receive_switch
 
     def switch_of(self: AccessPoint, connection_point: Peer, epoch: int) -> None:
-        self._awaited &= {connection_point.slot}
+        self._awaiting_switch &= {connection_point.slot}
         original(self, connection_point, epoch)
 
-    replace(AccessPoint, "_switch_of", switch_of)
+    replace(AccessPoint, "_receive_switch", switch_of)
 
 
 @mutant("a new view's access points take over with no Switch on the lanes there", seeds=10, scenario="access_points")
@@ -301,7 +301,7 @@ def connection_point_does_not_switch(replace: Replace) -> None:
 
 @mutant("how many answers a publication needs is read from the view, not from its stamp", seeds=10, scenario="matchers")
 def threshold_from_the_view(replace: Replace) -> None:
-    original = ExitPoint._advance
+    original = ExitPoint._release_complete
 
     def advance(self: ExitPoint, key: tuple[int, int]) -> None:
         view = self._next or self._view
@@ -310,12 +310,12 @@ def threshold_from_the_view(replace: Replace) -> None:
             share.expect = frozenset(view.matchers)
         original(self, key)
 
-    replace(ExitPoint, "_advance", advance)
+    replace(ExitPoint, "_release_complete", advance)
 
 
 @mutant("answers are counted: whoever answers, it is the number that counts", seeds=20, scenario="matchers")
 def count_instead_of_set(replace: Replace) -> None:
-    original = ExitPoint._advance
+    original = ExitPoint._release_complete
 
     def advance(self: ExitPoint, key: tuple[int, int]) -> None:
         view = self._view
@@ -325,7 +325,7 @@ def count_instead_of_set(replace: Replace) -> None:
                 share.expect = frozenset(share.results)
         original(self, key)
 
-    replace(ExitPoint, "_advance", advance)
+    replace(ExitPoint, "_release_complete", advance)
 
 
 @mutant("a publication is released as soon as it is complete, whatever its epoch and place", seeds=110)
@@ -341,14 +341,14 @@ def release_by_completion(replace: Replace) -> None:
             del stream.shares[result.sequence]
             stream.next += share.count
             self._release(share)
-        self._go_on()
+        self._advance_view_change()
 
     replace(ExitPoint, "_join", join)
 
 
 @mutant("a publication of the next epoch does not wait for those of the former one", seeds=110)
 def release_by_arrival(replace: Replace) -> None:
-    replace(ExitPoint, "_open", lambda self, key: True)
+    replace(ExitPoint, "_may_release", lambda self, key: True)
 
 
 @mutant("with new access points, each stream waits for its own former one only", seeds=140, scenario="access_points")
@@ -358,9 +358,9 @@ def gate_by_access_point(replace: Replace) -> None:
         assert self._view is not None, "no view"
         if epoch == self._view.epoch or access_point not in self._view.access_points:
             return True
-        return self._over(self._view.epoch, access_point)
+        return self._is_stream_finished(self._view.epoch, access_point)
 
-    replace(ExitPoint, "_open", opened)
+    replace(ExitPoint, "_may_release", opened)
 
 
 @mutant("an exit point forgets what it knew of publishers that move away", seeds=40, scenario="exit_points")
@@ -379,7 +379,7 @@ def handed_over_too_early(replace: Replace) -> None:
     original = Handover.arrived
 
     def arrived(self: Handover, slot: int, message: PublisherStates) -> Any:
-        known = self._coming
+        known = self._arriving
         states = [
             one if (one.publisher, one.instance) not in known or not one.released else _stale(one, known)
             for one in message.states

@@ -84,12 +84,12 @@ def test_starts_are_tried_again_ever_more_seldom() -> None:
         waits.append(at - recovery.now_ms)
         assert recovery.troubles == {M1: f"no room; retrying in {waits[-1]} ms"}
         recovery.now_ms = at - 1
-        assert recovery.due() == []
+        assert recovery.pop_due_retries() == []
         recovery.failed(M1, "said again")
         assert recovery.retries == {M1: at}
         recovery.now_ms = at
-        assert recovery.due() == [M1]
-        assert recovery.due() == []
+        assert recovery.pop_due_retries() == [M1]
+        assert recovery.pop_due_retries() == []
     assert waits == [min(RETRY_MS << place, RETRY_MS_MAX) for place in range(10)]
 
 
@@ -97,13 +97,13 @@ def test_each_slot_waits_for_itself_and_troubles_end_when_all_are_back() -> None
     recovery = begun(M0, M1)
     recovery.failed(M1, "no room")
     recovery.now_ms += RETRY_MS
-    assert recovery.due() == [M1]
+    assert recovery.pop_due_retries() == [M1]
     recovery.failed(M1, "no room")
     recovery.failed(M0, "no room")
     recovery.now_ms += RETRY_MS
-    assert recovery.due() == [M0]
+    assert recovery.pop_due_retries() == [M0]
     recovery.now_ms += RETRY_MS
-    assert recovery.due() == [M1]
+    assert recovery.pop_due_retries() == [M1]
     recovery.connect(VIEW, PEERS)
     assert recovery.troubles == {}
 
