@@ -57,7 +57,7 @@ VISITS = (
 )
 CONTAINERS = (dict, list, tuple, set, frozenset, deque, bytearray, array)
 BROKER = tuple(
-    f"cluster.{name}" for name in (*DATA_LAYERS, "coordinator", "mqtt.connection", "mqtt.login", "folding", "users")
+    f"cluster.{name}" for name in (*DATA_LAYERS, "coordinator", "mqtt.connection", "mqtt.login", "rules", "users")
 )
 """The modules whose objects only the broker creates."""
 BOUNDED = {
