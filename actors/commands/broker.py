@@ -274,10 +274,8 @@ async def _up(site: LocalUplink, signals: SignalHandlers, fresh: bool, path: str
 async def _up_detached(
     site: LocalUplink, signals: SignalHandlers, fresh: bool, detach: bool, file: ConfigFile, replaces: bool
 ) -> None:
-    from actors.commands.config_warnings import start_warnings
     from actors.lifecycle.detached import start_or_attach
     from actors.lifecycle.reloading import reloading
-    from actors.web.addresses import address_lines
     from actors.web.listening import check_files
 
     config, begun_s = site.config, time.monotonic()
@@ -286,6 +284,23 @@ async def _up_detached(
     broker = await start_or_attach(config, fresh=fresh, say=report, replace=replaces)
     signals.arm()
     _ready(config, broker, begun_s, "data in the store; `kittiwake stop` ends it")
+    if detach:
+        await _describe_detached(site, broker)
+        return
+    try:
+        await _describe_detached(site, broker)
+        async with reloading(config, file, report):
+            await _watch(config, broker)
+    except NotRunning:
+        report(Info("down"))
+
+
+async def _describe_detached(site: LocalUplink, broker: Broker) -> None:
+    """Print the cluster's addresses and warnings."""
+    from actors.commands.config_warnings import start_warnings
+    from actors.web.addresses import address_lines
+
+    config = site.config
     status = await _settled_status(config, broker)
     for warning in await start_warnings(site):
         report(warning)
@@ -299,12 +314,6 @@ async def _up_detached(
         *loss_lines(config, status),
     ):
         announce(line)
-    if not detach:
-        try:
-            async with reloading(config, file, report):
-                await _watch(config, broker)
-        except NotRunning:
-            report(Info("down"))
 
 
 async def _settled_status(config: Config, broker: Broker) -> ClusterStatus:
