@@ -383,7 +383,7 @@ class Coordinator:
         """Return the shutdown instructions, which make the connection points disconnect their clients."""
         self._shared.state = State.STOPPING
         for peer, record in self._shared.records.items():
-            record.is_closing = peer.layer == CONNECTION_POINT
+            record.is_closing = peer.layer == CONNECTION_POINT and record.join is not None
         return [
             Send(peer, DisconnectClients())
             for peer, record in sorted(self._shared.records.items())
