@@ -24,8 +24,8 @@ RULE = {"topic": "log/#", "format": "influx", "split": True}
 async def replayed(link, count):
     """Make a link's source deliver its retained messages again, and wait until the link has seen them."""
     machine = link.forward._machine
-    seen, readings = [], machine.retained.readings
-    machine.retained.readings = lambda running_us: seen.extend(machine.source.arrivals) or readings(running_us)
+    seen, record = [], machine.retained.record_arrivals
+    machine.retained.record_arrivals = lambda running_us: seen.extend(machine.source.arrivals) or record(running_us)
     link.forward._post(machine.source.request_retained)
     await until(lambda: len(seen) >= count)
 

@@ -275,12 +275,12 @@ def test_what_is_given_back_or_taken_up_was_not_read() -> None:
         delivery.notify(
             msgspec.structs.replace(notify_frame(({}, [n - 1]), first=n), positions=positions, redelivered=b"\0")
         )
-    watcher._note(left)
+    watcher._track_progress(left)
     durable.take_up([0], Inbox())
-    watcher._note(left)
+    watcher._track_progress(left)
     assert not left.was_read
     durable.give_back([left])
-    watcher._note(left)
+    watcher._track_progress(left)
     assert not left.was_read
 
 
