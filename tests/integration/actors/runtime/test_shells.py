@@ -559,14 +559,14 @@ async def test_an_operator_that_leaves_before_its_answer_does_no_harm() -> None:
         cluster.shells[peer].handler = None  # it answers nothing
         asking = asyncio.create_task(cluster.admin.why({"n": 1}, client_id="lab"))
         questions = cluster.coordinator._queries
-        while not questions._open:
+        while not questions._pending:
             await asyncio.sleep(0.001)
         asking.cancel()
         coordinator = cluster.shells[COORDINATOR_PEER]
         while any(link.layer == OPERATOR for link in coordinator.lanes.links):
             await asyncio.sleep(0.001)
-        (number,) = questions._open
+        (number,) = questions._pending
         cluster.shells[peer].handler = handler
         coordinator.dispatch(Received(peer, Explained(number, b"{}")))
-        assert not questions._open
+        assert not questions._pending
         assert (await cluster.admin.why({"n": 1}, client_id="lab"))["matches"] is True
