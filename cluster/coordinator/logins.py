@@ -5,7 +5,6 @@ A durable session's *home* is the slot of the connection point that stores it (`
 
 from __future__ import annotations
 
-from cluster.coordinator.sessions import UNKNOWN_HOME
 from cluster.coordinator.shared import SharedState
 from cluster.messages import (
     CONNECTION_POINT,
@@ -21,6 +20,7 @@ from cluster.messages import (
     SessionOpened,
     TakeoverBarrier,
 )
+from cluster.messages.sessions import UNKNOWN_HOME
 
 NO_CONNECTION = -1  # in a HomeFound that confirms a migration instead of answering a login
 

@@ -37,9 +37,8 @@ from cluster.messages import (
     SessionTaken,
     slot_of,
 )
+from cluster.messages.sessions import UNKNOWN_HOME
 from cluster.wire.results import PUBLISHER_PREFIX, publisher_of
-
-UNKNOWN_HOME = -1
 
 
 class SessionRegistry:

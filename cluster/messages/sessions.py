@@ -56,6 +56,9 @@ class FindHome(Message, frozen=True, array_like=True, tag=81, gc=False):
     """The sender's id for the client's connection, echoed in the reply."""
 
 
+UNKNOWN_HOME = -1
+
+
 class HomeFound(Message, frozen=True, array_like=True, tag=82, gc=False):
     """Coordinator to connection point: which connection point stores (is the home of) a client's durable session."""
 

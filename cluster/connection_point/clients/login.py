@@ -40,6 +40,7 @@ from cluster.messages import (
     Send,
     SessionOpened,
 )
+from cluster.messages.sessions import UNKNOWN_HOME
 from cluster.users.permission import Permission
 from cluster.wire import frames
 from cluster.wire.frames import Bye
@@ -51,7 +52,6 @@ HOME_WAIT_MS, ASK_AGAIN_MS = 4000, 200
 A refused client would back off for up to seconds, and so return long after its session. The wait is shorter than the
 SDK's login timeout.
 """
-UNKNOWN_HOME = -1  # as in `HomeFound.home`
 OVERTAKEN_MS = 2000
 """The time after a client connects in which a forwarded login with its client id is refused as `unavailable`.
 
