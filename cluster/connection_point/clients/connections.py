@@ -326,7 +326,31 @@ class Connections:
             is_ping_due = now_ms // ping_ms != connection.checked_ms // ping_ms
             connection.checked_ms = now_ms
             session = connection.session
-            if (bye := self._check_deadlines(connection, now_ms)) is not None:
+            login_ms = self._mqtt_login_ms if connection.is_mqtt else self._limits.login_ms
+            bye = None
+            if connection.ends_ms is not None and now_ms >= connection.ends_ms:
+                bye = Bye("expired", "the login has ended, as its token said")
+            # A client with a full write buffer is not read, so it is timed by how long the buffer stays full.
+            elif connection.full_ms is not None:
+                if now_ms - connection.full_ms > self.silence_ms:
+                    bye = Bye("slow", f"nothing of what was written was read for {now_ms - connection.full_ms} ms")
+            elif connection.paused or connection.ended:
+                pass  # the socket is not being read, so silence means nothing
+            elif session is None and not connection.is_authenticating and now_ms - connection.since_ms > login_ms:
+                bye = Bye("timeout", f"no {'CONNECT' if connection.is_mqtt else 'Hello'} within {login_ms} ms")
+            elif connection.partial_ms is not None and now_ms - connection.partial_ms > self._limits.partial_frame_ms:
+                bye = Bye("timeout", f"a frame was not complete within {self._limits.partial_frame_ms} ms")
+            elif (
+                session is not None and not connection.is_translated and now_ms - connection.heard_ms > self.silence_ms
+            ):
+                bye = Bye("timeout", f"silent for {now_ms - connection.heard_ms} ms")
+            elif session is not None and session.holds:
+                if session.stalled_ms is None:
+                    session.stalled_ms = now_ms  # reset when the client consumes something
+                    self._table.stalled[session.key & SESSION_MASK] = session
+                elif now_ms - session.stalled_ms > self._stall_ms(session):
+                    bye = Bye("slow", f"nothing consumed for {now_ms - session.stalled_ms} ms while publishers wait")
+            if bye is not None:
                 self.refuse(connection, bye)
             elif session is not None:
                 if is_ping_due:
@@ -335,30 +359,3 @@ class Connections:
                 has_deadline = connection.ends_ms is not None or connection.full_ms is not None or session.holds
                 if connection.is_translated and not has_deadline:
                     self._sweep.rest(connection.number)
-
-    def _check_deadlines(self, connection: Connection, now_ms: int) -> Bye | None:
-        """Return the Bye for a missed deadline, if any. Also start the timer of a client that blocks publishers."""
-        session, limits = connection.session, self._limits
-        login_ms = self._mqtt_login_ms if connection.is_mqtt else limits.login_ms
-        bye = None
-        if connection.ends_ms is not None and now_ms >= connection.ends_ms:
-            bye = Bye("expired", "the login has ended, as its token said")
-        # A client with a full write buffer is not read, so it is timed by how long the buffer stays full.
-        elif connection.full_ms is not None:
-            if now_ms - connection.full_ms > self.silence_ms:
-                bye = Bye("slow", f"nothing of what was written was read for {now_ms - connection.full_ms} ms")
-        elif connection.paused or connection.ended:
-            pass  # the socket is not being read, so silence means nothing
-        elif session is None and not connection.is_authenticating and now_ms - connection.since_ms > login_ms:
-            bye = Bye("timeout", f"no {'CONNECT' if connection.is_mqtt else 'Hello'} within {login_ms} ms")
-        elif connection.partial_ms is not None and now_ms - connection.partial_ms > limits.partial_frame_ms:
-            bye = Bye("timeout", f"a frame was not complete within {limits.partial_frame_ms} ms")
-        elif session is not None and not connection.is_translated and now_ms - connection.heard_ms > self.silence_ms:
-            bye = Bye("timeout", f"silent for {now_ms - connection.heard_ms} ms")
-        elif session is not None and session.holds:
-            if session.stalled_ms is None:
-                session.stalled_ms = now_ms  # reset when the client consumes something
-                self._table.stalled[session.key & SESSION_MASK] = session
-            elif now_ms - session.stalled_ms > self._stall_ms(session):
-                bye = Bye("slow", f"nothing consumed for {now_ms - session.stalled_ms} ms while publishers wait")
-        return bye
