@@ -311,7 +311,7 @@ class Shell:
             self.measures.took(event, time.time_ns() // 1000, perf_counter_ns() - began_ns, decoding_ns)
 
     def input_ended(self, began_ns: int) -> None:
-        """Tell the state machine that a batch of input has ended, by sending it a RoundEnded event now or soon.
+        """Send the state machine a RoundEnded event, now or soon, because a batch of input has ended.
 
         `began_ns` is when the batch arrived. An idle process is unlikely to have more input, so after brief work it
         dispatches RoundEnded at once, which saves a callback. Do not call this method while instructions are being

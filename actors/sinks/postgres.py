@@ -130,7 +130,7 @@ class PostgresDestination(Destination):
                 try:
                     await self._insert(connection, table, new)
                 except psycopg.Error as error:
-                    # If the timer has closed the connection, the rows are not to blame.
+                    # Our own timeout also closes the connection, so only an earlier break suggests a bad row.
                     has_broken = connection.broken and asyncio.get_running_loop().time() < timer.when()
                     raise self._error_class(error, table, new, has_broken)(describe_error(error)) from error
                 await ledger.record(connection, new)

@@ -283,7 +283,7 @@ class Tidying:
                     # The merged segment will not be small, so it is never merged again, and there is no reason to wait.
                     if len(group) >= 2 and not size.is_small(settings):
                         return group
-            # A shorter group is left to grow, or the same rows would be rewritten for each new segment.
+            # Merging fewer than `count_min` segments would rewrite the same rows for each new segment.
             if len(group) >= count_min:
                 return group
         return []

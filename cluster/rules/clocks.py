@@ -104,7 +104,7 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
         if self.suspect is not None:
             first_stamp_us, first_arrived_us = self.suspect
             advanced_us, elapsed_us = stamp_us - first_stamp_us, now_us - first_arrived_us
-            # A clock that was set runs at the right pace, within 10 % or the jitter. Corrupt timestamps do not.
+            # After a device's clock is adjusted, its timestamps still advance with real time. Corrupt ones do not.
             keeps_pace = abs(advanced_us - elapsed_us) <= max(JITTER_US, elapsed_us // 10)
             if keeps_pace or (may_have_stopped and not advanced_us):
                 return elapsed_us >= CONFIRMED_US

@@ -42,7 +42,7 @@ _Text = Annotated[str, Meta(pattern=rf"^[^{NOT_IN_TEXT}]*\Z")]
 
 
 class About(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The mark of a will or of a message on a side topic (`device_messages.py`). Subscribers do not see it."""
+    """Marks a will, command or other message that is no reading (`device_messages.py`). Hidden from subscribers."""
 
     kind: str
     names: dict[str, str] = {}

@@ -114,7 +114,7 @@ class LimitWatch:
         return count > former
 
     def _note(self, setting: str, fill: float, subject: str = "", *, has_refused: bool) -> LimitUse:
-        """Remember a refusal for RECENT_S, unless it concerns only one client. Return the use of the limit."""
+        """Return how full a limit is. If a shared limit has refused a request, record when, for the health verdict."""
         if has_refused and not subject.startswith(OF_CLIENT):
             self._refused_ms[setting, subject] = self._parts.clock.now_ms
         return LimitUse(setting, subject, int(100 * fill), (setting, subject) in self._refused_ms)

@@ -135,7 +135,7 @@ class RuleRunner:
         self._out = out
         self._counters = counters
         settings = config.folding
-        # By default, the lag is long enough for a lost slice to be detected, which stops the clock.
+        # The rules' clock lags by this much, so that a lost slice is detected before missing readings fire a timer.
         self.grace_us = 1000 * (settings.grace_ms or max(2000, config.slice_lost_ms + 500))
         self.reconnect_us = 1_000_000 * settings.reconnect_grace_s  # the most time for devices to return
         self.budgets = RuleBudgets(settings)
