@@ -57,6 +57,7 @@ async def test_all_configured_ports_are_shared_beside_those_per_slice():
         assert not cluster.coordinator.faults()
         for port in ports:
             assert await reached(cluster, port) == {(1, False)}
+        await until(lambda: Peer(CONNECTION_POINT, 0) not in cluster.roles)  # only then is its slot free again
         await cluster.admin.scale(connection_points=2)
         for port in ports:
             assert await reached(cluster, port) == {(0, False), (1, False)}
