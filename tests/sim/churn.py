@@ -73,12 +73,14 @@ BOUNDED = {
     "Operations.history",
     "Recent._sent",
     "Recent.accepted",
+    "RecentValues._by_key",  # flow.publish_window
     "Recoveries.recoveries",
     "ServedInContext._had",
     "SessionRules._earlier",
     "SessionRules._lately",
     "SourceDirectory._latest",
     "SourceDirectory._log",
+    "Waits.acknowledged",  # TIMED_MAX; only a real shell empties it
 }
 """Histories and caches that are left out, because they have a limit that a run is too short to reach."""
 MARKS = ("Watermarks.", "WrittenMarks.", "Ranges.")
