@@ -13,9 +13,12 @@ import fcntl
 import hashlib
 import secrets
 import shutil
+import struct
+import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import BinaryIO
 
 import msgspec
 
@@ -100,16 +103,28 @@ def while_stopped(directory: Path) -> Iterator[None]:
     """Keep a cluster from starting in the directory. Raises StoreError if any process of a cluster is using it."""
     with contextlib.ExitStack() as held:
         # The coordinator uses flock. SQLite uses record locks, which a connection point keeps if it outlives `up`.
-        for pattern, lock in (("coordinator.lock", fcntl.flock), ("*.db", fcntl.lockf)):
+        for pattern, lock in (("coordinator.lock", _lock_file), ("*.db", _lock_records)):
             for path in directory.glob(pattern):
                 try:
-                    lock(held.enter_context(path.open("rb")), fcntl.LOCK_SH | fcntl.LOCK_NB)
+                    lock(held.enter_context(path.open("rb")))
                 except BlockingIOError:
                     raise StoreError(f"a cluster is running in {directory}; `kittiwake stop` ends it") from None
                 except OSError as error:
                     if error.errno not in UNSUPPORTED:
                         raise StoreError(f"{path}: {error.strerror}") from error
         yield
+
+
+def _lock_file(file: BinaryIO) -> None:
+    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+
+
+def _lock_records(file: BinaryIO) -> None:
+    if sys.platform == "linux":
+        # Unlike lockf, this lock survives when the process closes another descriptor of the file, as copying does.
+        fcntl.fcntl(file, fcntl.F_OFD_SETLK, struct.pack("hhqqi4x", fcntl.F_RDLCK, 0, 0, 0, 0))  # the whole file
+    else:
+        fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
 
 
 @contextlib.contextmanager

@@ -12,7 +12,7 @@ from actors.storage.database import StoreError, StoreUnavailable
 from actors.storage.session_store import slots_in
 from actors.storage.session_stores import read_dead_letters
 from actors.storage.shared_store import open_store
-from actors.storage.store_import import OWN_TABLES, check_imported
+from actors.storage.store_import import OWN_TABLES, check_imported, while_stopped
 from cluster.connection_point.journal import DeadLetter, SaveSession
 from tests.integration.actors.storage.contract.conftest import configured
 from tests.integration.actors.storage.contract.sessions_support import opened, random_writes, saved
@@ -158,3 +158,14 @@ def test_the_data_of_each_release_is_imported(move, tmp_path, release, archive):
     assert (" users" in result.output) == move.old.users_file.exists()
     assert move.is_complete()
     assert saved(move.new, 1).sessions
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs open file description locks")
+def test_a_database_stays_locked_after_it_is_read(tmp_path):
+    (path := tmp_path / "sessions-0.db").touch()
+    write = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=0).execute('BEGIN EXCLUSIVE')"
+    command = [sys.executable, "-c", write, path]
+    with while_stopped(tmp_path):
+        path.read_bytes()
+        assert b"database is locked" in subprocess.run(command, capture_output=True, check=False).stderr
+    subprocess.run(command, check=True)
