@@ -58,7 +58,7 @@ class Settlement:
         self.reports_handed = False
         """Whether the connected client reports which notifications it passes to its application."""
         self.trim_above = 0
-        """`trim` leaves a queue of up to this length alone. It cuts a longer one all the way down to the quota."""
+        """How many notifications `trim` keeps, whatever the quota. It is 0 again once the client connects."""
         self._subscriptions = subscriptions
         self._queue = queue
         self._progress = progress
@@ -186,7 +186,7 @@ class Settlement:
         if not queue.is_over_quota or len(queue) <= self.trim_above:
             return
         if not self._progress.is_connected:
-            while queue.entries and queue.is_over_quota:
+            while len(queue) > self.trim_above and queue.is_over_quota:
                 self._drop(next(iter(queue.entries.values())), QUOTA)
             return
         ready = self._progress.ready  # excludes what is in flight
