@@ -7,6 +7,7 @@ and the next connection from its address is *diverted*: passed on before its han
 from __future__ import annotations
 
 import asyncio
+import bisect
 import contextlib
 import logging
 import random
@@ -46,8 +47,8 @@ class MovingSockets:
         self._leaving: dict[int, PassedSocket] = {}  # by connection, until the socket's output has been written
         self.is_serving = asyncio.Event()
         """Sockets wait for this. Until the users are known, a login would be granted every permission."""
-        self._diverted: dict[str, tuple[float, list[int]]] = {}
-        """By IP address: until when its new connections are diverted, and a slot for each."""
+        self._diverted: dict[str, list[tuple[float, int]]] = {}
+        """By IP address: the deadline and the slot of each expected connection, oldest first."""
         self._warn_after_s = 0.0
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
@@ -104,20 +105,27 @@ class MovingSockets:
 
     def divert(self, slot: int, addresses: list[str]) -> None:
         now_s = self._loop.time()
-        self._diverted = {address: one for address, one in self._diverted.items() if now_s < one[0]}
+        self._diverted = {address: one for address in self._diverted if (one := self._expected(address))}
         for address in addresses:
-            self._diverted.setdefault(address, (now_s + DIVERT_S, []))[1].append(slot)
+            self._diverted.setdefault(address, []).append((now_s + DIVERT_S, slot))
+
+    def _expected(self, address: str) -> list[tuple[float, int]]:
+        """Remove the address's expired entries, and return the list of the others."""
+        expected = self._diverted.get(address, [])
+        del expected[: bisect.bisect(expected, self._loop.time(), key=lambda one: one[0])]
+        return expected
 
     async def diverts(self, accepted: socket.socket, passed: PassedSocket) -> bool:
         """Pass a new MQTT connection on before its TLS handshake, if that is wanted. Return whether it has left."""
         protocol, _ = passed.port  # "" for the SDK
         if not self._diverted or passed.is_pinned or not protocol:
             return False
-        until_s, slots = self._diverted.get(passed.proxied.source or accepted.getpeername()[0], (0, []))
-        if not slots or self._loop.time() >= until_s:
+        expected = self._expected(passed.proxied.source or accepted.getpeername()[0])
+        if not expected:
             return False
         # Clients behind one NAT look alike, and only some of them arrive here. A random choice keeps the proportions.
-        return await self._send(slots.pop(random.randrange(len(slots))), accepted, passed)
+        _, slot = expected.pop(random.randrange(len(expected)))
+        return await self._send(slot, accepted, passed)
 
     def close(self) -> None:
         for task in self._tasks:

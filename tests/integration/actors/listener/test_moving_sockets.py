@@ -1,9 +1,11 @@
 """MQTT devices stay connected while their sockets move between the connection points of a machine."""
 
 import asyncio
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from actors.listener import moving_sockets
 from actors.listener.socket_passing import SocketPassing
 from cluster.client import connect
 from cluster.messages import CONNECTION_POINT, DivertClients, Peer
@@ -162,3 +164,18 @@ async def test_a_bridge_that_returns_to_a_new_connection_point_needs_no_new_spar
         await bridge.subscribe("#?t == 7")
         bridge.send(PublishPacket(*data))
         assert await bridge.message() == data
+
+
+@conversation
+async def test_each_client_behind_one_address_has_its_own_deadline(monkeypatch):
+    passing, loop = AsyncMock(), Mock()
+    monkeypatch.setattr(moving_sockets, "SocketPassing", lambda *_: passing)
+    moving = moving_sockets.MovingSockets(Mock(), 0, 0, Mock(), AsyncMock())
+    moving._loop = loop
+    for slot, now_s in ((1, 0), (2, moving_sockets.DIVERT_S - 1)):
+        loop.time.return_value = now_s
+        moving.divert(slot, ["127.0.0.1"])
+    loop.time.return_value = moving_sockets.DIVERT_S + 1
+    passed = Mock(port=("mqtt", ""), is_pinned=False, proxied=Mock(source="127.0.0.1"))
+    assert [await moving.diverts(Mock(), passed) for _ in range(2)] == [True, False]
+    assert passing.send.call_args.args[0] == 2
