@@ -98,6 +98,8 @@ ALLOWED = {
     ("cluster.helpers.turns", "time"): "likewise",
     ("cluster.helpers.timeouts", "asyncio"): "it limits the waits of the client and of `Admin`",
     ("cluster.helpers.timestamps", "datetime"): "it parses and formats the timestamps that it is given",
+    ("cluster.helpers.values", "datetime"): "it converts the times that it is given",
+    ("cluster.language.builder", "datetime"): "the type of a time that it is given",
     ("cluster.rules.spans", "datetime"): "the local calendar of a time that it is given",
     ("cluster.ngsi.syntax", "datetime"): "it parses and prints the dates that it is given",
     ("cluster.users.document", "pathlib"): "read_users reads a file, for those who act",

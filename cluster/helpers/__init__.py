@@ -4,6 +4,7 @@
     duration        parses durations
     timestamps      parses and formats timestamps
     quantities      formats sizes, durations and counts
+    values          converts Python values to attribute values
     timeouts        a timeout that also works in a cancelled task
     turns           splits long work on an event loop into turns
     empty           shared empty containers, which save memory per client

@@ -10,11 +10,16 @@ Python's `and`, `or`, `not`, `in` and chained comparisons cannot be overloaded, 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import date
+from decimal import Decimal
 from typing import NoReturn
 
+from cluster.helpers.values import plain_value
 from cluster.language import tree
 from cluster.language.printer import name_text, text_of
 from cluster.language.tree import Tree
+
+Operand = float | str | date | Decimal
 
 
 class Expression:
@@ -74,31 +79,31 @@ class Attribute:
     def __ne__(self, value: object) -> Expression:  # type: ignore[override]
         return Expression(tree.comparison(self._name, "!=", _operand(value)))
 
-    def __lt__(self, value: float | str) -> Expression:
+    def __lt__(self, value: Operand) -> Expression:
         return Expression(tree.comparison(self._name, "<", _operand(value)))
 
-    def __le__(self, value: float | str) -> Expression:
+    def __le__(self, value: Operand) -> Expression:
         return Expression(tree.comparison(self._name, "<=", _operand(value)))
 
-    def __gt__(self, value: float | str) -> Expression:
+    def __gt__(self, value: Operand) -> Expression:
         return Expression(tree.comparison(self._name, ">", _operand(value)))
 
-    def __ge__(self, value: float | str) -> Expression:
+    def __ge__(self, value: Operand) -> Expression:
         return Expression(tree.comparison(self._name, ">=", _operand(value)))
 
     __hash__ = None  # type: ignore[assignment]  # equality gives an expression
 
-    def between(self, low: float | str, high: float | str) -> Expression:
+    def between(self, low: Operand, high: Operand) -> Expression:
         """Match values from `low` to `high`, inclusive."""
-        return Expression(tree.between(self._name, low, high))
+        return Expression(tree.between(self._name, plain_value(low), plain_value(high)))
 
-    def in_(self, values: Iterable[bool | int | float | str]) -> Expression:
+    def in_(self, values: Iterable[Operand]) -> Expression:
         """Match if the attribute equals one of the values."""
         if isinstance(values, str):
             raise TypeError("in_ takes a list of values; for a part of a string there is contains()")
-        return Expression(tree.member_of(self._name, values))
+        return Expression(tree.member_of(self._name, map(plain_value, values)))
 
-    def not_in(self, values: Iterable[bool | int | float | str]) -> Expression:
+    def not_in(self, values: Iterable[Operand]) -> Expression:
         """Match if the attribute equals none of the values but has the same type as at least one of them."""
         return ~self.in_(values)
 
@@ -180,7 +185,7 @@ class Attributes:
     ) -> Expression:
         """Match locations inside a bounding box given in degrees. If west > east, the box crosses the date line."""
         names = _name_of(latitude), _name_of(longitude)
-        return Expression(tree.within(*names, south, west, north, east))
+        return Expression(tree.within(*names, *map(plain_value, (south, west, north, east))))
 
     def within_polygon(self, latitude: Attribute | str, longitude: Attribute | str, area: object) -> Expression:
         """Match locations inside an area or on its boundary.
@@ -201,7 +206,7 @@ class Attributes:
     ) -> Expression:
         """Match locations whose great-circle distance from the centre is at most `metres`."""
         names = _name_of(latitude), _name_of(longitude)
-        return Expression(tree.near(*names, centre_latitude, centre_longitude, metres))
+        return Expression(tree.near(*names, *map(plain_value, (centre_latitude, centre_longitude, metres))))
 
     def __repr__(self) -> str:
         return "F"
@@ -217,4 +222,4 @@ def _name_of(attribute: Attribute | str) -> str:
 def _operand(value: object) -> object:
     if isinstance(value, Attribute | Expression):
         raise TypeError("an attribute is compared with a value, not with another attribute or expression")
-    return value
+    return plain_value(value)

@@ -5,7 +5,7 @@ rejected:
 
     nested mappings     flattened with dots: {"wind": {"speed": 3.5}} -> {"wind.speed": 3.5}
     lists, tuples       with `flatten_lists`, as in an MQTT payload: {"power": [20, 0]} -> {"power.0": 20, "power.1": 0}
-    other values        converted by `_plain_value`, or rejected
+    other values        converted by `plain_value`, or rejected
 
 A dict of plain values with previously seen names takes a fast path of about 1 µs for six attributes. Everything else
 takes a slow path that produces the same bytes or a precise error.
@@ -14,18 +14,16 @@ takes a slow path that produces the same bytes or a precise error.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from datetime import UTC, date, datetime
-from decimal import Decimal
 from typing import Any
 
 import msgspec
 
 from cluster.errors import RejectedError
+from cluster.helpers.values import PLAIN_TYPES, plain_value
 from cluster.payloads.flattening import INTEGER_END, INTEGER_LOWEST, LIST_BYTES, NAME_BYTES, NESTING, flattened
 
 Value = bool | int | float | str | None
 
-_PLAIN_TYPES = frozenset({bool, int, float, str, type(None)})
 _KNOWN_NAMES = 4096
 _COUNTED_EXCESS = 4096
 """How many attributes beyond the limit are validated, only to report their number."""
@@ -125,7 +123,7 @@ class AttributePacker:
                 raise RejectedError(f"attribute name {_shown(key)} is a {_kind(key)}; names are strings")
             key = str.__str__(key)
             name = prefix + key
-            if type(value) not in _PLAIN_TYPES and isinstance(value, (Mapping, list, tuple)):
+            if type(value) not in PLAIN_TYPES and isinstance(value, (Mapping, list, tuple)):
                 if value and len(name) > NAME_BYTES:  # each member would copy it
                     _check_name(name)
                 if isinstance(value, Mapping):
@@ -150,7 +148,7 @@ class AttributePacker:
         return document
 
     def _value(self, name: str, value: Any) -> Value:
-        value = _plain_value(value)
+        value = plain_value(value)
         if value is None or type(value) is bool:
             return value
         if type(value) is int:
@@ -175,30 +173,6 @@ class AttributePacker:
             f"attribute {_shown(name)} is a {_kind(value)}; values are bool, int, float, str, None, datetime, date, "
             "Decimal, or a mapping of these"
         )
-
-
-def _plain_value(value: Any) -> Any:
-    """Convert subclasses of int, float and str, times, decimals and numpy scalars. Return other values unchanged."""
-    if type(value) in _PLAIN_TYPES:
-        return value
-    if isinstance(value, int):
-        return int.__int__(value)
-    if isinstance(value, float):
-        return float.__float__(value)
-    if isinstance(value, str):
-        return str.__str__(value)
-    if isinstance(value, datetime):
-        is_missing = value != value  # pandas.NaT
-        return None if is_missing else value.replace(tzinfo=value.tzinfo or UTC).timestamp()
-    if isinstance(value, date):
-        return value.isoformat()
-    if isinstance(value, Decimal):
-        return int(value) if value.as_tuple().exponent == 0 else float("nan" if value.is_nan() else value)
-    item = getattr(value, "item", None)
-    if callable(item) and getattr(value, "shape", None) == ():
-        plain = item()
-        return plain if type(plain) in _PLAIN_TYPES else value
-    return value
 
 
 def _utf8_bytes(value: str, limit: int) -> int:

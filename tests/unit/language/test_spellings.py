@@ -7,6 +7,8 @@ import pickle
 import subprocess
 import sys
 from collections.abc import Callable
+from datetime import date, datetime
+from decimal import Decimal
 from enum import IntEnum
 
 import pytest
@@ -240,3 +242,17 @@ def test_what_is_no_filter_at_all(spelling: object) -> None:
 def test_importing_the_language_is_light() -> None:
     code = "import cluster, sys; sys.exit(bool({'numpy', 'numba', 'ray', 'pyspark'} & set(sys.modules)))"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [(datetime(1970, 1, 2), "86400.0"), (date(2025, 6, 1), '"2025-06-01"'), (Decimal("0.1"), "0.1"), (Decimal(7), "7")],
+)
+def test_the_builder_converts_values_as_publish_does(value, text) -> None:
+    built = (F.a > value) & F.b.between(value, value) & F.c.in_([value])
+    assert as_filter(built) == parse(f"a > {text} and b between {text} and {text} and c in ({text})")
+
+
+def test_the_builder_converts_decimal_coordinates() -> None:
+    built = F.near("a", "b", *map(Decimal, "123")) & F.within("a", "b", *map(Decimal, "1234"))
+    assert as_filter(built) == as_filter(F.near("a", "b", 1, 2, 3) & F.within("a", "b", 1, 2, 3, 4))
