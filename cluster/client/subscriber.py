@@ -61,8 +61,9 @@ class SubscribingClient:
     ) -> Subscription:
         """Open a subscription that receives every matching publication that is published after the call returns.
 
-        In a durable session, a subscription in `held` with the same filter and policy is resumed instead. Cancelling
-        the call leaves no subscription behind.
+        In a durable session, a subscription in `held` with the same filter and policy is resumed instead. With
+        `initial="valid"`, that applies only to a rule that is not shared: otherwise a new subscription delivers the
+        retained messages, and the earlier one stays in `held`. Cancelling the call leaves no subscription behind.
 
         The policy applies when this client is too slow and its queue (`flow.queue_messages`, `flow.queue_bytes`) fills
         up. Losses are counted in `dropped` and `disconnections`. If several subscriptions match, the policy that comes

@@ -216,3 +216,13 @@ def test_what_comes_live_between_the_last_answer_and_a_new_view_is_not_given_too
     initial.add_page(0, valid(3), (*P, 3), ended=True)
     initial.add_page(1, [], None, ended=True)
     assert initial.take(10, 1000) == ([], valid(3))
+
+
+@simulated
+async def test_a_later_run_that_asks_for_retained_messages_gets_a_new_subscription() -> None:
+    async with LocalCluster() as local, local.connect("p") as publisher:
+        await publisher.publish({"n": 1}, valid_for=60)
+        for held in ({}, {0: "n > 0"}):
+            async with durable(local) as client:
+                assert await taken(await client.subscribe("n > 0", initial="valid"), 1) == [(1, True, False)]
+                assert client.held == held
