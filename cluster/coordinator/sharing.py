@@ -1,5 +1,8 @@
 """Chooses the process in which a slice starts, by `processes.placement`. Slices with one process name run together.
 
+A *slice* (a `Peer`) is one member of a layer, such as matcher 0, and an *incarnation* is one start of it. A *worker* is
+a process with one slice of each layer.
+
 * With `separate`, each slice has its own process, and with `shared` all are in one.
 * With `auto`, a cluster with one slice per layer starts in one process. A slice that is added later gets its own,
   unless a merge (`splitting.py`) brings it to the connection point. A connection point's process therefore always has a
@@ -17,6 +20,8 @@ from cluster.coordinator.shared import SharedState
 from cluster.coordinator.stored_state import BY_LOAD, BY_REQUEST
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS, Peer, Spawn
 
+_OWN_PROCESS = ""  # the process name of a slice that runs alone
+
 
 class Sharing:
     """Decides `Spawn.process`, the name of a slice's process. `placement` is the effective `processes.placement`."""
@@ -29,33 +34,33 @@ class Sharing:
     def regroup(self) -> None:
         """Discard the placement of a stopped cluster, unless it has several workers that the settings allow."""
         shared = self._shared
-        allowed = ("auto", BY_LOAD), ("auto", BY_REQUEST), ("separate", BY_REQUEST)
-        points = {*shared.current_view.connection_points, *shared.stored.target.slots[CONNECTION_POINT]}
-        if len(points) > 1 and (self.placement, shared.stored.workers_by) in allowed:
+        connection_points = {*shared.current_view.connection_points, *shared.stored.target.slots[CONNECTION_POINT]}
+        allowed_causes = {"auto": (BY_LOAD, BY_REQUEST), "separate": (BY_REQUEST,)}.get(self.placement, ())
+        if len(connection_points) > 1 and shared.stored.workers_by in allowed_causes:
             return
-        shared.stored.workers_by = ""
-        is_small = len(shared.current_view.members) == len(DATA_LAYERS) and self.placement != "separate"
+        shared.stored.workers_by = ""  # the cluster no longer scales by workers
+        starts_together = len(shared.current_view.members) == len(DATA_LAYERS) and self.placement != "separate"
         for record in shared.records.values():
-            record.process = "stopped" if is_small else ""  # slices with a common name restart in one process
+            record.process = "stopped" if starts_together else _OWN_PROCESS  # `process_for` sees one lost process
 
     def process_for(self, peer: Peer, incarnation: int) -> str:
-        """Return the process for a slice's next incarnation, which has no record yet. "" means its own process."""
-        shared, new_process = self._shared, f"shared-{incarnation}"
-        records = shared.records
+        """Return the process for a slice's next incarnation. Its record, if any, is still that of the previous one."""
+        records, new_process = self._shared.records, f"shared-{incarnation}"
         running = [record.process for record in records.values() if record.process and record.is_running]
-        if self.placement == "shared" or (self.placement == "auto" and shared.state is State.GATHERING):
+        is_first_start = self._shared.state is State.GATHERING
+        if self.placement == "shared" or (self.placement == "auto" and is_first_start):
             return running[0] if running else new_process
-        if peer in records and (former := records[peer].process):  # a replacement
+        if peer not in records:  # a slice that is being added
+            if worker := next((one for one in self._shared.stored.workers if peer in one), None):
+                return self._join_worker(worker) or new_process
+            if (operation := self._operations.present) is not None and operation.placement == MERGE:
+                return records[Peer(CONNECTION_POINT, slot=operation.wanted[CONNECTION_POINT][0])].process
+        elif (former := records[peer].process) != _OWN_PROCESS:  # a restarted slice stays with its neighbours
             if former in running:
                 return former
             self._rename_process(former, new_process)
             return new_process
-        if peer not in records and (worker := next((one for one in shared.stored.workers if peer in one), None)):
-            return self._join_worker(worker) or new_process
-        operation = self._operations.present
-        if peer not in records and operation is not None and operation.placement == MERGE:
-            return records[Peer(CONNECTION_POINT, operation.wanted[CONNECTION_POINT][0])].process
-        return new_process if peer.layer == CONNECTION_POINT and self.placement == "auto" else ""
+        return new_process if peer.layer == CONNECTION_POINT and self.placement == "auto" else _OWN_PROCESS
 
     def _rename_process(self, lost: str, replacement: str) -> None:
         """Make all slices of a lost process restart in its replacement, even those whose start is retried later."""

@@ -2,7 +2,8 @@
 
 Firmware often builds JSON with `printf`, so a failed probe yields `nan`, `ovf` or nothing at all. `repaired_json`
 rewrites such text token by token, so that only the broken value is lost. It does not guess at structure: a truncated
-payload stays undecodable, because its last number may be cut short.
+payload stays undecodable, because its last number may be cut short. For example, `{t: ovf, 'rh': 40, "p":,}` is read
+as `{"t": NaN, "rh": 40, "p": NaN}`.
 """
 
 from __future__ import annotations
@@ -19,54 +20,48 @@ TEXT_BYTES: Final = 256
 PADDING: Final = " \t\r\n\0\ufeff"
 """Characters that are ignored around a payload. C programs often send the null that terminates a string."""
 
-_UTF_16 = re.compile(rb"(\xff\xfe|\xfe\xff)|(\0[{\[]\0)|([{\[]\0[^\0]\0)")
-_UTF_16_CODECS: Final = {1: "utf-16", 2: "utf-16-be", 3: "utf-16-le"}
-"""The UTF-16 codec to use, by the number of the group that matched in the regex _UTF_16.
-
-Group 1 is a byte order mark. Groups 2 and 3 are the start of JSON in either byte order.
-"""
+# A byte order mark, or the start of JSON in either byte order. Each group has the name of its codec.
+_UTF_16 = re.compile(rb"(?P<utf_16>\xff\xfe|\xfe\xff)|(?P<utf_16_be>\0[{\[]\0)|(?P<utf_16_le>[{\[]\0[^\0]\0)")
 _CONTROL = re.compile(rb"[\x01-\x08\x0e-\x1b]")
-_PACKED_NUMBER = re.compile(rb"\0.*|..\0\0(?:\0{4})?|(?!\d\d)(?=.*[\x80-\xff])(?:.{4}|[@A\xc0].{7})", re.DOTALL)
-"""Matches payloads that are probably a binary integer or float.
-
-They could otherwise be mistaken for padded text or Latin-1.
-"""
-_WINDOWS_1252: Final = {
+_PACKED_NUMBER = re.compile(  # binary numbers that could be mistaken for padded text or Latin-1
+    rb"(?s)\0.*"  # a small big-endian integer
+    rb"|..\0\0(?:\0{4})?"  # a small little-endian integer of 4 or 8 bytes
+    rb"|(?!\d\d)(?=.*[\x80-\xff])(?:.{4}|[@A\xc0].{7})"  # a float or big-endian double, unless it is like 21°C or ASCII
+)
+_WINDOWS_1252: Final = {  # "surrogateescape" decodes an invalid byte as the character 0xDC00 + byte
     0xDC00 + byte: bytes([byte]).decode("cp1252", "ignore") or chr(byte) for byte in range(128, 256)
 }
 
-_NUMBER = re.compile(r"[+-]?(?:(\d{1,20})|(?:\d{1,40}\.\d{0,40}|\.\d{1,40}|\d{1,40})(?:[eE][+-]?\d{1,3})?)", re.ASCII)
+_FLOAT = r"(?:\d{1,40}\.\d{0,40}|\.\d{1,40}|\d{1,40})(?:[eE][+-]?\d{1,3})?"
+_NUMBER = re.compile(rf"[+-]?(?:(\d{{1,20}})|{_FLOAT})", re.ASCII)  # group 1 matches an integer
 CODE = re.compile(r"0\d+|\+\d{9,}|\d+[eE]\d+", re.ASCII)  # identifiers that look like numbers
-_WITH_UNIT = re.compile(r"([+-]?[\d.,]{1,40})\s*(?:[^\d\s.,+xX-][^\d\s]{0,9}(?:(?<=m)[23](?:/[a-z]+)?)?)?")
-"""Matches a number with an optional unit.
+_UNIT = r"[^\d\s.,+xX-][^\d\s]{0,9}(?:(?<=m)[23](?:/[a-z]+)?)?"  # such as °C or m3/h; only m2 and m3 have a digit
+_WITH_UNIT = re.compile(rf"([+-]?[\d.,]{{1,40}})\s*(?:{_UNIT})?")  # matches `21.5 °C`, but not `12:30` or `3e99999`
+_DECIMAL_COMMA = re.compile(r"[+-]?(?:0,\d+|\d+,(?:\d{1,2}|\d{4,}))", re.ASCII)  # not 1,234, which may mean 1234
 
-The only digit allowed in a unit is the exponent of m2 or m3, so `12:30` and `3e99999` do not match.
-"""
-_DECIMAL_COMMA = re.compile(r"[+-]?(?:0,\d+|\d+,(?:\d{1,2}|\d{4,}))", re.ASCII)
-
-_TOKENS_MAX: Final = 20_000
-"""Maximum number of tokens repaired in a malformed JSON payload, to bound the time spent on it."""
+_TOKENS_MAX: Final = 20_000  # bounds the time spent on repairing one payload
 _TOKEN = re.compile(
-    r"""(?P<string>"[^"\\]*(?:\\.[^"\\]*)*"?)
-      | '(?P<quoted>[^'\\]*(?:\\.[^'\\]*)*)'?
-      | (?P<word>\d[^\s\0"'{}\[\],]*|[^\s\0"'{}\[\],:]+)(?P<is_name>\s*:)?
-      | (?P<no_value>:)(?:\s*-?\d+,\d+)?(?=[\s\0]*[,}])
-      | ,(?=[\s\0]*[}\]])
+    r"""(?P<string>"[^"\\]*(?:\\.[^"\\]*)*"?)                              # "text", possibly unterminated
+      | '(?P<quoted>[^'\\]*(?:\\.[^'\\]*)*)'?                              # 'text'
+      | (?P<word>\d[^\s\0"'{}\[\],]*|[^\s\0"'{}\[\],:]+)(?P<is_name>\s*:)? # 12:30 or ovf, or a name and its colon
+      | (?P<no_value>:)(?:\s*-?\d+,\d+)?(?=[\s\0]*[,}])                    # a colon before nothing, or before 21,5
+      | ,(?=[\s\0]*[}\]])                                                  # a trailing comma
       | \0+""",
     re.VERBOSE | re.DOTALL,
 )
-_ESCAPE = re.compile(r"""(\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4}))|\\""")
+_ESCAPE = re.compile(r"""(?P<valid>\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4}))|\\""")  # or else a stray backslash
 _IN_SINGLE_QUOTES = re.compile(r'\\.|"', re.DOTALL)
+_REQUOTED: Final = {'"': '\\"', "\\'": "'"}  # what changes inside 'text' when it becomes "text"
 _WORDS: Final = {"true": "true", "false": "false", "null": "null", "none": "null"}
 _COMMENT = re.compile(r"//|/\*|^#(?![A-Z/])")
-_GAP = re.compile(r"\s*")
+_WHITESPACE = re.compile(r"\s*")
 _parse = json.JSONDecoder(strict=False).raw_decode
 
 
 def to_text(payload: bytes) -> str:
     """Decode UTF-8 or UTF-16 and strip PADDING. A byte that is invalid in UTF-8 is read as Windows-1252 (Latin-1)."""
     if found := _UTF_16.match(payload):
-        return payload.decode(_UTF_16_CODECS[found.lastindex or 1], "replace").strip(PADDING)
+        return payload.decode(found.lastgroup or "utf_16", "replace").strip(PADDING)
     try:
         return payload.decode().strip(PADDING)
     except UnicodeDecodeError:
@@ -74,10 +69,7 @@ def to_text(payload: bytes) -> str:
 
 
 def is_binary(payload: bytes) -> bool:
-    """Return whether a payload looks like binary data rather than text.
-
-    Only the first bytes are checked, so this takes constant time.
-    """
+    """Return whether a payload's first bytes have a control character, and start neither UTF-16 nor a JSON object."""
     return _CONTROL.search(payload, 0, 16) is not None and not _UTF_16.match(payload) and b"{" not in payload[:4]
 
 
@@ -95,7 +87,7 @@ def short_text(payload: bytes) -> str | None:
         # Text must be at least two thirds ASCII.
         if 3 * len(text.encode("ascii", "ignore")) < 2 * len(text) or _PACKED_NUMBER.fullmatch(payload):
             return None  # most bytes are printable in Latin-1, so binary data would pass as text
-    return text if text.isprintable() and text[:1] not in ("", "{", "[", '"') else None
+    return text if text.isprintable() and text[:1] not in ("", "{", "[", '"') else None  # not empty, and not JSON
 
 
 def number_of(text: str) -> int | float | None:
@@ -136,12 +128,12 @@ def repaired_json(text: str) -> str:
 
 def _repaired_token(token: re.Match[str]) -> str:
     if (string := token["string"]) is None and token["quoted"] is not None:
-        swapped = _IN_SINGLE_QUOTES.sub(lambda one: {'"': '\\"', "\\'": "'"}.get(one[0], one[0]), token["quoted"])
-        string = f'"{swapped}"'
+        content = _IN_SINGLE_QUOTES.sub(lambda match: _REQUOTED.get(match[0], match[0]), token["quoted"])
+        string = f'"{content}"'
     if string is not None:
-        return _ESCAPE.sub(lambda one: one[1] or "\\\\", string) if "\\" in string else string
+        return _ESCAPE.sub(lambda escape: escape["valid"] or r"\\", string) if "\\" in string else string
     if (word := token["word"]) is None:
-        return ":NaN" if token["no_value"] else " "
+        return ":NaN" if token["no_value"] else " "  # a space replaces a trailing comma or null characters
     if _COMMENT.search(word):
         return "?"  # parsers disagree on where a comment ends, so the payload stays invalid
     if token["is_name"]:
@@ -163,10 +155,11 @@ def decode_damaged_json(text: str) -> Any:
             check_count(len(documents))
             document, end = _parse(repaired, end)
             documents.append(document)
-            end += len(gap[0]) if (gap := _GAP.match(repaired, end)) else 0
+            end += len(gap[0]) if (gap := _WHITESPACE.match(repaired, end)) else 0
     except (json.JSONDecodeError, RecursionError) as error:
         if not documents:
             raise UndecodableError("is malformed or truncated JSON") from error
+    # Trailing text is ignored only after an object, or if a null character suggests the rest of a C buffer.
     if end < len(repaired) and type(documents[0]) is not dict and "\0" not in text:
         raise UndecodableError("is not JSON")  # a log line such as `[12] started`
     return documents[0] if len(documents) == 1 else documents

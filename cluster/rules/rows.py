@@ -1,5 +1,7 @@
 """The types that all rules share: readings, results, per-key state (*rows*), limits, and the `RuleType` interface.
 
+A *rule* is a subscription with state, such as an alarm. With `per station`, each station is a *key* and has one row.
+
 Rows are serialised directly as msgpack arrays. The tag in the first element identifies the rule and the format, so a
 change to a row's fields needs a new tag, unless it appends one with a default. Timers are plain fields.
 """
@@ -66,9 +68,8 @@ class SavedRow(msgspec.Struct, array_like=True):
     size: int = 0  # the bytes that are charged to the budget for this row
 
 
-ROW_SIZE = 380
-ARRIVAL_SIZE = 200
-"""Estimated memory overhead in bytes of a key's state, and of a stored reading without its payload."""
+ROW_SIZE = 380  # the estimated memory overhead of a row, in bytes
+ARRIVAL_SIZE = 200  # the same for an *arrival* (a RuleInput) that a row stores, without its payload
 LARGE_DIVISOR = 128  # a client is *large* if it holds more than 1/128 of the parent budget
 BYTES_SETTING = "folding.client_bytes or folding.bytes"
 
@@ -88,8 +89,8 @@ class RuleLimits(msgspec.Struct, frozen=True):
 class RuleBudget:
     """A budget of keys and estimated bytes that the rules of one client or one connection point share.
 
-    Usage is also charged to the `parent` budget, if there is one. If other users have taken the parent's bytes, the
-    budgets of a `user` may overdraw it, up to that user's fair share (`cluster/helpers/quota.py`).
+    A client's usage is also charged to its `parent`, the connection point's budget. If other users have taken the
+    parent's bytes, the clients of a `user` may overdraw it, up to that user's fair share (`cluster/helpers/quota.py`).
     """
 
     def __init__(self, max_keys: int, max_size: int, parent: RuleBudget | None = None, user: str = "") -> None:
@@ -109,10 +110,11 @@ class RuleBudget:
         self.size += size
         if (parent := self._parent) is not None:
             parent.add(keys, size)
-            large = self.size if self.size > parent._max_size // LARGE_DIVISOR else 0
-            parent._large_bytes, self._large_bytes = parent._large_bytes + large - self._large_bytes, large
-            if self._user and (held := parent._by_user.pop(self._user, 0) + size):
-                parent._by_user[self._user] = held
+            large_bytes = self.size if self.size > parent._max_size // LARGE_DIVISOR else 0
+            parent._large_bytes += large_bytes - self._large_bytes
+            self._large_bytes = large_bytes
+            if self._user and (user_bytes := parent._by_user.pop(self._user, 0) + size):  # a user with 0 stays removed
+                parent._by_user[self._user] = user_bytes
 
     def record_refusal(self) -> None:
         if self._parent is not None:
@@ -120,7 +122,7 @@ class RuleBudget:
 
     @property
     def has_capacity(self) -> bool:
-        """Whether this budget and its parent allow another key."""
+        """Whether this budget and its parent allow another key. A parent's bytes can be overdrawn, not its keys."""
         if self.keys >= self._max_keys or self.size >= self._max_size:
             return False
         parent = self._parent
@@ -144,10 +146,11 @@ class RuleBudget:
     def fill_with(self, extra: int) -> float:
         """Return how full the budget would be with `extra` more bytes, as a fraction.
 
-        The result is the higher of this budget's fraction and its parent's. The parent's last eighth is reserved for
-        small clients. A large client sees the parent as full where that eighth begins. A small client sees only that
-        eighth, so large clients cannot affect a small one. Either sees its user's share instead, if that is emptier.
-        For example, a parent that small clients fill to 7.5 eighths is 0.5 full for them, and 1.07 for a large one.
+        It is the higher of this budget's fraction and its parent's, whose last eighth is reserved for small clients.
+        For example, if small clients use 750 of the parent's 800 MB:
+
+        * a large client measures against the first seven eighths: 750 / 700 = 1.07, which is full;
+        * a small client measures only the last eighth, which large clients cannot take: 50 / 100 = 0.5.
         """
         size, parent = self.size + extra, self._parent
         if parent is None:
@@ -161,12 +164,13 @@ class RuleBudget:
         own_fill = size / self._max_size
         if own_fill >= parent_fill:
             return own_fill
+        # A full parent does not stop a user who is still below their fair share.
         return max(own_fill, min(parent_fill, self._user_share_fill(parent, extra)))
 
     def _user_share_fill(self, parent: RuleBudget, extra: int) -> float:
-        held = parent._by_user.get(self._user, 0)
-        allowed = share(with_reserve(parent._max_size), parent.size - held)
-        return (held + extra) / allowed if self._user and allowed > 0 else inf
+        user_bytes = parent._by_user.get(self._user, 0)
+        fair_share = share(with_reserve(parent._max_size), parent.size - user_bytes)
+        return (user_bytes + extra) / fair_share if self._user and fair_share > 0 else inf
 
 
 def seconds_text(microseconds: int) -> str:
@@ -183,23 +187,21 @@ def overflow(what: str, limit: int) -> RefusedError:
 def full(at_us: int, loss: str, setting: str, **more: Scalar) -> RuleResult:
     """Build a "full" result, which notifies the subscriber that the rule lost data because it reached a limit.
 
-    Args:
-        setting: The name of the limit.
-        more: Further attributes of the result. `count` is the number of losses that the result stands for.
+    `setting` names the limit. `more` adds attributes, such as the `count` of losses that the result stands for.
     """
     return RuleResult("full", at_us, values={"reason": f"{loss}, because {setting} is reached", "count": 1, **more})
 
 
 class RuleType:
-    """The interface of a rule type: how a key's state (`row`) reacts to readings and timers."""
+    """The interface of a rule type: how a key's state (`row`) reacts to readings and timers.
+
+    `new` creates a row, `take` gives it each reading, and `fire` runs at `row.due_us`. For example, `take` may set a
+    *silence* timer, and `fire` then reports that the key has stopped sending. Most other methods are optional.
+    """
 
     by_clock = False
-    """Whether timers are fired only by the rule's clock, and never by a reading's timestamp.
-
-    If so, out-of-order readings keep their own timestamps.
-    """
-    outages = Outages()
-    """The outages that the rule's silence and alarm timers do not count."""
+    """If set, only the rule's clock fires timers, never a reading's timestamp, and late readings keep their time."""
+    outages = Outages()  # the periods in which readings could not arrive, which silence and alarm timers do not count
     is_sign_of_life: Callable[[Mapping[str, Any]], bool] = staticmethod(lambda _: True)
     """Returns whether a message ends silence; see `side_messages.py`."""
 
@@ -233,7 +235,7 @@ class RuleType:
         return False
 
     def evidence_us(self, row: Any, time_of: Callable[[RuleInput], int]) -> int:
-        """Return the time of the newest reading of a key whose alarm is active or pending; else -NEVER."""
+        """Return the time of the newest reading of a key whose alarm is active or pending; else -NEVER (earliest)."""
         return -NEVER
 
     def add_to_windows(self, row: Any, attributes: dict[str, Any], at_us: int) -> None:

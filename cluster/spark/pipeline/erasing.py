@@ -1,6 +1,8 @@
 """Erases a device's readings from the tables, and keeps them out of later batches.
 
 Each request is a file beside the tables, so that it also reaches a table that is stopped, emptied or created later.
+It covers the readings accepted up to its `until_us`. Data files with such readings are rewritten without them. All of
+the device's aggregates are deleted, and those of its later readings are then computed again.
 """
 
 from __future__ import annotations
@@ -26,7 +28,8 @@ from cluster.spark.pipeline.state import Erasure, State, with_changes
 from cluster.spark.pipeline.tuning import tune
 from cluster.spark.storage import SparkStorage
 
-ERASED = "_erased"
+ERASED = "_erased"  # the folder of the requests, whose file names start with a digit
+_STORED_ROW = f"{KEPT}row"  # a column that carries the table's row unchanged through `restored`
 
 
 def request_erasure(lake: Disk, erasure: Erasure) -> str:
@@ -44,50 +47,60 @@ def without_erased(rows: DataFrame, state: State) -> DataFrame:
     return rows.where(~_is_erased(state.erased.values())) if state.erased else rows
 
 
-def aggregates_of(tables: Callable[[str], Table], name: str) -> list[Table]:
-    """Return all aggregates of a table, also those that `every` no longer lists."""
+def aggregates_of(open_table: Callable[[str], Table], name: str) -> list[Table]:
+    """Return all aggregates of a table, also those that its `every` setting no longer lists."""
     targets = []
-    for one in (tables(aggregate_name(name, period)) for period in PERIODS):
+    for one in (open_table(aggregate_name(name, period)) for period in PERIODS):
         with contextlib.suppress(ForeignTableError):
             if one.refresh() and "key" not in one.state.definition:  # only a table of rows records a key
                 targets.append(one)
     return targets
 
 
-def erase(spark: SparkSession, tables: Callable[[str], Table], table: Table, request: str) -> Iterator[int]:
+def erase(spark: SparkSession, open_table: Callable[[str], Table], table: Table, request: str) -> Iterator[int]:
     """Apply a request one file at a time, and yield the number of rows read. After a kill, it can be repeated."""
     erasure = msgspec.json.decode(table.lake.read(f"{ERASED}/{request}"), type=Erasure)
-    rejected, count, ranges = tables(table.name + REJECTED_SUFFIX), 0, []
-    for owner, file in [(one, data) for one in (table, rejected) if one.exists for data in one.files()]:
+    rejected = open_table(table.name + REJECTED_SUFFIX)
+    files = [(owner, file) for owner in (table, rejected) if owner.exists for file in owner.files()]
+    erased_total = 0
+    stale_ranges = []  # the time ranges of the files in which later readings of the device remain
+    for owner, file in files:
         tune(spark, file.rows)
         with SparkStorage(spark, table.lake) as storage:
-            rows = owner.read(storage, [file], owner.columns_in([file])).withColumn(f"{KEPT}row", F.struct("*"))
+            stored = owner.read(storage, [file], owner.columns_in([file])).withColumn(_STORED_ROW, F.struct("*"))
+            # `device_name` needs the rows in the format of the log, from which the table was loaded.
             is_main = owner is table
-            rows = restored(rows, owner.columns, table.state) if is_main else restored_rejected(rows, table.state)
+            rows = restored(stored, owner.columns, table.state) if is_main else restored_rejected(stored, table.state)
             device_rows = rows.where(device_name(erasure.keys) == erasure.device).coalesce(1)
-            ((device_count, erased),) = device_rows.agg(F.count("*"), F.count_if(_is_erased([erasure]))).collect()
-            if device_count > erased:  # the aggregates of the device's later readings must be computed again
-                ranges.append(file.times_us)
-            if erased:
+            device_count, erased_count = device_rows.agg(F.count("*"), F.count_if(_is_erased([erasure]))).collect()[0]
+            if device_count > erased_count:
+                stale_ranges.append(file.times_us)
+            if erased_count:
                 owner.check(deletes=True)
-                others = rows.where(~_is_erased([erasure])).select(f"`{KEPT}row`.*").coalesce(1)
-                kept = owner.write(storage, others)
-                owner.commit(with_changes(owner.state, [file.times_us]) if is_main else owner.state, kept, [file])
-                count += erased
+                remaining = rows.where(~_is_erased([erasure])).select(f"`{_STORED_ROW}`.*").coalesce(1)
+                rewritten = owner.write(storage, remaining)
+                owner_state = with_changes(owner.state, [file.times_us]) if is_main else owner.state
+                owner.commit(owner_state, rewritten, [file])  # replaces `file`
+                erased_total += erased_count
         yield file.rows
-    # Only then do the aggregates have this device as a key.
-    if table.state.definition["key"] == ", ".join(erasure.keys):
-        for target in aggregates_of(tables, table.name):
+    is_keyed_by_device = table.state.definition["key"] == ", ".join(erasure.keys)
+    if is_keyed_by_device:
+        for target in aggregates_of(open_table, table.name):
             aggregates.erase(target, erasure.device)
-    state = with_changes(table.state, ranges) if ranges else table.state
-    table.commit(replace(state, erased=state.erased | {request: replace(erasure, rows=count)}), [])
+    # `with_changes` makes the aggregates read these ranges again. The same commit marks the request as done.
+    state = with_changes(table.state, stale_ranges) if stale_ranges else table.state
+    table.commit(replace(state, erased=state.erased | {request: replace(erasure, rows=erased_total)}), [])
 
 
 def _is_erased(erasures: Iterable[Erasure]) -> Column:
-    untils_us: dict[tuple[str, ...], dict[str, int]] = {}
-    for one in sorted(erasures, key=lambda one: one.until_us):
-        untils_us.setdefault(one.keys, {})[one.device] = one.until_us
-    # With one literal for all devices, building the query takes no longer after many erasures.
-    maps = {keys: F.from_json(F.lit(json.dumps(one)), "map<string,long>") for keys, one in untils_us.items()}
+    """Return whether a row of the log was accepted no later than the latest erasure of its device."""
+    untils_us: dict[tuple[str, ...], dict[str, int]] = {}  # such as {("station",): {"north": until_us}}
+    for erasure in sorted(erasures, key=lambda one: one.until_us):
+        untils_us.setdefault(erasure.keys, {})[erasure.device] = erasure.until_us
     accepted_us = F.coalesce(F.unix_micros("time_accepted"), F.lit(0))
-    return any_of([(accepted_us <= one[device_name(keys)]).eqNullSafe(True) for keys, one in maps.items()])
+    conditions = []
+    for keys, by_device in untils_us.items():
+        # With one literal for all devices, building the query takes no longer after many erasures.
+        until_us = F.from_json(F.lit(json.dumps(by_device)), "map<string,long>")[device_name(keys)]
+        conditions.append((accepted_us <= until_us).eqNullSafe(True))  # false instead of null for other devices
+    return any_of(conditions)

@@ -1,9 +1,13 @@
 """Converts a table's rows and its rejected rows back to rows of the log, for a rebuild.
 
-Derived values are left out. Input columns whose names start with KEPT are passed through.
+A table has a column per attribute, and keeps values that fit no column as text in `_rescued`. The log (the matched
+output) has a map per type instead. The conversion first *tags* each value, as text, with the log's map for it:
 
-A SQL map has one type of value, so each attribute first becomes a pair of texts: the log's map and the value. The row
-(temp = 21.5, _rescued = {door: "true"}) gives {temp: ["numbers", "21.5"], door: ["flags", "true"]}.
+    table    temp = 21.5, _rescued = {door: "true"}
+    tagged   {temp: (log_map "numbers", text "21.5"), door: (log_map "flags", text "true")}
+    log      numbers = {temp: 21.5}, flags = {door: true}
+
+Values that the `derive` setting has computed are left out. Columns whose names start with KEPT are passed through.
 """
 
 from __future__ import annotations
@@ -19,60 +23,74 @@ from cluster.spark.pipeline.state import State
 from cluster.spark.pipeline.typed import ORIGIN, literal
 
 KEPT = "kept "
-_TYPES = {"numbers": "double", "integers": "decimal(20,0)", "flags": "boolean", "strings": "string"}
-_MAP_OF = {"double": "numbers", "long": "integers", "boolean": "flags", "string": "strings"}
+_SQL_TYPE_OF_MAP = {"numbers": "double", "integers": "decimal(20,0)", "flags": "boolean", "strings": "string"}
+_MAP_OF_COLUMN_TYPE = {"double": "numbers", "long": "integers", "boolean": "flags", "string": "strings"}
 _SPELLINGS = {
     "numbers": r"\A(-?(0|[1-9]\d{0,6})\.(0|\d{0,19}[1-9])(E-?\d{1,3})?|-?Infinity|NaN)\z",
     "integers": r"\A(0|-?[1-9]\d{0,19})\z",
     "flags": r"\A(true|false)\z",
 }
-_CASES = " ".join(f"WHEN one RLIKE {literal(pattern)} THEN '{at}'" for at, pattern in _SPELLINGS.items())
+_CASES = " ".join(f"WHEN text RLIKE {literal(pattern)} THEN '{log_map}'" for log_map, pattern in _SPELLINGS.items())
 _GUESSED_MAP = f"CASE {_CASES} ELSE 'strings' END"
-"""SQL that guesses from which of the log's maps the text `one` came, by how Spark prints numbers and booleans."""
+"""SQL that guesses the log's map for the SQL variable `text`, by how Spark prints numbers and booleans."""
 
 
 def restored(rows: DataFrame, columns: Columns, state: State) -> DataFrame:
     """Restore the rows of a table that has this state. Null attributes were not stored, and stay missing."""
-    pairs, present = [], set(rows.columns)
-    layout = Layout({one: columns[one] for one in columns if one in present}, state.sources)
-    for name, held in layout.by_attribute.items():  # `held` has the attribute's column of each type
-        tests = [(f"isnotnull({identifier(held[kind])})", kind) for kind in _MAP_OF if kind in held]
-        if "double" in held and "string" in held:  # numeric text is in both, unless a user has corrected the number
-            is_same = f"try_cast({identifier(held['string'])} AS double) = {identifier(held['double'])}"
-            tests.insert(0, (is_same, "string"))
-        cases = (f"WHEN {test} THEN array('{_MAP_OF[kind]}', string({identifier(held[kind])}))" for test, kind in tests)
-        if not name.startswith(DERIVED):
-            pairs.append(f"{literal(name)}, CASE {' '.join(cases)} END")
-    is_failure = f"startswith(name, '{FAILED_PREFIX}') AND one = '{FAILED}'"
-    chosen = f"coalesce(own, IF(isnull(one) OR {is_failure}, NULL, array({_GUESSED_MAP}, one)))"
-    typed = f"CAST(map({', '.join(pairs)}) AS map<string, array<string>>)"
-    return _log_rows(rows, f"map_zip_with({typed}, coalesce({RESCUED}, map()), (name, own, one) -> {chosen})", state)
+    present = set(rows.columns)
+    attributes = Layout({name: columns[name] for name in columns if name in present}, state.sources).by_attribute
+    entries = [f"{literal(one)}, {_tag_columns(attributes[one])}" for one in attributes if not one.startswith(DERIVED)]
+    from_columns = f"CAST(map({', '.join(entries)}) AS map<string, struct<log_map: string, text: string>>)"
+    is_failed_derivation = f"startswith(name, '{FAILED_PREFIX}') AND text = '{FAILED}'"
+    from_rescued = f"IF(isnull(text) OR {is_failed_derivation}, NULL, {_tag(_GUESSED_MAP, 'text')})"
+    prefer_column = f"(name, from_column, text) -> coalesce(from_column, {from_rescued})"
+    return _log_rows(rows, f"map_zip_with({from_columns}, coalesce({RESCUED}, map()), {prefer_column})", state)
 
 
 def restored_rejected(rows: DataFrame, state: State) -> DataFrame:
-    # Parsing the JSON turns every value into text. A value was a string if the JSON has it in quotes.
-    is_text = "contains(attributes, regexp_extract(to_json(map(name, one)), '(?s)[{](.*)[}]', 1))"
-    kind = f"CASE WHEN isnull(one) THEN 'nulls' WHEN {is_text} THEN 'strings' ELSE {_GUESSED_MAP} END"
-    members = "coalesce(from_json(attributes, 'map<string,string>'), map())"
-    return _log_rows(rows, f"transform_values({members}, (name, one) -> array({kind}, one))", state)
+    """Restore rows that failed an expectation. Their column `attributes` holds a JSON object."""
+    texts = "coalesce(from_json(attributes, 'map<string,string>'), map())"
+    # Parsing has turned every value into text. A value was a string if the JSON has it in quotes.
+    quoted_member = "regexp_extract(to_json(map(name, text)), '(?s)[{](.*)[}]', 1)"  # such as "door":"true"
+    was_string = f"contains(attributes, {quoted_member})"
+    log_map = f"CASE WHEN isnull(text) THEN 'nulls' WHEN {was_string} THEN 'strings' ELSE {_GUESSED_MAP} END"
+    return _log_rows(rows, f"transform_values({texts}, (name, text) -> {_tag(log_map, 'text')})", state)
 
 
-def _log_rows(rows: DataFrame, values: str, state: State) -> DataFrame:
-    """`values` is SQL for a map from each attribute to the name of its map in the log, and its value as text."""
+def _tag(log_map_sql: str, value_sql: str) -> str:
+    return f"named_struct('log_map', {log_map_sql}, 'text', string({value_sql}))"
+
+
+def _tag_columns(names_by_type: dict[str, str]) -> str:
+    """Return SQL for the tagged value of one attribute, from the first of its columns that is not null."""
+    column = {kind: identifier(names_by_type[kind]) for kind in _MAP_OF_COLUMN_TYPE if kind in names_by_type}
+    tagged = {kind: _tag(literal(_MAP_OF_COLUMN_TYPE[kind]), column[kind]) for kind in column}
+    cases = [f"WHEN isnotnull({column[kind]}) THEN {tagged[kind]}" for kind in column]
+    if "double" in column and "string" in column:  # numeric text is in both, unless a user has corrected the number
+        cases.insert(0, f"WHEN try_cast({column['string']} AS double) = {column['double']} THEN {tagged['string']}")
+    return f"CASE {' '.join(cases)} END"
+
+
+def _log_rows(rows: DataFrame, tagged_sql: str, state: State) -> DataFrame:
+    """Build the log's columns from `tagged_sql`, a map from each attribute to its tagged value."""
     # The rows of other programs may have no origin, and no filter selects a row without a publisher.
     filled = {"_publisher": "coalesce(_publisher, '')", "_accepted": f"coalesce(_accepted, {TIME})"}
-    origin = (f"{filled.get(one, one)} AS {name}" for one, name in ORIGIN.items())
+    origin = (f"{filled.get(in_table, in_table)} AS {in_log}" for in_table, in_log in ORIGIN.items())
     kept = [identifier(one) for one in rows.columns if one.startswith(KEPT)]
-    rows = rows.selectExpr(TIME, *origin, *kept, f"{values} AS sent")
-    parts = {at: f"map_filter(sent, (name, one) -> one[0] = '{at}')" for at in (*_TYPES, "nulls")}
-    maps = (
-        f"transform_values({parts[at]}, (name, one) -> CAST(one[1] AS {kind})) AS {at}" for at, kind in _TYPES.items()
-    )
-    rows = rows.selectExpr("*", *maps, f"map_keys({parts['nulls']}) AS nulls")
-    # A device's usable timestamp is stored only as the row's time.
-    name, fallback = state.definition["time"], event_time(ReadingColumns(), F.lit(None).cast("timestamp"))
-    stamp = F.create_map(F.lit(name), F.date_format(TIME, "yyyy-MM-dd'T'HH:mm:ss.SSSSSS'Z'"))
-    stamped = F.when(F.col("sent")[name].isNull() & (F.col(TIME) != fallback), F.map_concat("strings", stamp))
-    rows = rows.withColumn("strings", F.coalesce(stamped, "strings")).drop("sent", TIME)
-    # Spark pushes no filter through a generator. Otherwise it copies all of the above into each use of an attribute.
+    rows = rows.selectExpr(TIME, *origin, *kept, f"{tagged_sql} AS tagged")
+    maps = []
+    for log_map, sql_type in _SQL_TYPE_OF_MAP.items():
+        entries = f"map_filter(tagged, (name, value) -> value.log_map = '{log_map}')"
+        maps.append(f"transform_values({entries}, (name, value) -> CAST(value.text AS {sql_type})) AS {log_map}")
+    nulls = "map_keys(map_filter(tagged, (name, value) -> value.log_map = 'nulls')) AS nulls"
+    rows = _with_time_attribute(rows.selectExpr("*", *maps, nulls), state.definition["time"]).drop("tagged", TIME)
+    # This changes no row, but stops filter pushdown, which would copy all of the above into each use of an attribute.
     return rows.select(F.inline(F.array(F.struct("*"))))
+
+
+def _with_time_attribute(rows: DataFrame, name: str) -> DataFrame:
+    """Put the device's timestamp back into `strings`. A table stores a usable one only as the row's time."""
+    time_without_stamp = event_time(ReadingColumns(), own=F.lit(None).cast("timestamp"))
+    had_stamp = F.col("tagged")[name].isNull() & (F.col(TIME) != time_without_stamp)
+    stamp = F.create_map(F.lit(name), F.date_format(TIME, "yyyy-MM-dd'T'HH:mm:ss.SSSSSS'Z'"))
+    return rows.withColumn("strings", F.coalesce(F.when(had_stamp, F.map_concat("strings", stamp)), "strings"))

@@ -1,7 +1,8 @@
 """The arithmetic of aggregates, on NumPy record arrays with one element per series and window.
 
-A *series* is a key (a device) and a quantity. Its readings are ordered by time and then by value, so the order of
-arrival does not matter. The arrays are sorted by `id`, which packs the series' number above the window's start minute.
+A *window* is a period, such as one hour. A *series* is a key (a device) and a quantity, such as ("north", "temp"). Its
+readings are ordered by time and then by value, so the order of arrival does not matter. The arrays are sorted by `id`,
+which is unique and packs the series' number above the window's start minute.
 
 A counter, such as an energy meter, may restart from zero. `_resets` is the amount that such restarts hide, so the
 counter's increase within a window is `last - first + _resets`. The readings 70, 100, 5, 20 have `_resets` 100,
@@ -46,7 +47,8 @@ class Series:
 
     def names(self, windows: Windows) -> tuple[list[tuple[str, str]], Integers]:
         """Return the distinct series of some windows, and each window's index in that list."""
-        names, (numbers, indexes) = list(self.numbers), np.unique(windows["series"], return_inverse=True)
+        names = list(self.numbers)
+        numbers, indexes = np.unique(windows["series"], return_inverse=True)
         return [names[one] for one in numbers.tolist()], indexes
 
 
@@ -59,8 +61,10 @@ def blank(series: Integers, starts: Integers) -> Windows:
 
 def union(*parts: Windows) -> Windows:
     """Return each window once, from the first part that has it."""
-    windows = np.concatenate([one.view(np.int64) for one in (NONE, *parts)]).view(_LAYOUT)  # not field by field
-    return windows.take(np.unique(windows["id"], return_index=True)[1])
+    as_integers = [part.view(np.int64) for part in (NONE, *parts)]  # NumPy would copy records field by field
+    windows = np.concatenate(as_integers).view(_LAYOUT)
+    _, first_occurrences = np.unique(windows["id"], return_index=True)
+    return windows.take(first_occurrences)
 
 
 def is_format_1(windows: Windows) -> NDArray[np.bool_]:
@@ -89,15 +93,18 @@ def run_starts(*columns: Integers) -> NDArray[np.bool_]:
 
 
 def resets(before: Values, after: Values) -> Values:
-    """Return what a counter's restart hides between two values: the rules' `counter_step` minus `after - before`."""
-    return np.where(after >= np.minimum(before, RESET_BELOW * before), 0.0, before - np.minimum(after, 0))
+    """Return what to add to `after - before` to get a counter's increase: 100 for 100 -> 5, but 0 for 100 -> 99."""
+    has_continued = after >= np.minimum(before, RESET_BELOW * before)  # a small drop is noise, as in `counter_step`
+    return np.where(has_continued, 0.0, before - np.minimum(after, 0))
 
 
 def summarise(windows: Windows, firsts: Integers, times: Integers, values: Values) -> Windows:
     """Fill blank windows from ordered readings. `firsts` has the index of each window's first reading."""
-    lasts, hidden = np.append(firsts[1:], len(values)) - 1, resets(np.roll(values, 1), values)
-    hidden[firsts] = 0  # the preceding reading belongs to another window
-    windows["readings"], windows["_resets"] = lasts + 1 - firsts, np.add.reduceat(hidden, firsts)
+    lasts = np.append(firsts[1:], len(values)) - 1
+    windows["readings"] = lasts + 1 - firsts
+    reading_resets = resets(before=np.roll(values, 1), after=values)
+    reading_resets[firsts] = 0  # the preceding reading belongs to another window
+    windows["_resets"] = np.add.reduceat(reading_resets, firsts)
     for name, reduction in _REDUCTIONS.items():
         windows[name] = reduction.reduceat(values, firsts)
     for end, indexes in (("first", firsts), ("last", lasts)):
@@ -107,26 +114,30 @@ def summarise(windows: Windows, firsts: Integers, times: Integers, values: Value
 
 def merged(old: Windows, new: Windows) -> Windows:
     """Return the aggregates of the readings of both. `_resets` is NaN where they interleave and their order matters."""
-    stored, added = old[among(old, new)], new[among(new, old)]
+    stored, added = old[among(old, new)], new[among(new, old)]  # the windows that both have, in the same order
     both = stored.copy()
     for name, reduction in (_REDUCTIONS | {"readings": np.add, "_resets": np.add}).items():
         both[name] = reduction(stored[name], added[name])
-    starts_earlier, ends_later = _precedes(added, "first", stored, "first"), _precedes(stored, "last", added, "last")
+    starts_earlier = _precedes(added, "first", stored, "first")
+    ends_later = _precedes(stored, "last", added, "last")
     for end, is_extended in (("first", starts_earlier), ("last", ends_later)):
         for name in (end, f"_{end}_time"):
             both[name] = np.where(is_extended & ~is_format_1(stored), added[name], stored[name])
-    # If even the drop from the maximum to the minimum is no restart, the order of the readings does not matter.
+    # Add the restarts between the two parts. They are unknown (NaN), unless even the largest possible drop is no
+    # restart, or one part ends before the other begins: 70, 100 followed by 5, 20 adds resets(100, 5).
     between = np.where(resets(both["max"], both["min"]) == 0, 0.0, np.nan)
     for earlier, later in ((stored, added), (added, stored)):
-        between = np.where(_precedes(earlier, "last", later, "first"), resets(earlier["last"], later["first"]), between)
+        is_in_order = _precedes(earlier, "last", later, "first")
+        between = np.where(is_in_order, resets(earlier["last"], later["first"]), between)
     both["_resets"] += between
     return union(both, old, new)
 
 
 def set_mean_and_increase(windows: Windows) -> None:
     """Set `mean` and `increase`, which includes the step from the preceding element of the same series."""
-    before = np.roll(windows["last"], 1)
-    before = np.where(run_starts(windows["series"]) | np.isnan(before), windows["first"], before)
+    previous_last = np.roll(windows["last"], 1)
+    has_no_previous = run_starts(windows["series"]) | np.isnan(previous_last)
+    before = np.where(has_no_previous, windows["first"], previous_last)
     windows["increase"] = resets(before, windows["first"]) + windows["_resets"] - before + windows["last"]
     windows["mean"] = windows["sum"] / windows["readings"]
 
@@ -136,10 +147,11 @@ def differ(one: Windows, other: Windows, names: Iterable[str]) -> NDArray[np.boo
     differs = np.zeros(len(one), bool)
     for name in names:
         tolerance = 1e-13 if name in ("sum", "_resets", "increase") else 0
-        differs |= ~np.isclose(one[name].copy(), other[name].copy(), tolerance, 0, equal_nan=True)
+        differs |= ~np.isclose(one[name].copy(), other[name].copy(), rtol=tolerance, atol=0, equal_nan=True)
     return differs
 
 
 def _precedes(one: Windows, end: str, other: Windows, other_end: str) -> NDArray[np.bool_]:
+    """Mark where the `end` reading ("first" or "last") of `one` is not after the `other_end` reading of `other`."""
     time, other_time = one[f"_{end}_time"], other[f"_{other_end}_time"]
     return np.where(time == other_time, one[end] <= other[other_end], time < other_time)
