@@ -153,10 +153,10 @@ def _summarised_before_privacy():
         raw.update(decode_entry(entry).reading.attributes)
         return original(uplink, entry, **named)
 
-    def take(original, summaries, reading, now_us):
+    def try_add(original, summaries, reading, now_us):
         return original(summaries, Reading(reading.attributes | {"no2": raw["no2"]}), now_us)
 
-    return together(wrapped(Uplink, "_form", form), wrapped(Summaries, "take", take))
+    return together(wrapped(Uplink, "_form", form), wrapped(Summaries, "try_add", try_add))
 
 
 def _unordered():
@@ -164,7 +164,7 @@ def _unordered():
 
 
 def _sent_and_summarised():
-    return together(wrapped(Summaries, "take", lambda take, *given: take(*given) and False), _unordered())
+    return together(wrapped(Summaries, "try_add", lambda try_add, *given: try_add(*given) and False), _unordered())
 
 
 MUTANTS = {
