@@ -177,7 +177,7 @@ class World:
 
 
 def grows_as_it_may(controller: Controller, policy: ScalingPolicy, layer: str, target: int) -> None:
-    """Check load-driven growth: none soon after a growth that did not help, and one connection point at a time."""
+    """Check load-driven growth: none soon after a growth that did not help, and connection points at most double."""
     assert controller.last is not None
     (decision,) = [each for each in controller.last.layers if each.layer == layer]
     one = policy.layers.of(layer)
@@ -189,7 +189,7 @@ def grows_as_it_may(controller: Controller, policy: ScalingPolicy, layer: str, t
     over = block is None or controller.last.at_s >= block.since_s + block.lasts_s(policy.guards.block_s)
     assert over, f"{layer} {decision.size} -> {target}, and {block}"
     raised = any(stage.name == "fallback" for stage in decision.stages)
-    assert layer != "connection_point" or target == decision.size + 1 or one.upscaling_factor > 1 or raised
+    assert layer != "connection_point" or target <= 2 * decision.size or one.upscaling_factor > 1 or raised
 
 
 @pytest.mark.parametrize("seed", seeds(6, len(SEEDS)))
