@@ -34,8 +34,8 @@ pytestmark = [
 CONFIGS = Path(__file__).parents[2] / "configs"
 LOAD = {"utilization", "slo delay", "slo subscribing", "queue"}
 CONFIGURED = {"connection_point": 2, "access_point": 2, "matcher": 3, "exit_point": 2}
-LIGHTER = 40
-"""The divisor for utilization targets, large enough that even a fast host scales out."""
+LIGHTER = 10
+"""The divisor for utilization targets. The lower limits must stay above the 1 to 2 % that an idle slice uses here."""
 QUICKEN = 60
 LOOK_BACK_S, WARMUP_S, UPSCALE_DELAY_S = 4, 2, 1.5
 """Durations after quickening, which would otherwise shorten them to one metrics interval of 250 ms.
