@@ -35,7 +35,7 @@ POSITIVE = (
     "edges: Readings A",
 )
 """The queries that this scenario must raise above 0."""
-MAY_BE_EMPTY = ("View changes", "Recoveries", "edges: Readings D")
+MAY_BE_EMPTY = ("View changes", "Recoveries", "edges: Readings E")
 """The annotations, and the readings withheld by privacy rules, of which there are none."""
 
 
