@@ -27,6 +27,8 @@ from tests.support.waiting import WAIT_LIMIT_S, deadline
 
 CPUS = {1: 9, 2: 8}
 """A node's capacity in processes, by the fewest nodes. One connection point fits on the fewest, and four do not."""
+CLIENTS = 120
+"""Fewer than 100 idle clients are not rebalanced, and the layer does not grow while a connection point has none."""
 
 
 def note(text):
@@ -78,7 +80,7 @@ def start_ray(folder, version, workers):
 
 def write_policy(folder):
     """Write a policy that follows the number of clients, which does not depend on how busy the test host is."""
-    points = layer({"type": "connections", "target_per_replica": 10}, max_replicas=4, downscale_delay_s=4)
+    points = layer({"type": "connections", "target_per_replica": CLIENTS // 4}, max_replicas=4, downscale_delay_s=4)
     policy = {"apiVersion": "kittiwake/v1", "kind": "ScalingPolicy", "metadata": {"name": "clients"}}
     policy |= {"evaluate_interval_s": 1, "look_back_period_s": 2, "guards": {"warmup_s": 1, "hold_peaks_s": 0}}
     (folder / "policy.yaml").write_text(json.dumps(policy | {"layers": {"connection_point": points}}))
@@ -125,7 +127,7 @@ async def story(config, fewest):
             publishing = asyncio.create_task(publish(station))
             await until(admin, fewest, 1)
             async with contextlib.AsyncExitStack() as crowd:
-                for _ in range(40):
+                for _ in range(CLIENTS):
                     await crowd.enter_async_context(connect(url))
                 await until(admin, fewest + 1, 4)
                 # The drain should have slices to move. With a store, the coordinator gives the new node its share by
