@@ -71,7 +71,7 @@ RARE = (
 
 
 @pytest.mark.full(after=40)
-@pytest.mark.parametrize("seed", [*range(120), 46125127])
+@pytest.mark.parametrize("seed", [*range(120), 46125127, 585713885])
 def test_safety_and_liveness_hold(seed):
     assert play(seed).failure is None, f"python -m tests.sim.combined --replay {seed}"
 

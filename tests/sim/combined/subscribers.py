@@ -55,9 +55,11 @@ class Session:
         self.run.note(f"{self.name} changes its session: {change}")
         return change
 
+    def _was_removed(self):
+        return any(one.removed == self.login.user for one in self.run.history if one.replaced >= self.account.asked)
+
     def _may_be_gone(self):
-        removed = [one.removed for one in self.run.history if one.replaced >= self.account.asked]
-        return self._is_doubted or self.account.since == inf or self.login.user in removed
+        return self._is_doubted or self.account.since == inf or self._was_removed()
 
     async def _stay_away(self, change):
         """Stay offline for a while, but return soon after a crash, before a restored session expires again."""
@@ -214,12 +216,20 @@ class Reader(Session):
         subscription = await client.subscribe(FILTER, initial=initial)
         account.confirm()
         self.is_ready, self._is_doubted = True, False
+        lost_before = client.sessions_lost
         while left:
             with suppress(TimeoutError):
                 async with asyncio.timeout(0.2):
                     one = await anext(subscription)
-                await self._take(one, began)
+                if client.sessions_lost == lost_before:
+                    await self._take(one, began)
                 left -= 1
+            if client.sessions_lost > lost_before:  # the SDK has subscribed again by itself, at an unknown time
+                require(self._was_removed(), f"liveness: {self.name} has lost its session")
+                self.is_ready = False
+                account.reset()
+                await subscription.close()
+                return None
             change = self._next_change() if self.plan else None
             if change == "set-aside":
                 await self._set_aside(client, subscription._inbox)
