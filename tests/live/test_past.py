@@ -68,7 +68,7 @@ def test_late_subscribers_get_everything_once_and_in_order(tmp_path):
     settings = {
         "name": "past",
         "data_directory": str(tmp_path),
-        "client_port": {"port": 0},
+        "client_port": {"port": 0, "shared": False},  # the devices do not reconnect, so they must avoid slot 1
         "mqtt": {"port": port},
         "metrics": {"enabled": False},
         "layers": {"connection_points": 2, "matchers": 2, "exit_points": 2},
