@@ -30,6 +30,7 @@ LOADS = {
     "tests/deployment/test_compose": Load.RAY,
     "tests/spark": Load.SPARK,
     "tests/properties/leaks": Load.TIMELY,
+    "tests/properties/test_alarms": Load.TIMELY,
     "tests/properties/test_leaks": Load.TIMELY,
     "tests/properties/test_output_killed": Load.TIMELY,
     "tests/properties/test_ways_in": Load.TIMELY,
