@@ -121,7 +121,7 @@ def _lock_file(file: BinaryIO) -> None:
 
 def _lock_records(file: BinaryIO) -> None:
     if sys.platform == "linux":
-        # Unlike lockf, this lock survives when the process closes another descriptor of the file, as copying does.
+        # Copying the file opens and closes it. That would release a lockf lock, but not this kind of lock.
         fcntl.fcntl(file, fcntl.F_OFD_SETLK, struct.pack("hhqqi4x", fcntl.F_RDLCK, 0, 0, 0, 0))  # the whole file
     else:
         fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB)

@@ -44,7 +44,7 @@ class Sharing:
             record.process = "stopped" if starts_together else _OWN_PROCESS  # `process_for` sees one lost process
 
     def process_for(self, peer: Peer, incarnation: int) -> str:
-        """Return the process for a slice's next incarnation. Its record, if any, is still that of the previous one."""
+        """Return the process for a slice's next incarnation. `records` still describes the previous incarnation."""
         records, new_process = self._shared.records, f"shared-{incarnation}"
         running = [record.process for record in records.values() if record.process and record.is_running]
         is_first_start = self._shared.state is State.GATHERING

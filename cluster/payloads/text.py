@@ -69,7 +69,7 @@ def to_text(payload: bytes) -> str:
 
 
 def is_binary(payload: bytes) -> bool:
-    """Return whether a payload's first bytes have a control character, and start neither UTF-16 nor a JSON object."""
+    """Return whether a payload looks binary. Only its first bytes are checked, so this takes constant time."""
     return _CONTROL.search(payload, 0, 16) is not None and not _UTF_16.match(payload) and b"{" not in payload[:4]
 
 

@@ -40,7 +40,7 @@ def is_mqtt_subscriber(table: ClientTable, session: Session) -> bool:
     """Return whether a session's notifications go to an MQTT client, now or when it returns."""
     if session.connection is not None:
         return table.connections[session.connection].is_mqtt
-    # Any one subscription shows the protocol. `durable.mqtt` reaches a migrating session only after it begins to queue.
+    # A migrating session queues notifications before `durable.mqtt` is set, so read the protocol from a subscription.
     return any(carried_text(one.filter) for one in islice(session.subscription_texts.values(), 1))
 
 

@@ -100,7 +100,7 @@ def _is_erased(erasures: Iterable[Erasure]) -> Column:
     accepted_us = F.coalesce(F.unix_micros("time_accepted"), F.lit(0))
     conditions = []
     for keys, by_device in untils_us.items():
-        # With one literal for all devices, building the query takes no longer after many erasures.
+        # One JSON literal holds all devices, so the number of Spark expressions does not grow with the erasures.
         until_us = F.from_json(F.lit(json.dumps(by_device)), "map<string,long>")[device_name(keys)]
         conditions.append((accepted_us <= until_us).eqNullSafe(True))  # false instead of null for other devices
     return any_of(conditions)

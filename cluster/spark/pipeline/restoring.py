@@ -84,7 +84,7 @@ def _log_rows(rows: DataFrame, tagged_sql: str, state: State) -> DataFrame:
         maps.append(f"transform_values({entries}, (name, value) -> CAST(value.text AS {sql_type})) AS {log_map}")
     nulls = "map_keys(map_filter(tagged, (name, value) -> value.log_map = 'nulls')) AS nulls"
     rows = _with_time_attribute(rows.selectExpr("*", *maps, nulls), state.definition["time"]).drop("tagged", TIME)
-    # This changes no row, but stops filter pushdown, which would copy all of the above into each use of an attribute.
+    # `inline` changes no row. It stops filter pushdown, which would repeat the conversion for each use of an attribute.
     return rows.select(F.inline(F.array(F.struct("*"))))
 
 

@@ -124,7 +124,7 @@ def merged(old: Windows, new: Windows) -> Windows:
         for name in (end, f"_{end}_time"):
             both[name] = np.where(is_extended & ~is_format_1(stored), added[name], stored[name])
     # Add the restarts between the two parts. They are unknown (NaN), unless even the largest possible drop is no
-    # restart, or one part ends before the other begins: 70, 100 followed by 5, 20 adds resets(100, 5).
+    # restart, or one part ends before the other begins. For the parts [70, 100] and [5, 20], add resets(100, 5).
     between = np.where(resets(both["max"], both["min"]) == 0, 0.0, np.nan)
     for earlier, later in ((stored, added), (added, stored)):
         is_in_order = _precedes(earlier, "last", later, "first")
