@@ -53,6 +53,7 @@ async def test_a_stop_of_the_cluster_is_no_silence(tmp_path):
 @conversation
 async def test_a_trial_that_reaches_a_limit_covers_the_newest_data(tmp_path, monkeypatch):
     monkeypatch.setattr(trial, "FIRST_PERIOD_S", 4)
+    monkeypatch.setattr(trial, "WORK_S", 120)  # only the limit on alarms may apply, also on a busy machine
     definition = Definition(name="x", filter="exists x", rule="when x > 8 per k")
     async with edge_broker(tmp_path, output=STORED) as broker, connect(broker.url) as client:
         await client.publish_many({"k": k, "x": 9} for k in range(20))
