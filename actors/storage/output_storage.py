@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from typing import Protocol
 
 from actors.storage.full_disk import probe_space
@@ -59,7 +59,7 @@ class OwnedLog(Protocol):
     def writer(self) -> SlotWriter: ...
 
     def keep_alive(self) -> None:
-        """Show other processes that this owner is alive. Called several times a second."""
+        """Show other processes that this owner is alive. With a store, called several times a second."""
 
     def prepare_marks(self, request: ReadOutput) -> bool:
         """Sync this log, and return whether `marks` now covers the final rows of all logs. If not, call again."""
@@ -126,9 +126,8 @@ class LocalOutput:
 
     def take_over(self, slot: int, claim: Claim, settings: TidySettings, retry: Retry) -> OwnedLog:
         with self.join() as locks:
-            owner = self.write_ahead.try_lock(f"{slot_folder(slot)}/owner")
-            if owner is not None:  # None while the previous incarnation is still exiting
-                locks.enter_context(owner)
+            owner = locks.enter_context(closing(_OwnerLock(self.write_ahead, slot)))
+            owner.try_acquire()
             if is_local(self.disk, self.write_ahead):
                 repair_manifest(self.write_ahead, slot)
                 if probe_space(self.write_ahead.root):  # a writer needs space to start; it then commits this expiry
@@ -138,7 +137,7 @@ class LocalOutput:
                     for one in settings.expired(manifest, min(time.time(), newest_s), lambda *_: False):
                         self.disk.remove(one.path)
             writer = SlotWriter(self.disk, self.write_ahead, slot, claim, settings)
-            return _LocalLog(self, writer, claim.run, locks.pop_all())
+            return _LocalLog(self, writer, claim.run, owner, locks.pop_all())
 
     def seal_ended(self, wait_s: float = 0.0) -> Adopted:
         return adopting.seal_ended(self.disk, self.write_ahead, wait_s)
@@ -150,11 +149,28 @@ class LocalOutput:
         """Do nothing, because no file stays open."""
 
 
+class _OwnerLock:
+    """Keeps `compact` away from a slot. The previous writer may hold the lock for a while after it was fenced."""
+
+    def __init__(self, write_ahead: LocalDisk, slot: int) -> None:
+        self._write_ahead = write_ahead
+        self._slot = slot
+        self._held: ExitStack | None = None
+
+    def try_acquire(self) -> None:
+        self._held = self._held or self._write_ahead.try_lock(f"{slot_folder(self._slot)}/owner")
+
+    def close(self) -> None:
+        if self._held is not None:
+            self._held.close()
+
+
 class _LocalLog:
-    def __init__(self, output: LocalOutput, writer: SlotWriter, run: str, locks: ExitStack) -> None:
+    def __init__(self, output: LocalOutput, writer: SlotWriter, run: str, owner: _OwnerLock, locks: ExitStack) -> None:
         self.writer = writer
         self._output = output
         self._run = run
+        self._owner = owner
         self._locks = locks
 
     def keep_alive(self) -> None:
@@ -170,6 +186,7 @@ class _LocalLog:
         return read_marks(self._output.write_ahead, self._output.disk)
 
     def adopt(self, active: Collection[int] | None) -> Adopted:
+        self._owner.try_acquire()  # here, because `keep_alive` is called regularly only with a store
         if active is None:
             return Adopted(0, {})
         return adopting.adopt(self._output.disk, self._output.write_ahead, self._run, active)

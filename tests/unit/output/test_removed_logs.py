@@ -1,4 +1,4 @@
-"""The log of an exit point that a recovery has removed."""
+"""The log of an exit point that a recovery has removed or replaced."""
 
 import contextlib
 import os
@@ -7,6 +7,7 @@ from actors.storage.output_storage import LocalOutput
 from actors.storage.waiting import once
 from cluster.messages import ReadOutput
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
+from cluster.output.adopting import STILL_WRITTEN
 from cluster.output.disk import LocalDisk
 from cluster.output.manifest import Claim, slot_folder
 from cluster.output.tidying import TidySettings
@@ -25,3 +26,14 @@ def test_its_rows_are_synced_before_they_count_as_written(tmp_path, monkeypatch)
         assert staying.marks().upto == {("p", 1): 1}
         (file,) = (tmp_path / slot_folder(0)).glob("*wal*")
         assert file.stat().st_ino in synced
+
+
+def test_compaction_leaves_a_successor_alone_that_started_before_its_predecessor_ended(tmp_path):
+    disk = LocalDisk(tmp_path)
+    output = LocalOutput(disk, disk)
+    replaced, successor = (output.take_over(0, Claim("run", number), TidySettings(), once) for number in (1, 2))
+    with contextlib.closing(successor):
+        replaced.close()
+        successor.adopt(None)
+        assert output.compact(1, 2, 0) == {0: STILL_WRITTEN}
+    assert output.compact(1, 2, 0)[0].text.startswith("0 rows sealed")
