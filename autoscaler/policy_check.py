@@ -75,8 +75,9 @@ def _objectives(policy: ScalingPolicy) -> Found:
             if burn.factor > most + 1e-9:
                 text = f"can never be reached: with a budget of {one.allowed_share:g} the most is {most:g}"
                 yield (*path, "burn_rate", word, "factor"), text
-        if min(one.window_s, fast.window_s) < policy.metrics_interval_s:
-            yield (*path, "window_s"), f"a window below metrics_interval_s ({policy.metrics_interval_s:g} s)"
+        for section, window_s in ((path, one.window_s), ((*path, "burn_rate", "fast"), fast.window_s)):
+            if window_s < policy.metrics_interval_s:
+                yield (*section, "window_s"), f"a window below metrics_interval_s ({policy.metrics_interval_s:g} s)"
 
 
 def _layer(policy: ScalingPolicy, layer: str, one: LayerPolicy) -> Found:
@@ -162,17 +163,16 @@ def _ratios(layers: dict[str, LayerPolicy]) -> Found:
         for layer, policy in layers.items()
     }
     for layer in layers:
-        todo, seen = [of for _, of in edges[layer] if of != layer], set[str]()
+        todo, seen = [(place, of) for place, of in edges[layer] if of != layer], set[str]()
         while todo:
-            of = todo.pop()
+            place, of = todo.pop()  # `place` is the index of the layer's trigger that leads here
             if of == layer:
-                place = edges[layer][0][0]
                 circle = f"the ratios form a cycle from {layer} back to {layer}"
                 yield ("layers", layer, "triggers", place, "of"), circle
                 break
             if of not in seen:
                 seen.add(of)
-                todo += [further for _, further in edges.get(of, ())]
+                todo += [(place, further) for _, further in edges.get(of, ())]
 
 
 def _cost(policy: ScalingPolicy, layers: dict[str, LayerPolicy]) -> Found:

@@ -67,7 +67,7 @@ def test_the_policy_that_all_this_changes_is_right() -> None:
         (f"{FAST}.factor", 2, 1.9, ""),
         (f"{FAST}.factor", 10, 10.1, ""),
         (f"{SLOW}.factor", 10, 10.1, f"{FAST}.factor {SLOW}.factor"),
-        (f"{FAST}.window_s", 10, 9, "slo.0.window_s"),
+        (f"{FAST}.window_s", 10, 9, ""),
         ("slo.0.window_s", 10, 9, ""),
         ("slo", [OBJECTIVE, OBJECTIVE | {"name": "other"}], [OBJECTIVE, OBJECTIVE], "slo.1.name"),
         ("layers.matcher.min_replicas", 3, 4, "fallback.replicas.matcher"),
@@ -135,5 +135,7 @@ def test_a_cycle_of_floors_is_reported_for_each_layer_in_it() -> None:
     ring = [(f"layers.{layer}.triggers", [RATIO | {"of": of}]) for layer, of in (("matcher", "exit_point"),)]
     assert complaints(*ring) == []
     assert complaints(*ring, (OTHERS, [RATIO | {"of": "matcher"}])) == [f"{TRIGGERS}.0.of", f"{OTHERS}.0.of"]
+    second = (OTHERS, [RATIO | {"of": "connection_point"}, RATIO | {"of": "matcher"}])
+    assert complaints(*ring, second) == [f"{TRIGGERS}.0.of", f"{OTHERS}.1.of"]
     through = (OTHERS, [RATIO | {"of": "connection_point"}])
     assert complaints(*ring, through) == []
