@@ -197,8 +197,7 @@ class CapacityModel:
             if key in fit.cells:  # these sizes were measured before
                 error = (share - self.busy(layer, seen.sizes, seen.load)) / noise
                 self._fit_errors[layer] += SMOOTHING * (min(error**2, SQUARED_ERROR_MAX) - self._fit_errors[layer])
-            asleep = 1 - share if layer == CONNECTION_POINT else 1.0  # a saturated one has no wake-ups
-            fit.add(key, [*row, asleep * wakes(layer, seen.sizes, seen.load)], share, noise)
+            fit.add(key, [*row, wakes(layer, seen.sizes, seen.load, share)], share, noise)
             count = seen.sizes[layer]
             if count > 1 and share > NOISE_FLOOR:
                 ratio = min(seen.busiest[layer] / share, float(count))

@@ -122,11 +122,12 @@ def terms(layer: str, sizes: Sizes, load: Load) -> tuple[float, ...]:
     return 1.0, 1 / count, partitions / count, rho / count, mqtt / count
 
 
-def wakes(layer: str, sizes: Sizes, load: Load) -> float:
-    """Estimate how many times per second an unsaturated broker process wakes from idle."""
+def wakes(layer: str, sizes: Sizes, load: Load, busy: float = 0.0) -> float:
+    """Estimate how many times per second a broker process with the utilisation `busy` wakes from idle."""
+    asleep = 1 - busy if layer == CONNECTION_POINT else 1.0  # a saturated one has no wake-ups
     events = load.publications_per_s + load.changes_per_s
     copies = sizes[MATCHER] / partitions_of(sizes) if layer == MATCHER else 1.0
-    return (load.publications_per_s / copies + load.changes_per_s) * WAKES / (events + WAKES)
+    return (load.publications_per_s / copies + load.changes_per_s) * WAKES / (events + WAKES) * asleep
 
 
 class Interest(msgspec.Struct, frozen=True, kw_only=True):

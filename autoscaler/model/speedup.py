@@ -80,9 +80,9 @@ class Speedups:
         """Record one interval's measurements. Ignored unless all layers were measured."""
         if len(seen.busiest) < len(LAYERS):
             return
-        values = model.coefficients()
-        woken = {layer: values[layer]["w"] * wakes(layer, seen.sizes, seen.load) for layer in LAYERS}
-        shares = {layer: max(0.0, seen.busiest[layer] - woken[layer]) for layer in LAYERS}
+        values, busy = model.coefficients(), seen.busiest
+        woken = {layer: values[layer]["w"] * wakes(layer, seen.sizes, seen.load, busy[layer]) for layer in LAYERS}
+        shares = {layer: max(0.0, busy[layer] - woken[layer]) for layer in LAYERS}
         key = size_key(seen.sizes)
         held = self._measured.get(key)
         if held is None:

@@ -339,6 +339,13 @@ def test_a_size_has_the_mean_load_and_the_mean_capacity_of_its_observations() ->
     assert one.capacity == pytest.approx(1000 / ((500 * 220e-6 + 1500 * 620e-6) / 2))
 
 
+def test_the_capacity_of_a_saturated_connection_point_is_its_rate() -> None:
+    model, speedups = CapacityModel(), Speedups()
+    busy = dict.fromkeys(LAYERS, 0.3) | {CONNECTION_POINT: 1.0}
+    speedups.observe(Observation(sizes(1), Load(8000, 100), busy, busy), model)
+    assert speedups.results(model)[0].capacity == pytest.approx(8000)
+
+
 def test_grids_of_as_many_processes_are_measured_apart() -> None:
     model, speedups = exact(TRUTH), Speedups()
     for grid in (Grid(1, 1), Grid(1, 4), Grid(4, 1)):
