@@ -48,7 +48,7 @@ class SourceCard:
         """The attributes that have the same value in every reading of the source."""
         lists = ([atom for atom in conjunction if type(atom) is OneOf] for conjunction in self._form)
         first, *others = ({one.attribute: one.values[0] for one in atoms if _is_fixed(one)} for atoms in lists)
-        return {name: value for name, value in first.items() if all(one.get(name) == value for one in others)}
+        return {name: value for name, value in first.items() if all(_is_same(one.get(name), value) for one in others)}
 
     def range(self, name: str) -> tuple[float, float] | None:
         """Return the lowest and highest announced value of an attribute, or None unless both are numbers."""
@@ -112,6 +112,10 @@ def details_of(encoded: bytes) -> dict[str, Scalar]:
 
 def _is_fixed(atom: OneOf) -> bool:
     return len(atom.values) == 1 and not atom.negated
+
+
+def _is_same(one: object, other: object) -> bool:
+    return one == other and isinstance(one, bool) == isinstance(other, bool)  # in Python, 1 == True
 
 
 def _overlaps(known: Draft, conjunction: Conjunction) -> bool:

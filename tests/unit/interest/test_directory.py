@@ -96,3 +96,8 @@ def test_the_changes_add_up_to_the_truth_across_pages_lost_replies_and_restarts(
             assert followed == {number: x for number, x in truth.items() if x < 5}
         assert len(sources._log) <= 2 * (30 + 8) + 1
     assert listings > 100
+
+
+def test_one_and_true_are_not_the_same_fixed_value():
+    announced = form("(x == 1 and y == 2 and z > 5) or (x == true and y == 2.0 and z < 0)")
+    assert SourceCard("a", 0, announced).fixed == {"y": 2}
