@@ -14,7 +14,8 @@ _TWINS = str.maketrans(
 def appearance(text: str) -> str:
     """Return a key that is equal for strings that differ only in invisible characters or repeated whitespace."""
     plain = unicodedata.normalize("NFKC", text.translate(_TWINS)).translate(_TWINS)
-    return " ".join("".join(sign for sign in plain if unicodedata.category(sign) not in ("Cf", "Cc")).split())
+    visible = (sign for sign in plain if sign in "\t\n\r" or unicodedata.category(sign) not in ("Cf", "Cc"))
+    return " ".join("".join(visible).split())
 
 
 def difference(found: str, asked: str) -> str | None:

@@ -68,6 +68,7 @@ def test_what_a_predicate_found(case: tuple[str, dict[str, Any], str, str, float
         ('s in ("Ufer", "Kai")', "\u041a\u0430i", "U+041A U+0430 where U+004B U+0061 is asked for"),
         ('s starts_with "21 \u00b0"', "21 \u00baC", "U+00BA where U+00B0 is asked for"),
         ('s contains "\u2013"', "a - b", None),
+        ('s == "Kai 3"', "Kai\t3", "U+0009 where U+0020 is asked for"),
         ('s == "Kai"', "kai", None),
         ('s == "Kai"', "Kai", None),
     ],
