@@ -9,6 +9,7 @@ from itertools import pairwise
 import msgspec
 
 from cluster.errors import FilterError
+from cluster.helpers.values import plain_value
 from cluster.language.limits import VERTICES_MAX
 from cluster.language.polygon import IndexedRing, Point, Polygon, Ring, read_wkt, side, wkt_of
 
@@ -78,7 +79,7 @@ def _list(value: object, name: str) -> Sequence[object]:
 def _pair(value: object) -> Point:
     """Return the first two numbers of a position. Further numbers, such as an altitude, are ignored."""
     if isinstance(value, list | tuple) and len(value) >= 2:
-        first, second = value[:2]
+        first, second = map(plain_value, value[:2])
         if all(isinstance(x, int | float) and not isinstance(x, bool) and abs(x) < 1e300 for x in (first, second)):
             return float(first), float(second)
     raise FilterError(f"a vertex must be a pair of numbers, not {value!r:.40}: check the nesting of the brackets")

@@ -256,3 +256,6 @@ def test_the_builder_converts_values_as_publish_does(value, text) -> None:
 def test_the_builder_converts_decimal_coordinates() -> None:
     built = F.near("a", "b", *map(Decimal, "123")) & F.within("a", "b", *map(Decimal, "1234"))
     assert as_filter(built) == as_filter(F.near("a", "b", 1, 2, 3) & F.within("a", "b", 1, 2, 3, 4))
+    corners = ([tuple(map(kind, corner)) for corner in ("00", "01", "11")] for kind in (Decimal, int))
+    decimal, plain = (as_filter(F.within_polygon("a", "b", area)) for area in corners)
+    assert decimal == plain
