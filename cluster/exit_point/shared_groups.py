@@ -48,7 +48,7 @@ _granted_form = lru_cache(maxsize=1024)(decode_normal)
 
 def members_of(answers: Iterable[Result]) -> dict[int, GroupMember]:
     """Return the shared group members in these results, by subscription id."""
-    return {number: member for answer in answers if answer.members for number, member in answer.members.items()}
+    return {id_: member for answer in answers if answer.members for id_, member in answer.members.items()}
 
 
 def keep_one_member(runs: list[Run], found: Found, members: Mapping[int, GroupMember]) -> None:
@@ -91,7 +91,7 @@ def _choose(
                 keys[member.per] = key_of(member.per)
             if member is not None and member.buckets is None:  # it competes within its group
                 groups[member.group].append((client, number, member))
-            elif member is None or (member.buckets or 0) & _bucket(keys[member.per]):
+            elif member is None or (member.buckets or 0) & _bucket_mask(keys[member.per]):
                 kept[client].append(number)
     for matching in groups.values():
         _, _, first_member = matching[0]
@@ -127,31 +127,43 @@ def chosen_hits(
     `subscription` and `place` (the batch position) have one entry per hit. `run_of`, `sequence_of` and `payloads` map
     batch positions to run indexes, sequences and payloads.
     """
-    # `nearest` is each hit's index in `listed`. A hit that is not found there is an ordinary one, and is kept.
-    numbers = sorted(members)
-    listed = [members[number] for number in numbers]
-    known = np.array(numbers)
-    nearest = np.minimum(known.searchsorted(subscription), len(known) - 1)
-    kept: Column = known[nearest] != subscription
-    keyed = partial(_keys_of_hits, listed, runs, run_of, payloads)
-    is_part = np.array([one.buckets is not None for one in listed])[nearest]
-    shared, of_parts = np.flatnonzero(~kept & ~is_part), np.flatnonzero(~kept & is_part)
+    member_ids = sorted(members)
+    listed = [members[id_] for id_ in member_ids]
+    known = np.array(member_ids)
+    # `row` is each hit's index in `listed`. A hit that is not found there is an ordinary one, and is kept.
+    row = np.minimum(known.searchsorted(subscription), len(known) - 1)
+    kept: Column = known[row] != subscription
+    is_part = np.array([one.buckets is not None for one in listed])[row]
+    competing, of_parts = np.flatnonzero(~kept & ~is_part), np.flatnonzero(~kept & is_part)  # indexes of hits
     if len(of_parts):  # the parts of a divided condition do not compete
-        buckets = np.array([one.buckets or 0 for one in listed], U64)[nearest[of_parts]]
-        kept[of_parts] = buckets & keyed(nearest[of_parts], place[of_parts], _bucket) != 0
-    if not len(shared):
-        return kept
-    member, place = nearest[shared], place[shared]
+        buckets = np.array([one.buckets or 0 for one in listed], U64)[row[of_parts]]
+        key_masks = _keys_of_hits(listed, runs, run_of, payloads, row[of_parts], place[of_parts], _bucket_mask)
+        kept[of_parts] = buckets & key_masks != 0
+    if len(competing):
+        kept[competing] = _winners(listed, runs, run_of, sequence_of, payloads, row[competing], place[competing])
+    return kept
+
+
+def _winners(
+    listed: list[GroupMember],
+    runs: list[Run],
+    run_of: Column,
+    sequence_of: Column,
+    payloads: Callable[[Column], list[bytes]],
+    row: Column,
+    place: Column,
+) -> Column:
+    """Return a mask of the competing hits that win. `row`, `place` and the arrays made here have one entry per hit."""
     run = run_of[place]
     groups: dict[int, int] = {}
-    group = np.array([groups.setdefault(one.group, len(groups)) for one in listed])[member]
-    name = np.array([one.name for one in listed], U64)[member]
+    group = np.array([groups.setdefault(one.group, len(groups)) for one in listed])[row]
+    name = np.array([one.name for one in listed], U64)[row]
     # The order of `_choose` as two bits: 2 if the member takes a condition's result, and 1 if it is connected.
-    rank = np.array([2 + one.is_connected for one in listed], np.uint8)[member]
-    of_results = np.flatnonzero(np.array([one.publisher.startswith(PUBLISHER_PREFIX) for one in runs])[run])
-    if len(of_results):
-        for hit, payload in zip(of_results.tolist(), payloads(place[of_results]), strict=True):
-            if not _accepts_result(listed[member[hit]], _attributes(payload)):
+    rank = np.array([2 + one.is_connected for one in listed], np.uint8)[row]
+    is_result = np.array([one.publisher.startswith(PUBLISHER_PREFIX) for one in runs])[run]
+    if hits := np.flatnonzero(is_result).tolist():
+        for hit, payload in zip(hits, payloads(place[is_result]), strict=True):
+            if not _accepts_result(listed[row[hit]], _attributes(payload)):
                 rank[hit] -= 2
     sequence = sequence_of[place].astype(U64)
     if any(one.split for one in runs):  # all readings of a split message draw with its first sequence
@@ -159,15 +171,16 @@ def chosen_hits(
         sequence = np.where(firsts, firsts, sequence)
     draw = _mixed(np.array([_seed(one) for one in runs], U64)[run] + sequence)
     if any(one.per and one.buckets is None for one in listed):
-        # Bit 32 distinguishes a key whose checksum is 0 from a missing key, which keeps its draw.
-        hashes = keyed(member, place, lambda key: 0 if key is None else 1 << 32 | crc32(key))
+        # Bit 32 distinguishes a key whose CRC is 0 from a missing key, which keeps its draw.
+        keyed = partial(_keys_of_hits, listed, runs, run_of, payloads)
+        hashes = keyed(row, place, lambda key: 0 if key is None else 1 << 32 | crc32(key))
         draw = np.where(hashes, _mixed(hashes & 0xFFFFFFFF), draw)
     # Each pair of a publication and a group is one contest. The best score among the best rank wins it.
     _, contest = np.unique(place * len(groups) + group, return_inverse=True)
     # `_mixed` is a bijection, so members competing for one publication tie only if their names are equal.
     score = _mixed(draw ^ name)
-    kept[shared] = score == _greatest(np.where(rank == _greatest(rank, contest), score, 0), contest)
-    return kept
+    wins: Column = score == _greatest(np.where(rank == _greatest(rank, contest), score, 0), contest)
+    return wins
 
 
 def _keys_of_hits(
@@ -175,21 +188,21 @@ def _keys_of_hits(
     runs: list[Run],
     run_of: Column,
     payloads: Callable[[Column], list[bytes]],
-    member: Column,
+    row: Column,
     place: Column,
     convert: Callable[[Key | None], int],
 ) -> Column:
     """Return the converted key of each hit, or 0 if its member has no `per`. A key is computed once per publication."""
     keys = np.zeros(len(place), U64)
-    numbers = {"": 0}
-    per = np.array([numbers.setdefault(one.per, len(numbers)) for one in listed])[member]
+    per_codes = {"": 0}
+    per = np.array([per_codes.setdefault(one.per, len(per_codes)) for one in listed])[row]
     hits = np.flatnonzero(per)
     if len(hits):
         # One pass for all keys, because clients choose how many different ones there are.
-        pairs = place[hits].astype(np.int64) * len(numbers) + per[hits]
+        pairs = place[hits].astype(np.int64) * len(per_codes) + per[hits]  # (place, per) as one integer, for `unique`
         _, first, index = np.unique(pairs, return_index=True, return_inverse=True)
-        places, members = place[hits[first]], member[hits[first]].tolist()
-        cases = zip(members, payloads(places), run_of[places].tolist(), strict=True)
+        places, rows = place[hits[first]], row[hits[first]].tolist()
+        cases = zip(rows, payloads(places), run_of[places].tolist(), strict=True)
         values = [convert(_key(listed[one].per, payload, runs[run].publisher)) for one, payload, run in cases]
         keys[hits] = np.array(values, U64)[index]
     return keys
@@ -200,8 +213,8 @@ def _key(per: str, payload: bytes, publisher: str) -> Key | None:
     return None if parsed is None else parsed.key(_attributes(payload), publisher)
 
 
-def _bucket(key: Key | None) -> int:
-    """Return a key's bucket. A reading without a key goes to the first, whose part counts it as skipped."""
+def _bucket_mask(key: Key | None) -> int:
+    """Return the bit of a key's bucket. A reading without a key goes to bucket 0, whose part counts it as skipped."""
     return 1 if key is None else bucket_bit(key)
 
 

@@ -3,6 +3,9 @@
 A rule without `at` receives each reading as if it had been published at its recorded time. A rule with `at` receives
 the readings as a fast replay would send them. At the end of the recording, open periods are reported, and the other
 timers fire only if they were due while the recording lasted.
+
+With `at`, the keys' clocks may disagree, so elapsed time comes from the steps of each clock. After readings A 10:00,
+B 03:00 and A 10:05, five minutes have elapsed, not seven hours. B was silent for them, so its timers fire up to 03:05.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from cluster.rules.windows import NEVER
 
 PUBLISHER = "file"
 FAR_FUTURE_US = NEVER // 2  # after the end of every period, but before NEVER, which marks a timer as unset
+_END_OF_TIME_US = NEVER  # as an upper bound that includes every reading
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -36,14 +40,10 @@ class Trial:
     ) -> None:
         self.running_rule = RunningRule(parsed, since_us, limits, budget, context)
         if self.running_rule.gateways is not None:
-            self.running_rule.gateways.replay_until_us = NEVER
+            self.running_rule.gateways.replay_until_us = _END_OF_TIME_US  # all is replay: no gateway can be asked
         self._now_us = since_us
         self._sequence = 0
-        self._elapsed_us = 0
-        """How much event time has passed since the recording began.
-
-        It is used only for a rule with `at`, and is measured by the keys' clocks regardless of their offsets.
-        """
+        self._elapsed_us = 0  # with `at`: the event time since the recording began
         self._latest: dict[Key, tuple[int, int]] = {}
         """With `at`, for each key: (its newest timestamp, the recording's elapsed time at that reading)."""
 
@@ -58,7 +58,8 @@ class Trial:
         arrival = RuleInput(PUBLISHER, 1, self._sequence, self._now_us, _encode(attributes))
         results = self.running_rule.take(arrival, attributes, self._now_us)
         key = self.running_rule.last_key
-        if key is not None and self.running_rule.skips.latest is None and key in self.running_rule.clocks:
+        was_skipped = self.running_rule.skips.latest is not None
+        if key is not None and not was_skipped and key in self.running_rule.clocks:
             newest_us = self.running_rule.clocks[key].newest_us
             before_us, elapsed_us = self._latest.get(key, (newest_us, self._elapsed_us))
             self._elapsed_us = max(self._elapsed_us, elapsed_us + newest_us - before_us)
@@ -71,7 +72,7 @@ class Trial:
         has_periods = running_rule.parsed.every is not None
         if running_rule.parsed.at is None:
             for name in running_rule.gateways.known if running_rule.gateways else ():
-                running_rule.confirm(name, NEVER)
+                running_rule.confirm(name, _END_OF_TIME_US)  # no backlog can follow, so no period waits for it
             return running_rule.finish(FAR_FUTURE_US if has_periods else self._now_us)
         last_us = max((newest_us for newest_us, _ in self._latest.values()), default=0)
         results: list[RuleResult] = []

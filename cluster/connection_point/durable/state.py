@@ -11,46 +11,41 @@ from cluster.wire.mqtt_state import MqttState
 
 
 class SavedState(msgspec.Struct, array_like=True):
-    """A durable session's state, without its subscriptions, notifications, delivery counts and watermarks.
-
-    Fields without a description are copies of the `DurableSession` attributes of the same name.
-    """
+    """A durable session's state, without its subscriptions, notifications, delivery counts and watermarks."""
 
     client_id: str
-    instance: int
-    expires_s: int
-    max_deliver: int  # `Settlement.max_deliver`
+    instance: int  # of the client that connected last
+    expires_s: int  # how long the session is kept without a connection
+    max_deliver: int  # the deliveries after which an unacknowledged notification becomes a dead letter
     next_position: int  # the queue position to assign next
-    upto: int
-    """All notifications up to this queue position are acknowledged or removed."""
+    upto: int  # all notifications up to this queue position are acknowledged or removed
     settled: list[tuple[int, int]]
     """The ranges of queue positions above `upto` that are acknowledged or removed."""
-    window: int
-    unreported: Unreported
-    """The dropped notifications that were not reported to the client yet."""
+    window: int  # the client's receive window in notifications; 0 while it is disconnected
+    unreported: Unreported  # the dropped notifications that were not reported to the client yet
     places: list[SavedRange] = []
     """The ranges of queue positions reserved for new subscriptions' retained messages, in order."""
     given: list[Given] = []
     """The queued retained messages that may also arrive as live matches."""
-    name: int = 0
-    arriving: tuple[int, int] | None = None
-    frozen_to: int | None = None
+    name: int = 0  # the session id that the client knows
+    arriving: tuple[int, int] | None = None  # while the session moves here: (former slot, handover number)
+    frozen_to: int | None = None  # while the session moves away: the destination's slot
     moved: bool = False  # whether the session has watermarks of its own from a migration (`marks.py`)
-    aside: list[int] = []
+    aside: list[int] = []  # the numbers of the paused subscriptions
     has_set_aside: bool = False
     """Whether a subscription was ever paused.
 
     If so, a crash may have left a notification on disk twice, because pausing moves notifications.
     """
-    owned: bool = False  # `DurableSession.is_owned`
-    receives: str | None = None
-    mqtt: MqttState | None = None
-    context: dict[str, bool | int | float | str] = {}
-    context_retained: list[int] = []
+    owned: bool = False  # whether the session has ever belonged to a user
+    receives: str | None = None  # the receive permission under which its rules built their state; None without rules
+    mqtt: MqttState | None = None  # the packet identifiers and will message, if an MQTT client has used the session
+    context: dict[str, bool | int | float | str] = {}  # the values of the `$names` in its filters
+    context_retained: list[int] = []  # the subscriptions that get retained messages again when `context` changes
     publishers: list[tuple[str, int]] | None = None
     """(publisher, instance) of the recent notifications. Earlier releases saved it instead of `digests`."""
-    identity: str = ""
-    digests: bytes | None = None  # `RecentPublishers.digests`
+    identity: str = ""  # the `Permission.identity` of the session's user
+    digests: bytes | None = None  # hashes of the recent publishers' names (`RecentPublishers.digests`)
 
     @property
     def recent_digests(self) -> bytes | None:
@@ -65,3 +60,4 @@ class SavedState(msgspec.Struct, array_like=True):
 
 decode_state = msgspec.msgpack.Decoder(SavedState).decode
 decode_deliveries = msgspec.msgpack.Decoder(dict[int, int]).decode
+"""Decodes {queue position: delivery count}. On disk, the key `session.CARRIED` holds `SessionUsage.carried` bytes."""

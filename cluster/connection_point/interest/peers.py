@@ -1,4 +1,10 @@
-"""The connection points that exchange interest, and the sync that shows their answers to be up to date."""
+"""The connection points that exchange interest, and the sync that shows their answers to be up to date.
+
+An *answer* (SourcesWanted) states what a peer's subscriptions want of a source. A peer *acknowledges* a sync only after
+sending its pending answers. The channel keeps messages in order, so the peer has the announcements before the sync, and
+its answers arrive before its acknowledgement. `sync` only records a request. `InterestTracker.step` then sends, in this
+order, announcements, answers, acknowledgements (`answer_syncs`) and the requested sync (`send_sync`).
+"""
 
 from __future__ import annotations
 
@@ -18,12 +24,10 @@ class Peers:
         self.slots: list[int] = []
         self.loopback: deque[AboutInterest] = deque()
         """This connection point's messages to itself."""
-        self.synced = 0
-        """The latest sync that all connection points have answered."""
+        self.synced = 0  # the latest sync that all connection points have acknowledged
         self._wanted = self._sent = 0  # the numbers of the latest requested sync, and of the latest sent one
-        self._answered: dict[int, int] = {}  # the latest sync that each connection point has answered, by slot
-        self._owed: dict[int, int] = {}
-        """The latest unanswered sync from each connection point."""
+        self._acknowledged: dict[int, int] = {}  # the latest sync that each connection point has acknowledged, by slot
+        self._owed: dict[int, int] = {}  # the latest sync still to acknowledge, by the sender's slot
 
     @property
     def is_member(self) -> bool:
@@ -51,8 +55,8 @@ class Peers:
         return self._wanted
 
     def received(self, sender: int, message: SyncInterest | InterestSynced) -> None:
-        (self._owed if isinstance(message, SyncInterest) else self._answered)[sender] = message.token
-        self._count_answers()
+        (self._owed if isinstance(message, SyncInterest) else self._acknowledged)[sender] = message.token
+        self._update_synced()
 
     def joined(self, slot: int) -> None:
         """Include a new process in the pending sync. It must have been sent the announcements."""
@@ -61,11 +65,11 @@ class Peers:
 
     def left(self, slot: int) -> None:
         self._owed.pop(slot, None)
-        self._answered.pop(slot, None)
-        self._count_answers()
+        self._acknowledged.pop(slot, None)
+        self._update_synced()
 
-    def _count_answers(self) -> None:
-        self.synced = max(self.synced, min((self._answered.get(slot, 0) for slot in self.slots), default=0))
+    def _update_synced(self) -> None:
+        self.synced = max(self.synced, min((self._acknowledged.get(slot, 0) for slot in self.slots), default=0))
 
     def send_sync(self) -> None:
         """Send the requested sync. All announcements must have been sent."""
@@ -74,7 +78,7 @@ class Peers:
             self.send_all(SyncInterest(self._sent))
 
     def answer_syncs(self) -> None:
-        """Answer the syncs of all connection points. All answers about their sources must have been sent."""
+        """Acknowledge the syncs of all connection points. All answers about their sources must have been sent."""
         for slot, token in self._owed.items():
             self.send(slot, InterestSynced(token))
         self._owed.clear()

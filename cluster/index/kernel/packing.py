@@ -1,6 +1,7 @@
 """Parses a msgpack-encoded filter into the intermediate format from which the index stores it.
 
-The input is the filter's normal form, and `records.build` reads the output. `records.py` lists its words.
+The input is the filter's normal form, and `m` is the address of the index's memory. Each output operation is an 8-byte
+header, `IN_* opcode | attribute << 8 | extra << 32`, and 8-byte arguments. `records.py` lists them for each opcode.
 
 The parser is safe on arbitrary bytes. It accepts what `encode_normal` writes, and nothing that `decode_normal` rejects.
 It changes the index only by interning attribute names, which `predicates.settle` frees again if they stay unused.
@@ -184,7 +185,7 @@ def _next_up(number: float) -> float:
 
 @compiled
 def _is_exact(number: float) -> bool:
-    """Return whether a bound needs an exact integer comparison, because doubles are too coarse at its magnitude."""
+    """Return whether a bound needs an IN_EXACT operation, because doubles skip integers at its magnitude."""
     return _INTEGERS_FROM <= number <= _INTEGERS_TO and not -_EXACT_UP_TO < number < _EXACT_UP_TO
 
 
@@ -215,7 +216,7 @@ def _end_condition(out: int, size: int) -> int:
 @compiled
 def _end_piece(piece: int, elements: int, wild: int) -> int:
     """Finish a LIKE pattern's segment with its header and Knuth-Morris-Pratt table. Return the next output address."""
-    store64(piece, elements | wild << 31)
+    store64(piece, elements | wild << 31)  # the 8-byte header; bit 31 is set if the segment has a `_`
     at = piece + 8
     table = at + 2 * elements
     if wild or elements == 0:
@@ -335,20 +336,20 @@ def _member(attribute: int, at: int, end: int, out: int) -> tuple[int, int, int]
     if members > _MEMBERS_MAX:
         return 0, 0, TOO_LARGE
     start = out
-    out += 16
+    out += 16  # skip the header and the kind mask, which are written last
     kinds = 0  # a bitmask of the members' kinds
     for _ in range(members):
         text, length = _text(at, end)
         if text:
             if length > BODY_BYTES_MAX:
                 return 0, 0, TOO_LARGE
-            kinds |= STRING
-            store64(out, TEXT)
+            kinds |= STRING  # a string's bit in a kind mask
+            store64(out, TEXT)  # a string's value kind
             out = _put_bytes(out + 8, text, length)
             at = text + length
             continue
         at, kind, bits = _value(at, end)
-        if kind <= NIL:  # nil or invalid
+        if kind <= NIL:  # _INVALID or NIL, which is the lowest kind in `entries.py`
             return 0, 0, NOT_UNDERSTOOD
         kind, bits = predicates.canonical(kind, bits)
         kinds |= BOOL if kind == BOOLEAN else NUMBER
@@ -360,12 +361,12 @@ def _member(attribute: int, at: int, end: int, out: int) -> tuple[int, int, int]
         return 0, 0, NOT_UNDERSTOOD
     head = attribute << 8
     if members == 1 and not negated:
-        # Rewrite a one-member set as an equality, moving the value over the set's header.
+        # Rewrite the set as an equality: the member's kind (at +16) becomes `extra`, and its value (+24) moves to +8.
         store64(start, IN_EQUAL | head | load64(start + 16) << 32)
         for place in range(start + 24, out, 8):
             store64(place - 16, load64(place))
         return at, out - 16, PACKED
-    store64(start, IN_SET | head | (members | negated << 16) << 32)
+    store64(start, IN_SET | head | (members | negated << 16) << 32)  # extra: a 16-bit count, then `negated`
     store64(start + 8, kinds)
     return at, out, PACKED
 
@@ -399,18 +400,18 @@ def _pattern(attribute: int, at: int, end: int, out: int) -> tuple[int, int, int
     at, negated = _bool(text + length, end)
     if at == 0 or operator == 0:
         return 0, 0, NOT_UNDERSTOOD
-    type_ = inputs.STRING
+    type_ = inputs.STRING  # the predicate type of a general condition; IN_STRING is the opcode for affixes too
     if length <= AFFIX_MAX and operator in (PREFIX, SUFFIX):
         type_ = operator
         after = _put_bytes(out + 8, text, length)
     else:
-        size = _put_pattern(out + 16, operator, text, length)
+        size = _put_pattern(out + 16, operator, text, length)  # after the header and the condition's size
         if size < 0:
             return 0, 0, -size
         if size > BODY_BYTES_MAX:
             return 0, 0, TOO_LARGE
         after = _end_condition(out + 8, size)
-    store64(out, IN_STRING | attribute << 8 | (negated | type_ << 1) << 32)
+    store64(out, IN_STRING | attribute << 8 | (negated | type_ << 1) << 32)  # extra: `negated` in bit 0, then the type
     return at, after, PACKED
 
 
@@ -439,9 +440,9 @@ def _string_interval(attribute: int, at: int, end: int, out: int) -> tuple[int, 
     if at == 0 or flags == 0:
         return 0, 0, NOT_UNDERSTOOD
     flags |= LOW_OPEN * low_open | HIGH_OPEN * high_open
-    store64(out, IN_STRING | attribute << 8 | inputs.STRING << 33)
-    store64(out + 16, RANGE | flags << 8)
-    store64(out + 24, low_length)
+    store64(out, IN_STRING | attribute << 8 | inputs.STRING << 33)  # `(type_ << 1) << 32` as in `_pattern`; not negated
+    store64(out + 16, RANGE | flags << 8)  # the condition starts after the header and its size (at +8)
+    store64(out + 24, low_length)  # the condition's second word; the bounds follow
     return at, _end_condition(out + 8, size), PACKED
 
 
@@ -452,13 +453,13 @@ def _near(m: int, latitude: int, at: int, end: int, out: int) -> tuple[int, int,
         return 0, 0, -longitude
     for index in range(3):  # the centre's latitude and longitude, and the radius
         at, kind, bits = _value(at, end)
-        if kind < WHOLE:  # not a number
+        if kind < WHOLE:  # _INVALID, NIL or BOOLEAN, which are numbered below the numeric kinds
             return 0, 0, NOT_UNDERSTOOD
         store_double(out + 8 + 8 * index, _double(kind, bits))
     at, negated = _bool(at, end)
     if at == 0:
         return 0, 0, NOT_UNDERSTOOD
-    store64(out, IN_NEAR | latitude << 8 | (longitude | negated << 31) << 32)
+    store64(out, IN_NEAR | latitude << 8 | (longitude | negated << 31) << 32)  # both coordinates are attribute ids
     return at, out + 32, PACKED
 
 
@@ -509,7 +510,7 @@ def pack(m: int, encoded: int, size: int) -> int:
             at, out, outcome = _atom(m, at, end, out)
             if outcome != PACKED:
                 return outcome
-            is_exact = load64(before) & 0xFF == IN_RANGE and out > before + 24  # an IN_EXACT follows the range
+            is_exact = load64(before) & 0xFF == IN_RANGE and out > before + 24  # IN_EXACT follows the 24-byte range
             operations += 2 if is_exact else 1
             if operations > OPERATIONS_MAX:
                 return TOO_LARGE

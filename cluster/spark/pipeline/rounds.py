@@ -31,6 +31,7 @@ from cluster.spark.storage import SparkStorage
 
 BATCH_ROWS = 2_000_000
 VACUUM_S = 600.0
+_EXPIRY_S = 600.0  # between deletions of expired rows, which a device with a slow clock sends all the time
 
 logger = logging.getLogger(__name__)
 
@@ -65,7 +66,7 @@ class Pipeline:
         self._vacuumed_s: dict[str, float] = {}  # by table: the monotonic time of the last vacuum
         self._expired_s: dict[str, float] = {}  # by table: when its expired rows were last deleted
         self._loader = BatchLoader(spark, self._table, report_progress)
-        self._tasks: dict[str, tuple[tuple[str, int, int], Iterator[int]]] = {}
+        self._unfinished: dict[str, tuple[tuple[str, int, int], Iterator[int]]] = {}
         """Each unfinished erasure or rebuild, and the versions of the rows and rejected rows on which it relies."""
 
     def run_round(self) -> list[TableStatus]:
@@ -108,11 +109,11 @@ class Pipeline:
         is_vacuum_due = time.monotonic() - self._vacuumed_s.get(name, -VACUUM_S) >= VACUUM_S
         if not attempt(self._load, table, rejected, configured, aggregate):
             table.close()
-        elif name not in self._tasks:
+        elif name not in self._unfinished:
             aggregate()
             attempt(self._maintain, table, rejected, settings_for(table, configured))
         # Vacuum even after a failure, which a full disk may cause, but not while a rebuild has uncommitted files.
-        if is_vacuum_due and name not in self._tasks:
+        if is_vacuum_due and name not in self._unfinished:
             self._vacuumed_s[name] = time.monotonic()
             attempt(self._vacuum, table, rejected, configured)
         status = table_status(self.log, self._table, name, configured, self._retention_age_s)
@@ -120,6 +121,7 @@ class Pipeline:
         return status
 
     def _load(self, table: Table, rejected: Table, configured: TableSettings, aggregate: Callable[[], None]) -> None:
+        """Erase and rebuild as requested, then load a batch. Return early if a task stays in `_unfinished`."""
         upkeep.adopt(self.log, table, rejected, configured)
         settings = settings_for(table, configured)
         for request in pending_erasures(table):
@@ -132,22 +134,23 @@ class Pipeline:
                 aggregate()  # a late reading must reach its expired window now, which the rebuild does not recompute
                 targets = (self._table(aggregate_name(table.name, one)) for one in settings.every)
                 if any(one.exists and one.state.batch < table.state.batch for one in targets):
-                    raise ConflictError(table.name)
+                    raise ConflictError(table.name)  # an aggregate is still behind, so retry in the next round
             steps = rebuild(self._spark, self._loader, self.log, table, rejected, settings, self._batch_rows)
             if not self._advance(table, rejected, "rebuilding", steps):
                 return
-            upkeep.commit_rejected(table, table.state, rejected, settings)
-        self._tasks.pop(table.name, None)  # another process may have finished it
+            upkeep.commit_rejected(table, table.state, rejected, settings)  # the rows that the rebuild rejected
+        self._unfinished.pop(table.name, None)  # another process may have finished it
+        # Record each filter before it is used, so that a rebuild knows whether to read the log again.
         if (selection := selection_of(settings)) not in table.state.selections:
             table.commit(replace(table.state, selections=[*table.state.selections, selection]), [])
         with SparkStorage(self._spark, self._lake) as storage:
             self._loader.load(storage, self.log, table, settings, self._batch_rows)
-        upkeep.commit_rejected(table, table.state, rejected, settings)
+        upkeep.commit_rejected(table, table.state, rejected, settings)  # the rows that this batch rejected
 
     def _advance(self, table: Table, rejected: Table, task: str, fresh: Iterator[int]) -> bool:
         """Run a batch's worth of a task, so that the other tables need not wait. Return whether it is complete."""
         # Resume the unfinished task only if neither table has changed since. Otherwise start again with `fresh`.
-        basis, steps = self._tasks.pop(table.name, (None, fresh))
+        basis, steps = self._unfinished.pop(table.name, (None, fresh))
         steps = steps if basis == (task, table.version, rejected.version) else fresh
         rows = 0
         while rows < self._batch_rows:
@@ -155,22 +158,22 @@ class Pipeline:
             if (count := next(steps, None)) is None:
                 return True
             rows += count
-        self._tasks[table.name] = (task, table.version, rejected.version), steps
+        self._unfinished[table.name] = (task, table.version, rejected.version), steps
         return False
 
     def _maintain(self, table: Table, rejected: Table, settings: TableSettings) -> None:
         targets = [self._table(aggregate_name(table.name, period)) for period in settings.every]
+        # Skip an aggregate whose latest commit is another program's, because a commit here would hide that change.
         current = [one for one in targets if aggregates.is_current(table, one, settings) and not one.is_foreign]
-        stores = [one for one in (table, rejected) if one.exists]
-        for one in stores + current:
+        row_tables = [one for one in (table, rejected) if one.exists]
+        for one in row_tables + current:
             one.configure(settings.versions_retention_s)
-        # A device with a slow clock sends expired rows all the time, so they are not deleted in every round.
-        is_due = time.monotonic() - self._expired_s.get(table.name, -VACUUM_S) >= VACUUM_S
+        is_due = time.monotonic() - self._expired_s.get(table.name, -_EXPIRY_S) >= _EXPIRY_S
         with SparkStorage(self._spark, self._lake) as storage:
-            for one in stores:
+            for one in row_tables:
                 upkeep.merge(storage, one, settings, self._report)
-            if settings.rows_retention_s and is_due and current == targets:
-                for one in stores:
+            if settings.rows_retention_s and is_due and current == targets:  # every aggregate must have the rows first
+                for one in row_tables:
                     upkeep.expire(storage, one, settings, self._report)
                 self._expired_s[table.name] = time.monotonic()
         upkeep.recount(table, rejected, self._report)
