@@ -59,7 +59,7 @@ class OwnedLog(Protocol):
     def writer(self) -> SlotWriter: ...
 
     def keep_alive(self) -> None:
-        """Show other processes that this owner is alive. With a store, called several times a second."""
+        """Show other processes that this owner is alive. Called at least once a second."""
 
     def prepare_marks(self, request: ReadOutput) -> bool:
         """Sync this log, and return whether `marks` now covers the final rows of all logs. If not, call again."""
@@ -174,7 +174,7 @@ class _LocalLog:
         self._locks = locks
 
     def keep_alive(self) -> None:
-        """Do nothing, because the file locks show that this process is alive."""
+        self._owner.try_acquire()
 
     def prepare_marks(self, request: ReadOutput) -> bool:
         self.writer.sync()
@@ -186,7 +186,6 @@ class _LocalLog:
         return read_marks(self._output.write_ahead, self._output.disk)
 
     def adopt(self, active: Collection[int] | None) -> Adopted:
-        self._owner.try_acquire()  # here, because `keep_alive` is called regularly only with a store
         if active is None:
             return Adopted(0, {})
         return adopting.adopt(self._output.disk, self._output.write_ahead, self._run, active)

@@ -334,7 +334,7 @@ class OutputWriter:
     def _sync_loop(self) -> None:
         reported = 0
         answered: ReadOutput | None = None
-        keep_alive_s = STEP_S if self._has_store else None
+        keep_alive_s = STEP_S if self._has_store else REST_S
         while not self._closing.is_set():
             self._wake_sync.wait(keep_alive_s if self._marks_request is answered else MARKS_POLL_S)
             self._wake_sync.clear()

@@ -34,6 +34,6 @@ def test_compaction_leaves_a_successor_alone_that_started_before_its_predecessor
     replaced, successor = (output.take_over(0, Claim("run", number), TidySettings(), once) for number in (1, 2))
     with contextlib.closing(successor):
         replaced.close()
-        successor.adopt(None)
+        successor.keep_alive()
         assert output.compact(1, 2, 0) == {0: STILL_WRITTEN}
     assert output.compact(1, 2, 0)[0].text.startswith("0 rows sealed")
