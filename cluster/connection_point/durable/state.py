@@ -38,7 +38,7 @@ class SavedState(msgspec.Struct, array_like=True):
     If so, a crash may have left a notification on disk twice, because pausing moves notifications.
     """
     owned: bool = False  # whether the session has ever belonged to a user
-    receives: str | None = None  # the receive permission under which its rules built their state; None without rules
+    receives: str | None = None  # the receive permission under which its rules built their state; None before any rule
     mqtt: MqttState | None = None  # the packet identifiers and will message, if an MQTT client has used the session
     context: dict[str, bool | int | float | str] = {}  # the values of the `$names` in its filters
     context_retained: list[int] = []  # the subscriptions that get retained messages again when `context` changes
