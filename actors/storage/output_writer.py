@@ -73,7 +73,7 @@ from cluster.output.tidying import TidySettings
 
 STEP_S = 0.2
 REST_S = 1.0
-"""The sealing thread's interval while the write-ahead file of a local log is empty."""
+"""For a local log, the interval of the idle syncing thread, and of the sealing thread while it has no rows."""
 TIDY_S = 5.0
 """Interval between runs of compaction and retention while nothing is sealed, and between steps of scrubbing."""
 FULL_S = 1.0
