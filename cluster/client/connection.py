@@ -514,9 +514,14 @@ class ClientConnection:
             self._former_handle.cancel()
         if self._protocol.former is None or self._channel.failure is not None:
             return
-        if self._only_migrates and not (self._protocol.former.is_whole and self._protocol.former.successor is not None):
-            self.stop(ConnectionLostError("the connection was lost during a migration"))
-            return
+        if not self._protocol.former.is_lossless:
+            if self._only_migrates:
+                self.stop(ConnectionLostError("the connection was lost during a migration"))
+                return
+            if self._channel.is_open:
+                self._notices.lost("a migration was interrupted", reconnect=True)
+                if self._protocol.state == "open" and self._protocol.welcome is not None:
+                    self._callbacks.opened(self._protocol.welcome)  # no further login will report the gap
         self._callbacks.arrived(self._protocol.settle())
         self._channel.flush_soon()
         asked, link = self._protocol.asked, self._channel.link

@@ -60,6 +60,8 @@ class FormerSession:
         self.over = False  # whether the old connection has ended, for any reason
         self.is_whole = False
         """Whether the old connection was read to its orderly end, the broker's Bye frame."""
+        self.is_lossless = False  # whether the broker has drained the old session after `confirm`
+        self._is_confirmed = False
         self.successor: int | None = None
         """The id of the session at the new connection point, from its Welcome frame."""
         self._output = list(unwritten)
@@ -72,6 +74,7 @@ class FormerSession:
     def confirm(self) -> None:
         """Queue the Moved frame, which informs the old connection point that the new session has all subscriptions."""
         if not self.over:
+            self._is_confirmed = True
             self._output.append(encode_frame(Moved(self.successor)))
 
     def leave(self) -> None:
@@ -104,6 +107,7 @@ class FormerSession:
                         self._output.append(encode_frame(Pong()))
                     case Bye():
                         self.over = self.is_whole = True
+                        self.is_lossless = self._is_confirmed and frame.code == "moved"
                     case _:
                         pass  # replies and acknowledgements are requested again on the new connection
         except CodecError:

@@ -8,6 +8,7 @@ import re
 import pytest
 
 from cluster.client.address import ProtocolFactory
+from cluster.errors import ConnectionLostError
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from tests.support.clients.scripted_broker import Broker, run
@@ -33,6 +34,42 @@ def test_a_lost_connection_is_reported_once_and_so_is_the_reconnect(caplog: pyte
     assert re.fullmatch(r"lab: connected again after \d+\.\d s; what others published in between is missed", back)
     assert slow == "lab: connection lost: slow: nothing consumed; trying to connect again"
     assert again.startswith("lab: connected again after ")
+
+
+@pytest.mark.parametrize("reconnect", [True, "migrate"])
+@pytest.mark.parametrize("end", ["cut", "slow", "moved"])
+@pytest.mark.parametrize("reached", [frames.Hello, frames.Subscribe, frames.Moved])
+def test_only_a_completed_migration_reports_no_gap(caplog, reached, end, reconnect):
+    is_complete = (reached, end) == (frames.Moved, "moved")
+
+    async def main():
+        broker = Broker()
+        async with broker.client(resolve=lambda _: broker.connector, reconnect=reconnect) as client:
+            subscription = await client.subscribe("a > 1")
+            broker.behaviour.welcome = reached is not frames.Hello
+            broker.behaviour.answer = reached is frames.Moved
+            old = broker.link
+            old.send(frames.Move(["elsewhere:1"]))
+            await until(lambda: broker.link is not old and (broker.link.of(reached) or old.of(frames.Moved)))
+            if end == "cut":
+                old.cut()
+            else:
+                old.send(frames.Bye(end, ""))
+            await broker.settle()
+            if reached is frames.Hello:
+                broker.link.welcome()
+                await broker.settle()
+            if is_complete:
+                assert (caplog.messages, client.closed) == ([], False)
+            elif reconnect == "migrate":
+                with pytest.raises(ConnectionLostError, match="during a migration"):
+                    await anext(subscription)
+            else:
+                lost, back = caplog.messages
+                assert lost == "lab: connection lost: a migration was interrupted; trying to connect again"
+                assert back.endswith("what others published in between is missed")
+
+    run(main)
 
 
 def test_who_only_publishes_misses_nothing_and_a_goodbye_is_no_loss(caplog: pytest.LogCaptureFixture) -> None:
