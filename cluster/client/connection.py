@@ -519,9 +519,7 @@ class ClientConnection:
                 self.stop(ConnectionLostError("the connection was lost during a migration"))
                 return
             if self._channel.is_open:
-                self._notices.lost("a migration was interrupted", reconnect=True)
-                if self._protocol.state == "open" and self._protocol.welcome is not None:
-                    self._callbacks.opened(self._protocol.welcome)  # no further login will report the gap
+                self._notices.migration_interrupted()
         self._callbacks.arrived(self._protocol.settle())
         self._channel.flush_soon()
         asked, link = self._protocol.asked, self._channel.link

@@ -33,6 +33,11 @@ class Notices:
             then = "trying to connect again" if reconnect else "the client ends"
             LOG.warning("%s: connection lost: %s; %s", self._protocol.client_id, reason, then)
 
+    def migration_interrupted(self) -> None:
+        LOG.warning("%s: connection lost during a migration; notifications may be missed", self._protocol.client_id)
+        if self._protocol.state != "open" and self._lost_at is None:  # `opened` reports the end of this outage
+            self._lost_at = asyncio.get_running_loop().time()
+
     def not_connected(self, reason: str) -> None:
         """Log a failed reconnection attempt, unless the same reason was already logged during this outage."""
         if reason not in self._reasons and len(self._reasons) < REASONS_LOGGED:

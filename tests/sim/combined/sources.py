@@ -189,6 +189,7 @@ class Subscriber:
     async def act(self):
         async with self.run.client(self.name, durable=self._is_durable) as client:
             client._notices.lost = self._lost
+            client._notices.migration_interrupted = lambda: self._lost("during a migration", reconnect=True)
             await asyncio.gather(*(self._come_and_go(client) for _ in range(self.run.rng.randint(1, 2))))
 
     async def _come_and_go(self, client):

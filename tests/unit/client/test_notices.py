@@ -65,9 +65,9 @@ def test_only_a_completed_migration_reports_no_gap(caplog, reached, end, reconne
                 with pytest.raises(ConnectionLostError, match="during a migration"):
                     await anext(subscription)
             else:
-                lost, back = caplog.messages
-                assert lost == "lab: connection lost: a migration was interrupted; trying to connect again"
-                assert back.endswith("what others published in between is missed")
+                lost, *later = caplog.messages
+                assert lost == "lab: connection lost during a migration; notifications may be missed"
+                assert ["connected again" in one for one in later] == ([True] if reached is frames.Hello else [])
 
     run(main)
 
