@@ -317,6 +317,7 @@ class Listeners:
         self.world.settle("all is due", lambda: self.settle() and self.world.now_ms >= until_ms)
         # A rule's outage may begin up to 5 s before the crash, which postpones `silent` and extends its grace.
         latest_ms = until_ms + 2 * 5000 * max((len(log.pauses) for log in self.logs.all.values()), default=0)
+        latest_ms += self.logs.rejoining_us // 1000  # the outage ends only when the process serves clients again
         if self._awaits_silence():
             self.world.settle(
                 "silence is due",

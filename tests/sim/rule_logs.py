@@ -208,6 +208,9 @@ class RuleLogs:
     def __init__(self) -> None:
         self.all: dict[RunningRule, Log] = {}
         self.died_us: dict[int, int] = {}
+        self.rejoining_us = 0
+        """The total time for which restarted connection points have waited for the cluster's recovery."""
+        self._restarted_us: dict[RuleRunner, int] = {}  # of those that still wait
         self._saved: list[Log] = []
 
     def of(self, running_rule: RunningRule) -> Log:
@@ -250,6 +253,7 @@ class RuleLogs:
             for session in rule_runner._table.sessions.values():
                 for subscription in session.rule_subscriptions.values():
                     log = self.of(subscription.running_rule)
+                    self._restarted_us[rule_runner] = rule_runner._clock.time_us
                     log.pauses.append(
                         (self.died_us[rule_runner._membership.slot], rule_runner._clock.time_us, len(log.told))
                     )
@@ -257,6 +261,9 @@ class RuleLogs:
         def checked_tick(rule_runner):
             before = rule_runner._counters["told"]
             tick(rule_runner)
+            membership, now_us = rule_runner._membership, rule_runner._clock.time_us
+            if membership.view is not None and not membership.recovering:
+                self.rejoining_us += now_us - self._restarted_us.pop(rule_runner, now_us)
             require(
                 not rule_runner._membership.recovering or rule_runner._counters["told"] == before,
                 "told by the clock during a recovery",
