@@ -32,7 +32,7 @@ from actors.process.process_table import command_of
 from actors.storage.users_file import write_users
 from bench.common.environment import environment
 from bench.common.printing import show
-from bench.common.process import free_ports, process_tree, run
+from bench.common.process import free_ports, process_tree
 from bench.common.servers import LOOPBACK, PostgresServer, serving
 from bench.soak import usage
 from bench.soak.fleet import Fleet
@@ -225,7 +225,8 @@ def main(arguments: list[str] | None = None) -> int:
         PostgresServer() as postgres,
         contextlib.redirect_stdout(sys.stderr),
     ):
-        results = run(soak(options, Path(folder), postgres.new_database()))
+        # After a kill, aiomqtt may register a closed socket with the event loop. uvloop would abort the process.
+        results = asyncio.run(soak(options, Path(folder), postgres.new_database()))
     show(results, as_json=options.json)
     return 0 if results["is_correct"] and not results["still_growing"] else 1
 
