@@ -10,7 +10,9 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from packaging.version import Version
 
+from actors.process.release import RELEASE
 from actors.storage import session_store, store
 from actors.storage.database import StoreError
 from actors.web.history import index
@@ -32,6 +34,12 @@ def test_no_schema_changes_without_a_new_number():
     for one in schemas.formats():
         assert one.path.exists(), f"{one.path.name} is missing: run `python -m tests.formats.schemas`"
         assert one.text == one.path.read_text(), f"the format of {one.name} changed: see tests/formats/schemas.py"
+
+
+def test_at_most_one_feature_release_is_not_recorded():
+    recorded = max(Version(name.partition("-")[2] or "0") for name in RELEASES)
+    current = Version(RELEASE)
+    assert (current.major, current.minor) <= (recorded.major, recorded.minor + 1), "record the previous release"
 
 
 def test_a_description_shows_what_is_stored_and_nothing_else():
