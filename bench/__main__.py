@@ -6,8 +6,8 @@ import ast
 from pathlib import Path
 
 ROOT = Path(__file__).parent
-HELPERS = {"spark.bulk", "spark.exit_point", "spark.load", "throttle"}
-"""Modules that are runnable only because a benchmark starts them as processes."""
+HELPERS = {"common.machine_lock", "spark.bulk", "spark.exit_point", "spark.load", "throttle"}
+"""Modules that are runnable only because a benchmark or a script starts them as processes."""
 
 
 def _summary(path: Path) -> str:

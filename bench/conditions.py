@@ -15,6 +15,7 @@ import random
 import time
 
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from cluster.client import Subscription
 from cluster.testing import LocalCluster
@@ -66,4 +67,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    raise SystemExit(main())
+    raise SystemExit(run_alone(main))

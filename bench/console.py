@@ -31,6 +31,7 @@ from actors.edge.broker import single_process_broker
 from actors.web.child import web_child
 from actors.web.console.key import new_key
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from bench.common.process import cpu_s, rss_mb, run
 from bench.common.workers import Workers
@@ -235,4 +236,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

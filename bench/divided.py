@@ -18,6 +18,7 @@ import time
 from collections import Counter, defaultdict
 
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from bench.sweep.processes import HOST, TIMEOUT_S, Processes
 from bench.throttle import Throttle, processor_s
@@ -159,4 +160,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    raise SystemExit(main())
+    raise SystemExit(run_alone(main))

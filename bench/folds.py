@@ -36,6 +36,7 @@ from msgspec.structs import replace
 
 from actors.storage.session_store import DeadLetters, SessionStore
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from cluster.config import FoldingSettings
 from cluster.connection_point.durable import StoredNotification
@@ -238,4 +239,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    raise SystemExit(main())
+    raise SystemExit(run_alone(main))

@@ -33,6 +33,7 @@ from typing import Any
 from bench.common import load
 from bench.common.certificates import certificates
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from bench.common.process import cpu_s, run
 from bench.common.workers import Workers
@@ -295,4 +296,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

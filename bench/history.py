@@ -21,6 +21,7 @@ import pyarrow.compute as pc
 
 from actors.web.history import History
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from cluster.config import Config, config_from
 from cluster.output.disk import LocalDisk
@@ -107,4 +108,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    raise SystemExit(main())
+    raise SystemExit(run_alone(main))

@@ -15,6 +15,7 @@ import time
 from collections import Counter
 from typing import Final
 
+from bench.common.machine_lock import run_alone
 from bench.hostile.attacks import bad_publications, costly_filters
 from cluster.config import Config
 from cluster.messages import CONNECTION_POINT, ClientBytes, ClientConnected, Peer, Tick
@@ -128,4 +129,4 @@ def main() -> int:
 
 if __name__ == "__main__":
     argparse.ArgumentParser(description=__doc__).parse_args()
-    sys.exit(main())
+    sys.exit(run_alone(main))

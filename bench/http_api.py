@@ -24,6 +24,7 @@ from actors.launch import launch
 from actors.web.child import web_child
 from bench.common.brokers import START_S, other_broker
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.node_red import node_red
 from bench.common.printing import show
 from bench.common.process import run
@@ -160,4 +161,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

@@ -17,6 +17,7 @@ from unittest.mock import patch
 
 import click
 
+from bench.common.machine_lock import run_alone
 from cluster.config import ClientLimits, Config
 from cluster.connection_point.interest.tracker import InterestTracker
 from cluster.testing import LocalCluster
@@ -97,4 +98,4 @@ def main(sources: int, subscriptions: int) -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_alone(main)

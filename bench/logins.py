@@ -27,6 +27,7 @@ from typing import Any
 
 from bench.common.environment import environment
 from bench.common.load import SEPARATE
+from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from bench.common.process import cpu_s, run
 from cluster.users.secrets import made_secret, stored_password, stored_secret
@@ -127,4 +128,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

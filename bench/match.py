@@ -34,6 +34,7 @@ import numpy as np
 
 from bench import workloads
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.numpy_scan import NumpyScan
 from bench.common.scan import Scan
 from cluster.index import DecodedBatch, Hits, Index, warm
@@ -268,4 +269,4 @@ def _parser() -> argparse.ArgumentParser:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

@@ -16,6 +16,7 @@ from collections.abc import Callable
 import mqtt5
 
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from cluster.mqtt.encoding import encode, encode_publish
 from cluster.mqtt.packets import ConnectPacket, PublishPacket
@@ -92,4 +93,4 @@ def read_by_mqtt5(chunk: bytes) -> int:
 
 
 if __name__ == "__main__":
-    raise SystemExit(main())
+    raise SystemExit(run_alone(main))

@@ -26,6 +26,7 @@ from aiohttp import web
 from actors.clients.service_login import local_client
 from actors.launch import launch
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.servers import LOOPBACK
 from bench.http_api import READING, flow, measure_target, run_command
 from cluster.client import Subscription
@@ -141,4 +142,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

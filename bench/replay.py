@@ -33,6 +33,7 @@ import numpy as np
 
 from bench.common.brokers import command_process
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.measurements import quantiles_ms
 from bench.common.printing import show
 from bench.common.process import run
@@ -180,4 +181,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

@@ -12,6 +12,7 @@ import asyncio
 import statistics
 import time
 
+from bench.common.machine_lock import run_alone
 from cluster.testing import LocalCluster
 
 ROLES = {
@@ -40,4 +41,4 @@ async def measure(count: int) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(prog="bench.roles", description=__doc__.partition("\n")[0])
     parser.add_argument("--count", type=int, default=30_000, help="publications in each run")
-    asyncio.run(measure(parser.parse_args().count))
+    run_alone(lambda: asyncio.run(measure(parser.parse_args().count)))

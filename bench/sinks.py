@@ -29,6 +29,7 @@ import psycopg
 from bench.common import node_red
 from bench.common.brokers import command_process, other_broker
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.process import free_ports, run
 from bench.common.servers import LOOPBACK, PostgresServer
 from bench.common.webhooks import webhook_receiver
@@ -183,4 +184,4 @@ def main(arguments: list[str] | None = None) -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_alone(main)

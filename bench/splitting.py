@@ -28,6 +28,7 @@ import numpy as np
 
 from bench.common import load
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.measurements import Window, longest_gap_ms, within
 from bench.common.oracle import arrived, notifications_due
 from bench.common.printing import show
@@ -195,4 +196,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

@@ -39,6 +39,7 @@ from numpy.typing import NDArray
 from bench.common.brokers import inside
 from bench.common.certificates import certificates
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.oracle import notifications_due
 from bench.common.printing import show
 from bench.common.process import cpu_s, rss_mb, run, slice_pids, wait_until
@@ -378,4 +379,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

@@ -29,6 +29,7 @@ import aiohttp
 
 from actors.listener.open_files import allow_open_files
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from bench.common.process import cpu_s, rss_mb, run
 from bench.common.workers import Workers
@@ -195,4 +196,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_alone(main)

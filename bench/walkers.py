@@ -29,6 +29,7 @@ from typing import Any
 
 from bench.common import load
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from bench.common.process import cpu_s
 from bench.recovery.report import quantiles
@@ -221,4 +222,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

@@ -31,6 +31,7 @@ from typing import Any
 from actors.listener.open_files import allow_open_files
 from bench.common.brokers import command_of, other_broker
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import (
@@ -227,4 +228,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

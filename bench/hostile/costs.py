@@ -39,6 +39,7 @@ from actors.web import server as web
 from actors.web.console.key import new_key
 from actors.web.site import Site
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.process import free_ports, run
 from bench.hostile.costly_requests import ROLES, Case, broker_cases, ngsi_cases, web_cases
 from cluster.config import Config, config_from
@@ -206,4 +207,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

@@ -18,6 +18,7 @@ from typing import Any
 
 from bench import workloads
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.papers import edge_share, engines, footprint, matchers, quadtree, state_filters, walkers
 from bench.papers.forest import Forest
 from bench.papers.measuring import Reading
@@ -139,4 +140,4 @@ def _parser() -> argparse.ArgumentParser:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

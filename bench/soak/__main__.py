@@ -31,6 +31,7 @@ from actors.clients.admin_client import open_admin
 from actors.process.process_table import command_of
 from actors.storage.users_file import write_users
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from bench.common.process import free_ports, process_tree
 from bench.common.servers import LOOPBACK, PostgresServer, serving
@@ -232,4 +233,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

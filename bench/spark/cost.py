@@ -24,6 +24,7 @@ from deltalake import DeltaTable
 
 from bench.common.brokers import command_process, inside
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.common.process import process_tree, pss_mb, tree_cpu_s
 from bench.spark.freshness import POLL_S, WAIT_LIMIT_S, Counts, latencies, publish, watch
 from bench.spark.tables import append
@@ -107,4 +108,4 @@ def main(arguments: list[str] | None = None) -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_alone(main)

@@ -23,6 +23,7 @@ import psycopg
 
 from actors.pipeline.places import table_statuses
 from bench.common.brokers import command_process
+from bench.common.machine_lock import run_alone
 from bench.common.servers import PostgresServer
 from cluster.client import Client, connect
 from cluster.config import load_config
@@ -107,4 +108,4 @@ def main(arguments: list[str] | None = None) -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_alone(main)

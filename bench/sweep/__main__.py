@@ -17,6 +17,7 @@ import msgspec
 import bench.sweep
 from bench.common.brokers import can_share_process
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 from bench.sweep.clients import FRAME, SweepError
 from bench.sweep.load import make_load
 from bench.sweep.plot import draw
@@ -176,4 +177,4 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run_alone(main)
