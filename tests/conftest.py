@@ -6,7 +6,6 @@ import atexit
 import gc
 import os
 import shutil
-import signal
 import sys
 import tempfile
 from pathlib import Path
@@ -19,7 +18,7 @@ from bench.common import environment
 from bench.common.servers import PostgresServer, s3_server
 from tests.support.outside import needs_programs
 
-pytest_plugins = ["tests.support.selection", "tests.support.scheduling"]
+pytest_plugins = ["tests.support.selection", "tests.support.scheduling", "tests.support.time_limit"]
 
 # pytest explains failed assertions only in test modules and in the modules that are registered here.
 _ROOT = Path(__file__).parents[1]
@@ -53,19 +52,9 @@ def postgres_server():
 
 
 @pytest.fixture
-def store_url(postgres_server, request):
-    """The URL of an empty PostgreSQL database.
-
-    Writers wait for the store without a limit, so an alarm fails a test that would hang. The alarm repeats, because
-    the test's cleanup can wait too.
-    """
-    url = postgres_server.new_database()
-    before = signal.signal(signal.SIGALRM, lambda *_: pytest.fail("the test hangs"))
-    is_quick = request.node.nodeid.startswith("tests/integration/") and not request.node.get_closest_marker("slow")
-    signal.setitimer(signal.ITIMER_REAL, 200 if is_quick else 3600, 5)
-    yield url
-    signal.setitimer(signal.ITIMER_REAL, 0)
-    signal.signal(signal.SIGALRM, before)
+def store_url(postgres_server):
+    """The URL of an empty PostgreSQL database."""
+    return postgres_server.new_database()
 
 
 @pytest.fixture(scope="session")
@@ -82,10 +71,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--paho", metavar="FOLDER", help="a checkout of paho.mqtt.testing, for tests/suites")
 
 
-def pytest_collection_finish() -> None:
-    """Exclude the collected modules and tests from garbage collection, and collect as rarely as a slice does."""
-    gc.freeze()
-    gc.set_threshold(20_000)
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Exclude the collected modules and tests from garbage collection, and then collect as rarely as a slice does."""
+    gc.set_threshold(1_000_000)
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.set_threshold(20_000)
 
 
 @pytest.fixture(autouse=True)

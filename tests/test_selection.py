@@ -1,4 +1,4 @@
-"""Each test is in one tier, the summary lists those that did not run, and heavy tests do not starve others."""
+"""Each test is in one tier, the summary lists those that did not run, and no test starves or blocks others."""
 
 import os
 import subprocess
@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.support.manual import ROOT
+from tests.support.scheduling import LOWEST_PRIORITY
 from tests.support.selection import FILTERED
 
 SAMPLE = """
@@ -74,29 +75,86 @@ def test_an_unlisted_skip_fails_a_strict_run(tmp_path, text, fails):
 
 
 LOGGING = """
-import pathlib, time, pytest
+import os, pathlib, time, pytest
 
 @pytest.mark.parametrize("case", range({cases}))
 def test_it(case):
+    folder = pathlib.Path(__file__).parent.name
     for event in "+-":
         with open("log", "a") as log:
-            print(event + pathlib.Path(__file__).parent.name, file=log)
+            print(event, folder, os.nice(0), file=log)
         time.sleep(0.02)
+    assert not pathlib.Path(f"{{folder}}-fails").exists()
 """
+SCHEDULED = "-p xdist.plugin -p tests.support.scheduling -n 2 --full"
+
+
+def write_suite(folder, cases):
+    for name, count in {"integration": 3, "live": 1, "sim": 3, "spark": 2, "unit": 1}.items():
+        (folder / "tests" / name).mkdir(parents=True)
+        for number in range(count):
+            (folder / "tests" / name / f"test_{name}_{number}.py").write_text(LOGGING.format(cases=cases))
+
+
+def started_in_order(folder):
+    """Return the folder of each test that ran, after checking that Ray and Spark had the machine."""
+    running, started = [], []
+    for event, name, niceness in map(str.split, (folder / "log").read_text().splitlines()):
+        if name == "sim" and int(niceness) == LOWEST_PRIORITY:
+            continue
+        assert int(niceness) == os.nice(0)
+        (running.append if event == "+" else running.remove)(name)
+        assert len(running) < 2 or not {"live", "spark"} & set(running)
+        started += [name] * (event == "+")
+    (folder / "log").unlink()
+    return started
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("cases", [1, 4])
-def test_ray_runs_alone_and_spark_only_beside_simulations(tmp_path, cases):
-    files = {"integration": 3, "live": 1, "sim": 1, "spark": 2}
-    for name, count in files.items():
-        (tmp_path / "tests" / name).mkdir(parents=True)
-        for number in range(count):
-            (tmp_path / "tests" / name / f"test_{name}_{number}.py").write_text(LOGGING.format(cases=cases))
-    done = run_pytest(tmp_path, "-p xdist.plugin -p tests.support.scheduling -n 2 --full")
-    assert f"{7 * cases} passed" in done.stdout
-    running = []
-    for event in (tmp_path / "log").read_text().split():
-        (running.append if event[0] == "+" else running.remove)(event[1:])
-        assert "live" not in running or running == ["live"]
-        assert "spark" not in running or sorted(running) in (["spark"], ["sim", "spark"])
+def test_short_tests_run_first_and_only_simulations_at_the_lowest_priority_run_beside_ray_or_spark(tmp_path, cases):
+    write_suite(tmp_path, cases)
+    assert f"{10 * cases} passed" in run_pytest(tmp_path, SCHEDULED).stdout
+    started = [name for name in started_in_order(tmp_path) if name != "sim"]
+    assert started[4 * cases :] == 2 * cases * ["spark"] + cases * ["live"]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("cases", [1, 4])
+def test_the_files_that_failed_before_run_first(tmp_path, cases):
+    write_suite(tmp_path, cases)
+    (tmp_path / "live-fails").touch()
+    assert f"{cases} failed" in run_pytest(tmp_path, SCHEDULED).stdout
+    started_in_order(tmp_path)
+    assert f"{cases} failed, {9 * cases} passed" in run_pytest(tmp_path, SCHEDULED).stdout
+    assert started_in_order(tmp_path)[:cases] == cases * ["live"]
+
+
+HANGING = """
+import asyncio, time, pytest
+from tests.support import time_limit
+time_limit.LIMITS_S["default"] = time_limit.REPEAT_S = 0.2
+
+@pytest.fixture
+def hanging_teardown():
+    yield
+    time.sleep(600)
+
+def test_in_a_callback_and_in_the_teardown(hanging_teardown):
+    async def main():
+        asyncio.get_running_loop().call_soon(time.sleep, 600)
+        await asyncio.Event().wait()
+    asyncio.run(main())
+
+@pytest.mark.full
+def test_a_higher_tier_has_more_time():
+    time.sleep(0.3)
+"""
+
+
+@pytest.mark.full
+def test_a_test_that_hangs_fails_and_the_others_run(tmp_path):
+    (tmp_path / "test_sample.py").write_text(HANGING)
+    done = run_pytest(tmp_path, "-p tests.support.time_limit --full")
+    assert done.stdout.splitlines()[-1].startswith("1 failed, 1 passed, 1 error")
+    assert "the test hangs: it has not ended within 0.2 s" in done.stdout

@@ -20,6 +20,8 @@ HEAVY_FOLDERS = {"tests/live": "live", "tests/spark": "spark"}
 """The folders whose tests are in the full tier unless they are marked quick, each with the marker that they get."""
 DESELECTED = pytest.StashKey[Counter]()
 """Number of deselected tests, by reason."""
+TIER = pytest.StashKey[str]()
+"""A test's tier."""
 FILTERED = "excluded by -m, -k or --deselect"
 ALLOWED_SKIPS = (
     "eclipse-paho/paho.mqtt.testing",
@@ -101,7 +103,7 @@ def pytest_collection_modifyitems(config, items):
     named = {argument.rpartition("::")[2] for argument in config.args if "::" in argument}
     selected, deselected = [], []
     for item in items:
-        tier = TIERS[tiers[item]]
+        tier = item.stash[TIER] = TIERS[tiers[item]]
         if tiers[item] in wanted or item.name in named or (item.originalname in named and tier != "soak"):
             selected.append(item)
         else:
