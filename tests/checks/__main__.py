@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import contextlib
 import random
 import signal
 import sys
 import time
+from collections.abc import Iterator
 
 import click
 
+from bench.common.machine_lock import lock_machine
 from tests.checks import plan
-from tests.checks.record import Result, Source, open_record
+from tests.checks.record import Record, Result, open_record
 from tests.checks.runner import run_chunks
+from tests.checks.source import Source
+from tests.checks.work_tree import WorkTree, work_trees
+from tests.support.scheduling import HEAVY, PROCESSES
 
 FRESH_SEEDS = range(10**6, 10**9)
 
@@ -21,23 +27,34 @@ def main() -> None:
     """Run the checks that `.ci/run` leaves out."""
 
 
+@contextlib.contextmanager
+def prepared() -> Iterator[tuple[Source, Record, list[WorkTree]]]:
+    source = Source()  # before the wait for the lock, so that the caller can go on editing at once
+    lock_machine()
+    with open_record() as record:
+        yield source, record, work_trees(record.folder / "trees", source, PROCESSES)
+
+
 @main.command()
 @click.argument("parts", nargs=-1, type=click.Choice(plan.PARTS))
-@click.option("--first", type=int, help="The first seed. By default, it is derived from the source.")
+@click.option("--first", type=int, help="The first seed. By default, it is derived from the version.")
 @click.option("--retry", is_flag=True, help="Also run the chunks that have failed on this source.")
 def release(parts: tuple[str, ...], first: int | None, retry: bool) -> None:
-    """Run the chunks of the named parts, or of all, that have no result for this source yet."""
-    began_s = time.monotonic()
-    with open_record() as record:
-        source = Source()
-        first = random.Random(source.common).choice(FRESH_SEEDS) if first is None else first
-        tests = [] if parts == ("seeds",) else plan.marked_chunks("slow")
-        planned = dict.fromkeys([*plan.still_existing(record.unresolved(source)), *plan.seed_chunks(first), *tests])
-        chunks = sorted((one for one in planned if one.part in (parts or plan.PARTS)), key=lambda one: one.load)
+    """Run the chunks of the named parts, or of all, that have no result for the files that they use."""
+    with prepared() as (source, record, trees):
+        began_s = time.monotonic()
+        first = random.Random(source.version).choice(FRESH_SEEDS) if first is None else first
+        failed = list(plan.still_existing(record.unresolved(source), trees[0]))
+        tests = [] if parts == ("seeds",) else plan.marked_chunks("slow", trees[0])
+        planned = dict.fromkeys([*failed, *plan.seed_chunks(first), *tests])
+        chunks = [one for one in planned if one.part in (parts or plan.PARTS)]
+        chunks.sort(key=lambda one: (one not in failed, record.seconds_of(one), one.load in HEAVY))
         earlier = {one: record.results_of(one, source) for one in chunks}
         due = [one for one in chunks if not earlier[one] or (retry and not earlier[one][-1].has_passed)]
-        click.echo(f"Source {source.common}, seeds from {first}: {len(due)} of {len(chunks)} chunks to run.")
-        run_chunks(due, record, source)
+        click.echo(f"Commit {source.commit[:8]}, seeds from {first}: {len(due)} of {len(chunks)} chunks to run.")
+        # In one list, a failed chunk that needs the whole machine would be overtaken by all the lighter ones.
+        run_chunks([one for one in due if one in failed], record, trees)
+        run_chunks([one for one in due if one not in failed], record, trees)
         finish([record.results_of(one, source) for one in chunks], began_s)
 
 
@@ -46,13 +63,13 @@ def release(parts: tuple[str, ...], first: int | None, retry: bool) -> None:
 @click.option("--first", type=int, default=lambda: random.choice(FRESH_SEEDS), help="The first seed; else random.")
 def soak(minutes: float, first: int) -> None:
     """Run fresh seeds and the soak tests for this many minutes."""
-    began_s = time.monotonic()
-    until_s = began_s + 60 * minutes
-    with open_record() as record:
-        source, rounds, results = Source(), plan.soak_rounds(first), []
-        click.echo(f"Source {source.common}, seeds from {first}.")
+    with prepared() as (source, record, trees):
+        began_s = time.monotonic()
+        until_s = began_s + 60 * minutes
+        rounds, results = plan.soak_rounds(first, trees[0]), []
+        click.echo(f"Commit {source.commit[:8]}, seeds from {first}.")
         while time.monotonic() < until_s:
-            results += run_chunks(next(rounds), record, source, until_s)
+            results += run_chunks(next(rounds), record, trees, until_s)
     if not results:
         raise click.ClickException("no chunk has ended in this time; allow more minutes")
     finish([[one] for one in results], began_s)

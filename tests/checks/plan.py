@@ -6,14 +6,13 @@ import functools
 import itertools
 import random
 import subprocess
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import NamedTuple
 
 import click
 
 from tests.autoscale.scenarios import SCENARIOS
+from tests.checks.work_tree import WorkTree
 from tests.support.scheduling import Load, load_of
 
 
@@ -30,6 +29,11 @@ class Chunk(NamedTuple):
         """The test file, or the simulator's module without a suffix."""
         words = self.command.split()
         return words[-1] if self.is_pytest else words[0].replace(".", "/")
+
+    @property
+    def kind(self) -> str:
+        """The command without its seeds."""
+        return self.command.partition(" --first ")[0]
 
     @property
     def load(self) -> Load:
@@ -84,31 +88,31 @@ def seed_chunks(first: int) -> list[Chunk]:
 
 
 @functools.cache
-def marked_chunks(tier: str) -> list[Chunk]:
+def marked_chunks(tier: str, tree: WorkTree) -> list[Chunk]:
     """Return a chunk for every file that has tests of this tier."""
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-n0", "-m", tier]
-    done = subprocess.run(command, capture_output=True, text=True)
+    command = [tree.python, "-m", "pytest", "--collect-only", "-n0", "-m", tier]
+    done = subprocess.run(command, cwd=tree.folder, env=tree.environment, capture_output=True, text=True)
     if done.returncode:
         raise click.ClickException(f"pytest cannot collect the tests:\n{done.stdout[-2000:]}{done.stderr}")
     files = dict.fromkeys(line.partition("::")[0] for line in done.stdout.splitlines() if "::" in line)
     return [Chunk(f"pytest --strict-skips -m {tier} {file}") for file in files]
 
 
-def still_existing(chunks: list[Chunk]) -> Iterator[Chunk]:
+def still_existing(chunks: list[Chunk], tree: WorkTree) -> Iterator[Chunk]:
     """Leave out the recorded chunks whose simulator or tests have since been removed."""
     for chunk in chunks:
         if chunk.is_pytest:
-            exists = chunk in marked_chunks(chunk.command.split()[-2])
+            exists = chunk in marked_chunks(chunk.command.split()[-2], tree)
         else:
-            exists = Path(chunk.path).is_dir() or Path(f"{chunk.path}.py").exists()
+            exists = (tree.folder / chunk.path).is_dir() or (tree.folder / f"{chunk.path}.py").exists()
         if exists:
             yield chunk
 
 
-def soak_rounds(first: int) -> Iterator[list[Chunk]]:
+def soak_rounds(first: int, tree: WorkTree) -> Iterator[list[Chunk]]:
     """Yield rounds without end: new seeds for every simulator, and then one file of soak tests."""
     rng = random.Random(first)  # short soaks must not all run the same few chunks
-    tests = list(marked_chunks("soak"))
+    tests = list(marked_chunks("soak", tree))
     rng.shuffle(tests)
     for seed, test in zip(itertools.count(first, max(SIMULATORS.values())), itertools.cycle(tests)):
         chunks = seed_chunks(seed)

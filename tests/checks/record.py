@@ -1,17 +1,15 @@
-"""Stores the result and the output of every chunk, with a hash of the source that it ran on.
+"""Stores the result and the output of every chunk, with a hash of the files that it used.
 
 The record is only appended to, so a later pass does not erase a failure. It is outside the checkout, so that all clones
-on a machine share it and its lock.
+on a machine share it.
 """
 
 from __future__ import annotations
 
 import contextlib
 import fcntl
-import hashlib
 import json
 import os
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -19,36 +17,25 @@ from typing import NamedTuple
 import click
 
 from tests.checks.plan import Chunk
-
-
-class Source:
-    """The files of the checkout in the current directory, whether committed or not."""
-
-    def __init__(self) -> None:
-        listed = subprocess.check_output(["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"])
-        common = hashlib.sha256()
-        self._test_modules: dict[Path, str] = {}
-        for name in sorted(set(listed.split(b"\0"))):
-            if (path := Path(os.fsdecode(name))).is_file():
-                digest = hashlib.sha256(name + b"\0" + path.read_bytes())
-                if path.match("test_*.py"):
-                    self._test_modules[path] = digest.hexdigest()[:8]
-                else:
-                    common.update(digest.digest())
-        self.common = common.hexdigest()[:16]
-        """The hash of all files but the test modules. No chunk runs the code of another chunk's test module."""
-
-    def hash_for(self, chunk: Chunk) -> str:
-        return self.common + self._test_modules.get(Path(chunk.path).with_suffix(".py"), "")
+from tests.checks.source import Source
 
 
 class Result(NamedTuple):
     command: str
     source: str
+    """The hash of the files that the chunk used."""
     has_passed: bool
     seconds: float
     log: str
     """The file with the chunk's output."""
+
+    @property
+    def used_list(self) -> Path:
+        """The file that lists the used files, one per line."""
+        return Path(self.log).with_suffix(".used")
+
+    def holds_for(self, source: Source) -> bool:
+        return self.used_list.exists() and source.hash_of(self.used_list.read_text().splitlines()) == self.source
 
 
 class Record:
@@ -68,7 +55,11 @@ class Record:
 
     def results_of(self, chunk: Chunk, source: Source) -> list[Result]:
         """Return the results of a chunk on this source, oldest first."""
-        return [one for one in self._results if (one.command, one.source) == (chunk.command, source.hash_for(chunk))]
+        return [one for one in self._results if one.command == chunk.command and one.holds_for(source)]
+
+    def seconds_of(self, chunk: Chunk) -> float:
+        """Return how long the chunk took in its last run, with any seeds, or 0 if it has never run."""
+        return next((one.seconds for one in reversed(self._results) if Chunk(one.command).kind == chunk.kind), 0)
 
     def unresolved(self, source: Source) -> list[Chunk]:
         """Return the chunks that have failed on this source, or in their last run on any."""
@@ -82,7 +73,7 @@ class Record:
 
 @contextlib.contextmanager
 def open_record() -> Iterator[Record]:
-    """Lock the record. A second run is refused, because the two would starve each other's tests."""
+    """Lock the record. A second run that skips the machine's lock is refused, because it needs the same work trees."""
     folder = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state", "kittiwake-checks")
     folder.mkdir(parents=True, exist_ok=True)
     with (folder / "lock").open("w") as lock:

@@ -1,6 +1,7 @@
-"""`.ci/release` resumes and keeps failures on record, and `.ci/soak` ends by itself."""
+"""`.ci/release` repeats only what an edit affects and keeps failures on record, and `.ci/soak` ends by itself."""
 
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -9,19 +10,42 @@ from click.testing import CliRunner
 from tests.checks import plan, runner
 from tests.checks.__main__ import main
 from tests.checks.plan import Chunk
-from tests.checks.record import Source, open_record
+from tests.checks.record import Result, open_record
+from tests.checks.work_tree import WorkTree
 from tests.support.manual import ROOT
 
 SIMULATOR = """
-import os, sys, time
+import os, subprocess, sys, time
+import product
 name = sys.argv[1]
-print(*sys.argv[1:], file=open("../ran", "a"), flush=True)
+print(*sys.argv[1:], file=open(os.environ["RAN"], "a"), flush=True)
+if name == "a":
+    import tests.helper
+    subprocess.run(["cat", "docs/changelog.md"], check=True)
+if name == "b":
+    os.listdir("docs")
 if name == os.environ.get("EDITS"):
-    open("product.py", "w")
+    open(os.environ["CHECKOUT"] + "/product.py", "w").write("raise SystemExit('broken')")
 if name == os.environ.get("HANGS"):
     time.sleep(600)
 sys.exit("a violation" if name == os.environ.get("FAILS") else 0)
 """
+FILES = {
+    "fake.py": SIMULATOR,
+    "product.py": "",
+    "tests/helper.py": "",
+    "docs/changelog.md": "",
+    "docs/guide.md": "",
+    "pyproject.toml": "[project]\nversion = '1.0.0'\n",
+    ".gitignore": "__pycache__\n.venv",
+    ".ci/setup": f'#!/bin/sh\ncd "${{0%/*}}/.."; mkdir -p .venv/bin; ln -sf "{sys.executable}" .venv/bin/python',
+}
+
+
+def edit(name, text="# edited\n"):
+    Path(name).parent.mkdir(exist_ok=True)
+    with open(name, "a") as file:
+        file.write(text)
 
 
 @pytest.fixture
@@ -29,11 +53,14 @@ def check(monkeypatch, tmp_path):
     """Run a command in a checkout with the simulators a and b; return its result, and the chunks that ran."""
     subprocess.run(["git", "init", "-q", tmp_path / "checkout"], check=True)
     monkeypatch.chdir(tmp_path / "checkout")
-    Path("fake.py").write_text(SIMULATOR)
-    Path(".gitignore").write_text("__pycache__")
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    for name, text in FILES.items():
+        edit(name, text)
+    Path(".ci/setup").chmod(0o700)
+    subprocess.run("git add . && git -c user.name=test -c user.email= commit -qm first", shell=True, check=True)
+    for name, path in {"XDG_STATE_HOME": tmp_path, "RAN": tmp_path / "ran", "CHECKOUT": Path.cwd()}.items():
+        monkeypatch.setenv(name, str(path))
     monkeypatch.setattr(plan, "seed_chunks", lambda first: [Chunk(f"fake {name} {first}") for name in "ab"])
-    monkeypatch.setattr(plan, "marked_chunks", lambda tier: [Chunk("fake soak")] if tier == "soak" else [])
+    monkeypatch.setattr(plan, "marked_chunks", lambda tier, _: [Chunk("fake soak")] if tier == "soak" else [])
 
     def invoke(command, **environment):
         (tmp_path / "ran").write_text("")
@@ -55,7 +82,7 @@ def test_a_failing_range_is_printed_and_fails_the_run_without_stopping_it(check)
     assert "python -m fake a 7\n    a violation\n" in result.output
 
 
-def test_an_interrupted_run_resumes_and_a_changed_source_gets_new_seeds(check, monkeypatch, tmp_path):
+def test_an_interrupted_run_resumes_and_only_a_new_version_gets_new_seeds(check, monkeypatch, tmp_path):
     def interrupt(_):
         raise KeyboardInterrupt
 
@@ -67,7 +94,9 @@ def test_an_interrupted_run_resumes_and_a_changed_source_gets_new_seeds(check, m
     result, (resumed,) = check("release")
     assert (result.exit_code, resumed[0]) == (0, "b")
     assert check("release")[1] == []
-    Path("product.py").touch()
+    edit("product.py")
+    assert resumed in check("release")[1]
+    Path("pyproject.toml").write_text("[project]\nversion = '1.0.1'")
     assert len(set(check("release")[1]) - {resumed}) == 2
 
 
@@ -84,23 +113,56 @@ def test_a_failure_is_repeated_only_on_request_and_stays_on_record(check):
 def test_other_seeds_or_another_source_do_not_replace_a_failed_range(check):
     check("release --first 7", FAILS="a")
     assert check("release --first 8")[0].exit_code == 1
-    Path("product.py").touch()
+    edit("product.py")
     result, ran = check("release --first 8")
     assert (result.exit_code, ran) == (0, ["a 7", "a 8", "b 8"])
 
 
-def test_a_pass_during_an_edit_does_not_count(check):
-    result, _ = check("release --first 7", EDITS="a")
-    assert (result.exit_code, "source has changed" in result.output) == (1, True)
-    Path("product.py").unlink()
-    assert "a 7" in check("release --first 7")[1]
+def test_an_edit_during_the_run_neither_disturbs_it_nor_counts_as_checked(check, monkeypatch):
+    monkeypatch.setattr("tests.checks.__main__.PROCESSES", 1)
+    result, ran = check("release --first 7", EDITS="a")
+    assert (result.exit_code, ran) == (0, ["a 7", "b 7"])
+    assert check("release --first 7")[0].output.count("    broken") == 2
 
 
-def test_a_changed_test_module_affects_only_its_own_chunks(check):
-    before = Source()
-    Path("test_a.py").touch()
-    chunks = map(Chunk, ["pytest -m slow test_a.py", "test_a --seeds 1", "pytest -m slow test_b.py", "fake"])
-    assert [Source().hash_for(one) != before.hash_for(one) for one in chunks] == [True, True, False, False]
+def test_an_edit_repeats_only_the_chunks_that_used_the_file(check):
+    check("release --first 7")
+    for name, repeated in [
+        ("docs/changelog.md", "a"),  # read by a subprocess that is not Python
+        ("docs/guide.md", ""),
+        ("docs/new.md", "b"),
+        ("tests/test_new.py", ""),
+        ("tests/helper.py", "a"),
+        ("product.py", "ab"),  # by now, read only as bytecode
+        (".ci/environment", "ab"),
+    ]:
+        edit(name)
+        assert "".join(one[0] for one in check("release --first 7")[1]) == repeated, name
+
+
+def test_without_access_times_every_edit_repeats_all_chunks(check, monkeypatch):
+    used = WorkTree.used
+
+    def without_access_times(tree):
+        tree.reset_access_times()
+        with monkeypatch.context() as patch:
+            patch.setattr(Path, "read_bytes", lambda _: b"")
+            return used(tree)
+
+    monkeypatch.setattr(WorkTree, "used", without_access_times)
+    check("release --first 7")
+    edit("docs/guide.md")
+    assert check("release --first 7")[1] == ["a 7", "b 7"]
+
+
+def test_earlier_failures_run_first_and_then_the_shortest_chunks(check, monkeypatch, tmp_path):
+    monkeypatch.setattr("tests.checks.__main__.PROCESSES", 1)
+    monkeypatch.setattr(plan, "seed_chunks", lambda first: [Chunk(f"fake {name} --first {first}") for name in "abc"])
+    with open_record() as record:
+        for name, first, has_passed, seconds in [("a", 1, True, 50), ("b", 1, True, 5), ("c", 7, False, 500)]:
+            record.add(Result(f"fake {name} --first {first}", "another source", has_passed, seconds, "log"))
+    check("release --first 7")
+    assert [line[0] for line in (tmp_path / "ran").read_text().splitlines()] == ["c", "b", "a"]
 
 
 def test_a_chunk_that_hangs_fails(check, monkeypatch):
@@ -109,7 +171,7 @@ def test_a_chunk_that_hangs_fails(check, monkeypatch):
     assert (result.exit_code, "not ended within" in result.output) == (1, True)
 
 
-def test_a_second_run_is_refused(check):
+def test_a_second_run_that_skips_the_machines_lock_is_refused(check):
     with open_record():
         result, ran = check("release")
     assert (result.exit_code, ran, "is running" in result.output) == (1, [], True)
