@@ -9,7 +9,7 @@ import pytest
 from pyspark.sql import SparkSession
 
 from cluster.spark import session
-from tests.spark.query import QUICK
+from tests.spark.query import QUICK, home_without_archives
 from tests.support.output.rows import DAY_US, NOON_US, append, readings
 
 SHARED = {
@@ -34,10 +34,11 @@ SHARED = {
 
 
 @pytest.fixture(scope="session")
-def spark() -> Iterator[SparkSession]:
+def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkSession]:
     with pytest.MonkeyPatch.context() as patch:
         # Python workers inherit the JVM's environment, in which a later fixture can no longer set this.
         patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        patch.setenv("SPARK_HOME", home_without_archives(tmp_path_factory.mktemp("spark")))
         found = session("tests", **QUICK, **SHARED)
     yield found
     found.stop()

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import sys
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
+import pyspark
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 from pyspark.sql.streaming import StreamingQuery
@@ -16,6 +19,7 @@ ROWS_MAX = 150
 QUICK = {
     "spark.driver.extraJavaOptions": (
         "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:ReservedCodeCacheSize=256m -XX:MetaspaceSize=400m -Xms512m"
+        " -XX:+UnlockDiagnosticVMOptions -XX:-BytecodeVerificationRemote -XX:-PrintWarnings"
     ),
     "spark.sql.codegen.wholeStage": "false",
     "spark.sql.codegen.factoryMode": "NO_CODEGEN",
@@ -24,7 +28,19 @@ QUICK = {
 """Spark settings for short queries over few rows. Code generation, the JVM's optimizing compiler and parallel garbage
 collection cost more than they save here. The tests assume that interpreted expressions give the same results. The JVM
 starts with enough memory for Spark's classes and compiled code, which avoids full collections and recompilation.
+It does not verify these classes.
 """
+
+
+def home_without_archives(folder: Path) -> str:
+    """Create a SPARK_HOME in `folder`, with which Python workers import the installed pyspark.
+
+    Spark's own `pyspark.zip` has no bytecode, so each new worker would compile pyspark, and each task would read the
+    archive's index again.
+    """
+    for name in ("bin", "jars"):
+        (folder / name).symlink_to(Path(pyspark.__path__[0], name))
+    return str(folder)
 
 
 def start(
@@ -62,6 +78,7 @@ def finish(begin: Callable[[], StreamingQuery]) -> None:
 
 
 if __name__ == "__main__":
+    os.environ["SPARK_HOME"] = home_without_archives(Path(tempfile.mkdtemp(dir=Path(sys.argv[1]).parent)))
     spark = session("to be killed", **{"spark.master": "local[2]", "spark.driver.memory": "512m", **QUICK})
     log, checkpoint, sink = map(Path, sys.argv[1:4])
     finish(lambda: start(spark, log, checkpoint, sink, processingTime="0 seconds"))
