@@ -14,7 +14,7 @@ result lists their sequences (`RecentValues`), and the subscription drops them.
 
 from __future__ import annotations
 
-from bisect import bisect_right, insort
+from bisect import bisect_left, bisect_right, insort
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -110,8 +110,9 @@ class RecentValues:
         self._by_key: OrderedDict[str, list[int]] = OrderedDict()  # least recently published first
 
     def add(self, keys: Sequence[str], first: int, readings: int, settled: int) -> dict[int, list[int]]:
-        """Record a frame. Return the sequences of each key that has earlier ones, by the key's newest sequence.
+        """Record a frame. For each of its sequences that follows another of the same key, return that key's sequences.
 
+        The key's newest publication may yet be refused, so any of them can become the retained message.
         Later calls update the returned lists. Copying them would take quadratic time for a key that changes quickly.
 
         Args:
@@ -125,9 +126,9 @@ class RecentValues:
             if key:
                 by_key.setdefault(key, []).extend(range(first + index * readings, first + (index + 1) * readings))
                 by_key.move_to_end(key)
-        older = {}
+        older: dict[int, list[int]] = {}
         for sequences in map(by_key.__getitem__, set(keys) - {""}):
             del sequences[: bisect_right(sequences, min(settled, first - 1))]
             if len(sequences) > readings:
-                older[sequences[-1]] = sequences
+                older |= dict.fromkeys(sequences[max(bisect_left(sequences, first), readings) :], sequences)
         return older

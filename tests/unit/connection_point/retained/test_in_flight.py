@@ -175,6 +175,21 @@ async def test_older_values_that_arrive_late_are_dropped_and_other_publications_
         assert await take(subscription, 2) == [(2, False), (5, False)]
 
 
+@simulated
+async def test_older_values_are_dropped_although_the_newest_value_of_their_frame_is_refused(monkeypatch):
+    users = {"roles": {"door": {"publish": "n != 3", "receive": "all"}}, "users": {"door": {"role": "door"}}}
+    async with LocalCluster(users=users) as cluster, cluster.connect(user="door") as door:
+        with monkeypatch.context() as patch:
+            patch.setattr(Forwarder, "publish", lambda *_: None)
+            publishing = [asyncio.ensure_future(door.publish({"n": n}, valid_for=600, key="door")) for n in (1, 2, 3)]
+            await asyncio.sleep(0.1)
+            subscription = await door.subscribe("n > 0", initial="valid")
+            assert await take(subscription, 1) == [(2, True)]
+        crash_slice(cluster, Peer(MATCHER, 0))  # the recovery sends the live copies
+        await asyncio.gather(*publishing, door.publish({"n": 4}), return_exceptions=True)
+        assert await take(subscription, 1) == [(4, False)]
+
+
 def waiting_for(sequence, key="door"):
     """Return a tracker with the sequences 1 to 5 in flight, and the list to which the delayed action appends."""
     in_flight, calls = InFlight(), []
