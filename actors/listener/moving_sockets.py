@@ -92,13 +92,13 @@ class MovingSockets:
     async def _send(self, slot: int, client: socket.socket, passed: PassedSocket) -> bool:
         try:
             await self._passing.send(slot, client, passed)
-        except OSError as error:
+        except Exception as error:  # whatever has failed, the client must not lose its socket
             self._warn(slot, error)
             return False
         client.close()
         return True
 
-    def _warn(self, slot: int, error: OSError) -> None:
+    def _warn(self, slot: int, error: Exception) -> None:
         if self._loop.time() >= self._warn_after_s:
             self._warn_after_s = self._loop.time() + WARN_EVERY_S
             log.warning("sockets cannot be passed to connection point %d: %s", slot, str(error) or "it is not reading")

@@ -1,6 +1,6 @@
 """Passes client sockets between the connection points of one machine, over Unix sockets (SCM_RIGHTS).
 
-A message carries two descriptors: the socket, and a file in memory with its state, which can thus have any size. The
+A message carries two descriptors: the socket, and an anonymous file with its state, which can thus have any size. The
 state is signed with the cluster's secret, and both sides check that the other process has the same user.
 """
 
@@ -13,7 +13,9 @@ import logging
 import os
 import socket
 import struct
+import tempfile
 from collections.abc import Callable
+from typing import IO
 
 import msgspec
 
@@ -67,7 +69,7 @@ class SocketPassing:
     def _try_send(self, slot: int, client: socket.socket, data: bytes) -> bool:
         if slot not in self._outgoing:
             self._outgoing[slot] = self._connect(slot)
-        with open(os.memfd_create("client"), "wb") as file:
+        with _anonymous_file() as file:
             file.write(data)
             file.flush()
             try:
@@ -128,6 +130,14 @@ class SocketPassing:
             self._stop_reading(other)
         while self._outgoing:
             self._outgoing.popitem()[1].close()
+
+
+def _anonymous_file() -> IO[bytes]:
+    """Return a file without a name, in memory if possible."""
+    # Python lacks the function if it was built against glibc before 2.27, and a sandbox may refuse the call.
+    with contextlib.suppress(AttributeError, OSError):
+        return open(os.memfd_create("client"), "wb")
+    return tempfile.TemporaryFile()
 
 
 def _has_same_user(other: socket.socket) -> bool:

@@ -1,6 +1,7 @@
 """MQTT devices stay connected while their sockets move between the connection points of a machine."""
 
 import asyncio
+import os
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -97,11 +98,23 @@ async def test_returning_clients_reach_their_sessions_without_forwarding():
         assert cluster.gauge(CONNECTION_POINT, "clients_moved") == 0
 
 
-@both_kinds
 @conversation
-async def test_a_device_whose_socket_cannot_be_passed_reconnects_without_a_will(kind, monkeypatch, caplog):
+async def test_a_socket_moves_in_a_python_without_memfd_create(monkeypatch):
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    async with shared_cluster(1) as cluster:
+        device = await device_of(cluster)
+        await replace(cluster)
+        device.send(PublishPacket("level", b"1", 1, packet_id=1))
+        await device.get(PubackPacket)
+
+
+@pytest.mark.parametrize(
+    ("kind", "error"), [({}, ConnectionRefusedError), (PERSISTENT, RuntimeError)], ids=["clean", "persistent"]
+)
+@conversation
+async def test_a_device_whose_socket_cannot_be_passed_reconnects_without_a_will(kind, error, monkeypatch, caplog):
     def refuse(*_):
-        raise ConnectionRefusedError("refused by the test")
+        raise error("refused by the test")
 
     monkeypatch.setattr(SocketPassing, "_connect", refuse)
     async with shared_cluster(1) as cluster, connect(cluster.doors[0], client_id="watcher") as watcher:
