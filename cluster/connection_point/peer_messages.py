@@ -249,9 +249,9 @@ class PeerMessages:
         """Start or stop serving clients."""
         parts = self._parts
         match message:
-            case MoveClients(addresses, number):
+            case MoveClients(addresses, number, staying):
                 addresses = addresses if parts.advertised is None else [parts.advertised]
-                parts.client_departure.move_clients(addresses, number)
+                parts.client_departure.move_clients(addresses, number, staying)
                 parts.availability.update()
                 self._forwarded.leave(addresses)
                 parts.client_moves.tick()

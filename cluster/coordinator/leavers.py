@@ -39,7 +39,8 @@ class Leavers:
         self._deadline_ms = shared.now_ms + shared.settings.move_clients_ms
         for slot in to_ask:
             shared.records[Peer(CONNECTION_POINT, slot)].move_request = shared.stored.asked
-            shared.out.append(Send(Peer(CONNECTION_POINT, slot), MoveClients(addresses, shared.stored.asked)))
+            request = MoveClients(addresses, shared.stored.asked, tuple(stay))
+            shared.out.append(Send(Peer(CONNECTION_POINT, slot), request))
 
     def pop_needs_flush(self, slots: Sequence[int]) -> bool:
         """Return whether any client has migrated from these connection points since the last call.

@@ -99,6 +99,8 @@ class MoveClients(Message, frozen=True, array_like=True, tag=62, gc=False):
     addresses: list[str]
     number: int
     """The request id, echoed in replies, so that late replies to a cancelled migration request can be ignored."""
+    staying: tuple[int, ...] = ()
+    """The slots of the connection points that stay."""
 
 
 class Emptied(Message, frozen=True, array_like=True, tag=63, gc=False):

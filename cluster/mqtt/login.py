@@ -16,7 +16,7 @@ from cluster.mqtt import link as link_limits
 from cluster.mqtt.client_ids import CLIENT_ID_BYTES, shortened
 from cluster.mqtt.delivering import RECEIVE_WINDOW
 from cluster.mqtt.exchanges import IN_FLIGHT_MAX, Exchanges
-from cluster.mqtt.link import MqttLink, MqttSettings
+from cluster.mqtt.link import CLOSED, MqttLink, MqttSettings
 from cluster.mqtt.packets import NO_PROPERTIES, ConnackPacket, ConnectPacket, DisconnectPacket, Properties, Will
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.publishing import MqttPublishing
@@ -48,11 +48,15 @@ _BYES = {
 }
 """The MQTT reason code, in CONNACK or DISCONNECT, for each code with which the broker closes a connection."""
 
+_WITHOUT_CONNACK = frozenset({"shutdown", "redirect", "timeout"})
+"""The codes that end a login by just closing the socket.
+
+MQTT.js and `mosquitto_sub` then try again, whereas a CONNACK with an error ends them for good.
+"""
+
 _IN_CONNACK = {
-    Reason.KEEP_ALIVE_TIMEOUT: Reason.UNSPECIFIED_ERROR,
     Reason.MESSAGE_RATE_TOO_HIGH: Reason.QUOTA_EXCEEDED,
     Reason.SESSION_TAKEN_OVER: Reason.SERVER_UNAVAILABLE,
-    Reason.SERVER_SHUTTING_DOWN: Reason.SERVER_UNAVAILABLE,
 }
 _IN_DISCONNECT = {
     Reason.BAD_USER_NAME_OR_PASSWORD: Reason.NOT_AUTHORIZED,
@@ -273,6 +277,9 @@ class MqttLogin:
         reason = _BYES.get(frame.code, Reason.UNSPECIFIED_ERROR)
         if self.is_in:
             self._link.disconnect(_IN_DISCONNECT.get(reason, reason), frame.reason)
+        elif frame.code in _WITHOUT_CONNACK:
+            if frame.code != "timeout":  # the sender logs a timeout
+                self._link.log(CLOSED, f"before CONNACK: {frame.reason}")
         elif self.connect is not None:
             self._link.write(ConnackPacket(False, _IN_CONNACK.get(reason, reason), self._link.explained(frame.reason)))
         self._link.is_over = True

@@ -179,6 +179,10 @@ class Connections:
             self._admission.fail(self._clock.now_ms, self._out)
         self.refusal_log.write("connection refused: a client", address, reason)
 
+    def forwarding_failed(self) -> None:
+        """Count a login whose session's connection point was lost before it had replied."""
+        self._counters["refused"] += 1
+
     def full(self, number: int, full: bool) -> None:
         """Handle a socket's write buffer filling up or draining. A client is not read while its buffer is full."""
         connection = self._table.connections.get(number)
@@ -221,6 +225,8 @@ class Connections:
         if bye.code in (FAILED if connection.session is None else BROKEN):
             self._admission.fail(self._clock.now_ms, self._out)
         is_forwarded = bye.code == "redirect" and not bye.address
+        if connection.is_mqtt and connection.session is None and connection.forwarded_by is not None:
+            is_forwarded = False  # a login is forwarded only once
         self._counters["refused"] += not is_forwarded
         self._counters["slow_disconnected"] += bye.code == "slow"
         self.remove(connection, bye.code, bye.reason)
@@ -327,6 +333,7 @@ class Connections:
             connection.checked_ms = now_ms
             session = connection.session
             login_ms = self._mqtt_login_ms if connection.is_mqtt else self._limits.login_ms
+            login_from_ms = connection.heard_ms if connection.is_mqtt else connection.since_ms
             bye = None
             if connection.ends_ms is not None and now_ms >= connection.ends_ms:
                 bye = Bye("expired", "the login has ended, as its token said")
@@ -336,8 +343,10 @@ class Connections:
                     bye = Bye("slow", f"nothing of what was written was read for {now_ms - connection.full_ms} ms")
             elif connection.paused or connection.ended:
                 pass  # the socket is not being read, so silence means nothing
-            elif session is None and not connection.is_authenticating and now_ms - connection.since_ms > login_ms:
-                bye = Bye("timeout", f"no {'CONNECT' if connection.is_mqtt else 'Hello'} within {login_ms} ms")
+            elif session is None and not connection.is_authenticating and now_ms - login_from_ms > login_ms:
+                awaited = "CONNECT" if connection.is_mqtt else "Hello"
+                awaited = awaited if connection.pending_hello is None else "reply from the coordinator"
+                bye = Bye("timeout", f"no {awaited} within {login_ms} ms")
             elif connection.partial_ms is not None and now_ms - connection.partial_ms > self._limits.partial_frame_ms:
                 bye = Bye("timeout", f"a frame was not complete within {self._limits.partial_frame_ms} ms")
             elif (

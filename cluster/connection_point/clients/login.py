@@ -3,6 +3,9 @@
 A login passes through `hello`, `enter`, `open` and `attach`. A durable session's *home* is the connection point that
 stores it. If the session is not here, or is *frozen* because it is moving away, `enter` asks the coordinator for the
 home, and `home_found` continues the login.
+
+An SDK client retries a refused login, but many MQTT clients do not. So an MQTT login waits for its home as long as its
+client does, and a departing connection point passes it to one that stays.
 """
 
 from __future__ import annotations
@@ -47,10 +50,10 @@ from cluster.wire.frames import Bye
 from cluster.wire.results import ACKNOWLEDGER, PUBLISHER_PREFIX
 
 HOME_WAIT_MS, ASK_AGAIN_MS = 4000, 200
-"""With shared ports: how long a login waits for its durable session's connection point, and how often it asks.
+"""With shared ports: how long an SDK login waits for its durable session's connection point, and how often it asks.
 
 A refused client would back off for up to seconds, and so return long after its session. The wait is shorter than the
-SDK's login timeout.
+SDK's login timeout. An MQTT login that waits longer is *overdue*.
 """
 OVERTAKEN_MS = 2000
 """The time after a client connects in which a forwarded login with its client id is refused as `unavailable`.
@@ -105,6 +108,8 @@ class Login:
         """The number of unanswered requests to the coordinator for a durable session's location, by client id."""
         self._retry_ms: dict[int, int] = {}
         """When to ask again for each login that waits for its session's connection point, by connection number."""
+        self._overdue: dict[str, Connection] = {}
+        """The overdue login of each client id. Keeping only one bounds the dead sockets that a device leaves behind."""
         self._user_connections: Counter[str] = Counter()
 
     def hello(self, connection: Connection, hello: frames.Hello) -> None:
@@ -158,7 +163,7 @@ class Login:
         """Log in an authenticated client, first locating its durable session if needed. Raises Refusal."""
         connection.client_id = hello.client_id
         if self._client_departure.is_closed:
-            raise Refusal("shutdown", "this connection point is about to leave")
+            raise self._turn_away(connection)
         if self.stops:
             raise Refusal("shutdown", "the cluster stops")
         is_new = hello.client_id not in self._table.by_client_id
@@ -184,6 +189,12 @@ class Login:
                 self._look_up_home(connection.number, hello)
                 return
         self.open(connection, hello)
+
+    def _turn_away(self, connection: Connection) -> Refusal:
+        """Return the end of a login at a departing connection point. An MQTT socket is passed on if possible."""
+        if connection.is_mqtt and connection.is_passable:
+            connection.home = self._client_departure.sibling(connection.number)
+        return Refusal("shutdown" if connection.home is None else "redirect", "this connection point is about to leave")
 
     def open(self, connection: Connection, hello: frames.Hello) -> None:
         """Attach a new or resumed session to the connection. Raises Refusal."""
@@ -343,7 +354,7 @@ class Login:
     def left(self, connection: Connection) -> None:
         """Cancel a closed connection's login attempt, and stop counting it towards its user's connection limit."""
         self._authentication.cancel(connection.number)
-        self._retry_ms.pop(connection.number, None)
+        self._stop_waiting(connection)
         self.referrals.left(connection)
         if connection.counted_user:
             decrement(self._user_connections, connection.counted_user)
@@ -402,35 +413,56 @@ class Login:
             home, address = UNKNOWN_HOME, ""  # the session is moving away
         if self.is_shared and not self._membership.has_slot(home):
             address = ""  # a home without an address is unreachable
-        is_away = self.is_shared and home != own_slot and not address
-        if is_away and self._clock.now_ms - connection.since_ms <= self._home_wait_ms and not self.is_closed:
+        if home != own_slot and not address and not self.is_closed and self._keep_waiting(connection):
             self._retry_ms[connection.number] = self._clock.now_ms + ASK_AGAIN_MS
             return None
         connection.pending_hello = None
-        if home != own_slot:
+        self._stop_waiting(connection)
+        if home != own_slot and not (connection.is_mqtt and self._client_departure.is_closed):
             self._send_to_home(connection, home, address)
             return None
         try:
             if self._client_departure.is_closed:
-                raise Refusal("shutdown", "this connection point is about to leave")
+                raise self._turn_away(connection)
             self.open(connection, hello)
         except Refusal as refusal:
-            self._release_unused_home(client_id)
+            if home == own_slot:
+                self._release_unused_home(client_id)
             self._connections.refuse(connection, refusal.bye)
             return None
         return connection
 
+    def _keep_waiting(self, connection: Connection) -> bool:
+        """Let a login wait for a home that is away. Return False if it must end instead."""
+        is_overdue = self._clock.now_ms - connection.since_ms > self._home_wait_ms
+        if not connection.is_mqtt:
+            return self.is_shared and not is_overdue
+        if is_overdue:
+            if connection.endpoint.is_ending:
+                return False
+            if (older := self._overdue.get(connection.client_id, connection)) is not connection:
+                self._connections.refuse(older, Bye("timeout", "a newer login waits for the same session"))
+            self._overdue[connection.client_id] = connection
+        connection.heard_ms = self._clock.now_ms  # restarts the login timeout
+        return True
+
+    def _stop_waiting(self, connection: Connection) -> None:
+        self._retry_ms.pop(connection.number, None)
+        if self._overdue.get(connection.client_id) is connection:
+            del self._overdue[connection.client_id]
+
     def _send_to_home(self, connection: Connection, home: int, address: str) -> None:
         """End the login here. The client goes to its session's home, or must retry if that has no address."""
+        code = "timeout" if connection.is_mqtt else "unavailable"  # an MQTT client has stopped waiting
         if address:
             # With shared ports the frame has no address: the endpoint forwards the client, or the client retries.
             connection.home = None if self.is_closed else home
             reason = f"the durable session lives at {Peer(CONNECTION_POINT, home)}"
             bye = Bye("redirect", reason, "" if self.is_shared else address)
         elif home == UNKNOWN_HOME:
-            bye = Bye("unavailable", "where the durable session lives is not known yet")
+            bye = Bye(code, "where the durable session lives is not known yet")
         else:
-            bye = Bye("unavailable", f"the durable session lives at {Peer(CONNECTION_POINT, home)}, which is away")
+            bye = Bye(code, f"the durable session lives at {Peer(CONNECTION_POINT, home)}, which is away")
         self._connections.refuse(connection, bye)
 
     def _is_frozen(self, client_id: str) -> bool:

@@ -62,6 +62,7 @@ class ClientDeparture:
         """Whether the departure was cancelled too late to stop the migration of the durable sessions."""
         self.addresses: list[str] | None = None
         """The addresses to redirect clients to; None unless this connection point is departing."""
+        self._staying: tuple[int, ...] = ()  # the slots of the connection points that stay
         self._request_id = 0
         """The id of the coordinator's MoveClients request."""
         self._to_ask: deque[tuple[int, int]] = deque()
@@ -88,9 +89,9 @@ class ClientDeparture:
         assert self._session_sender is not None, "not put together"
         return self._session_sender
 
-    def move_clients(self, addresses: list[str], number: int) -> None:
+    def move_clients(self, addresses: list[str], number: int, staying: tuple[int, ...]) -> None:
         """Start redirecting clients. The address list is rotated for each client to spread the load."""
-        self._request_id = number
+        self._request_id, self._staying = number, staying
         self._is_cancelled = False
         self._divisions.cancel()
         if self.addresses != addresses:
@@ -123,6 +124,11 @@ class ClientDeparture:
     @property
     def is_leaving(self) -> bool:
         return self.is_closed and not self._is_cancelled
+
+    def sibling(self, turn: int) -> int | None:
+        """Return the slot of a connection point on this machine that stays while this one leaves, if there is one."""
+        slots = list(filter(self._membership.is_beside, self._staying)) if self.is_leaving else []
+        return slots[turn % len(slots)] if slots else None
 
     def tick(self) -> None:
         """Ask more clients to move, in case earlier ones have timed out."""

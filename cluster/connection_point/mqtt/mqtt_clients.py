@@ -336,7 +336,9 @@ class MqttEndpoint(SocketEndpoint):
     def lose_home(self, reason: str) -> None:
         if not self._link.is_over:
             self._link.log(CLOSED, reason)
-            self._translate(Bye("unavailable", reason))
+            if not self._protocol.login.is_in:
+                self._owner.connections.forwarding_failed()
+            self._translate(Bye("unavailable" if self._protocol.login.is_in else "timeout", reason))
 
     # Flushing and timers ------------------------------------------------------------------------------------------
 

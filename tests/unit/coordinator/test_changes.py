@@ -221,7 +221,7 @@ def test_connection_points_are_left_out_when_their_clients_have_moved() -> None:
     control.silent = {Peer(CONNECTION_POINT, 2)}
     control.ask("scale", connection_points=1)
     moves = [one for one in control.take() if isinstance(one, Send) and isinstance(one.message, MoveClients)]
-    assert moves == [Send(Peer(CONNECTION_POINT, slot), MoveClients(["door 0"], 1)) for slot in (1, 2)]
+    assert moves == [Send(Peer(CONNECTION_POINT, slot), MoveClients(["door 0"], 1, (0,))) for slot in (1, 2)]
     rows = {f"{row['layer']} {row['slot']}": row["state"] for row in control.machine.status()["members"]}  # type: ignore[attr-defined]
     assert rows["connection_point 1"] == rows["connection_point 2"] == "moving clients"
     control.say(Peer(CONNECTION_POINT, 1), Emptied(1))

@@ -42,7 +42,11 @@ def test_every_end_has_a_reason_that_the_packet_may_have(code: str) -> None:
             connection.handle_frame(welcome())
             connection.take()
         connection.handle_frame(frames.Bye(code, "because"))
-        (packet,) = PacketReader(1 << 20, version=5).feed(connection.take()[1])
+        packets = PacketReader(1 << 20, version=5).feed(connection.take()[1])
+        if not is_in and code in ("shutdown", "redirect", "timeout"):
+            assert (packets, connection.link.is_over) == ([], True)
+            continue
+        (packet,) = packets
         assert isinstance(packet, kind), packet
         assert packet.reason >= Reason.UNSPECIFIED_ERROR
 

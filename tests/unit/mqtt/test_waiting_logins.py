@@ -1,0 +1,171 @@
+"""An MQTT login that meets a crash, a departure or a stop gets no refusal, which would end many clients for good."""
+
+from __future__ import annotations
+
+import pytest
+
+from cluster.config import ClientLimits, ClientPort
+from cluster.messages import (
+    CONNECTION_POINT,
+    COORDINATOR_PEER,
+    ClientClosed,
+    ClientConnected,
+    ClientPassable,
+    DisconnectClients,
+    FindHome,
+    MoveClients,
+    PassClient,
+    Peer,
+    Received,
+)
+from cluster.mqtt.packets import ConnackPacket, PublishPacket
+from tests.support.mqtt.site import PERSISTENT, Firmware, Site
+
+STAYER, HOME = Peer(CONNECTION_POINT, 0), Peer(CONNECTION_POINT, 1)
+LIMITS = ClientLimits(login_ms=6000)
+SESSIONS = pytest.mark.parametrize("session", [{}, PERSISTENT], ids=["clean", "persistent"])
+
+
+def parts_of(site, peer):
+    return site.assembly.roles[peer].machine.parts
+
+
+def answers(device):
+    return [(one.reason, one.session_present) for one in device.came if isinstance(one, ConnackPacket)]
+
+
+def assert_closed_without_connack(site, device, peer, reason):
+    assert (device.came, device.socket) == ([], None)
+    (line,) = [one for one in site.log if "lamp" in one]
+    assert reason in line
+    assert site.assembly.roles[peer].machine.counters["refused"] == 1
+
+
+def site_with_a_session_at_home(*, shared=True, **settings):
+    site = Site(client_limits=LIMITS, client_port=ClientPort(shared=shared), **settings)
+    site.device("lamp", slot=1, **PERSISTENT).drop()
+    site.wait(1)
+    return site
+
+
+def crash_home(site):
+    """Kill the session's connection point, and return the function that lets its replacement start."""
+    starts, start = [], site.assembly.starter
+    site.assembly.starter = lambda *one: starts.append(one)
+    site.crash(HOME)
+    site.run_until(lambda: starts)
+    return lambda: start(*starts[-1])
+
+
+@pytest.mark.parametrize(("shared", "version"), [(True, 4), (False, 5)])
+def test_a_login_waits_for_a_slow_replacement_beyond_the_login_timeout(shared, version):
+    site = site_with_a_session_at_home(shared=shared)
+    start = crash_home(site)
+    device = site.device("lamp", version=version, **PERSISTENT)
+    site.wait(9)
+    assert device.came == []
+    start()
+    site.run_until(lambda: device.came or not device.socket)
+    assert answers(device) == [(0, True)]
+    assert not parts_of(site, STAYER).login._overdue
+
+
+def test_only_the_newest_login_of_a_device_keeps_waiting():
+    site = site_with_a_session_at_home()
+    crash_home(site)
+    older = site.device("lamp", **PERSISTENT)
+    site.wait(1)
+    newer = site.device("lamp", **PERSISTENT)
+    site.wait(5)
+    assert_closed_without_connack(site, older, STAYER, "a newer login")
+    newer.drop()
+    site.wait(0)
+    assert not parts_of(site, STAYER).table.connections
+    assert not parts_of(site, STAYER).login._overdue
+
+
+def test_the_packets_of_a_device_that_has_left_do_not_wait_for_ever():
+    site = site_with_a_session_at_home()
+    crash_home(site)
+    device = site.device("lamp", **PERSISTENT)
+    device.say(PublishPacket("t", b"1"))
+    device.drop()
+    site.wait(5)
+    assert_closed_without_connack(site, device, STAYER, "which is away")
+    assert not parts_of(site, STAYER).table.connections
+
+
+def test_a_login_that_the_coordinator_does_not_answer_is_closed():
+    site = site_with_a_session_at_home()
+    record = site.assembly.instruct
+    site.assembly.instruct = lambda peer, instructions: [
+        one for one in record(peer, instructions) if type(getattr(one, "message", None)) is not FindHome
+    ]
+    device = site.device("lamp", **PERSISTENT)
+    site.wait(8)
+    assert_closed_without_connack(site, device, STAYER, "no reply from the coordinator")
+
+
+def test_a_login_whose_home_crashes_before_it_replies_is_closed():
+    site = site_with_a_session_at_home()
+    device = Firmware(site, site.login("lamp", **PERSISTENT))
+    while not site.assembly.roles[STAYER].machine.gauges()["forwarded_clients"]:
+        site.step()
+    site.crash(HOME)
+    site.run_until(lambda: not device.socket)
+    assert_closed_without_connack(site, device, STAYER, "the connection point with this session")
+
+
+def test_a_login_during_a_stop_is_closed():
+    site = Site()
+    site.assembly.feed(STAYER, Received(COORDINATOR_PEER, DisconnectClients()))
+    assert_closed_without_connack(site, site.device("lamp"), STAYER, "the cluster stops")
+
+
+def connect_to_the_leaver(site, session, *, is_passable):
+    """Send CONNECT on a socket that was accepted before its connection point began to leave."""
+    device = Firmware(site, site.login("lamp", **session), 1)
+    connect, number = device.up.pop(), device.socket[1]
+    if is_passable:
+        site.assembly.feed(HOME, ClientPassable(number))
+    site.scale(connection_points=1)
+    while not parts_of(site, HOME).client_departure.is_closed:
+        site.step()
+    device.up.append(connect)
+    site._carry_up(device)
+    return device
+
+
+@SESSIONS
+def test_a_leaving_connection_point_passes_a_login_on(session):
+    site, orders = site_with_a_session_at_home(users=True), []
+    site.assembly.instruct = lambda _, given: orders.extend(one for one in given if type(one) is PassClient) or given
+    device = connect_to_the_leaver(site, session, is_passable=True)
+    (order,) = orders
+    assert order.slot == STAYER.slot
+    device.socket = STAYER, 99
+    site.assembly.feed(HOME, ClientClosed(order.connection))
+    site.assembly.feed(STAYER, ClientConnected(99, "127.0.0.1", "", "mqtt", state=order.state))
+    site.run_until(lambda: device.came or not device.socket)
+    assert answers(device) == [(0, bool(session))]
+
+
+@SESSIONS
+def test_a_leaving_connection_point_closes_a_login_that_it_cannot_pass_on(session):
+    site = site_with_a_session_at_home()
+    device = connect_to_the_leaver(site, session, is_passable=False)
+    while device.socket:
+        site.step()
+    assert_closed_without_connack(site, device, HOME, "about to leave")
+
+
+@pytest.mark.parametrize(("staying", "slots"), [((HOME.slot,), [HOME.slot]), ((), [])])
+def test_a_login_that_is_already_waiting_is_passed_only_to_a_connection_point_that_stays(staying, slots):
+    site, orders = site_with_a_session_at_home(), []
+    crash_home(site)
+    device = site.device("lamp", **PERSISTENT)
+    site.assembly.feed(STAYER, ClientPassable(device.socket[1]))
+    site.assembly.instruct = lambda _, given: orders.extend(one for one in given if type(one) is PassClient) or given
+    site.assembly.feed(STAYER, Received(COORDINATOR_PEER, MoveClients(["host:1"], 1, staying)))
+    site.run_until(lambda: orders or not device.socket)
+    assert ([one.slot for one in orders], device.came) == (slots, [])
