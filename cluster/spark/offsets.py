@@ -8,8 +8,10 @@ Spark saves a position as JSON, together with the log's ID: `{"0": 1200, "1": 80
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
+
+import numpy as np
 
 from cluster.errors import SparkError
 from cluster.output.identity import shared_ends
@@ -35,10 +37,14 @@ def starting(chosen: str | Offsets, slots: Mapping[int, SlotRange]) -> Offsets:
     return begin
 
 
-def advance(start: Offsets, ends: Offsets, rows_max: int | None) -> Offsets:
+def advance(start: Offsets, ends: Offsets, rows_max: int | None, times_of: Callable[[int, range], Any]) -> Offsets:
     """Return the offset in each log at which the next micro-batch ends.
 
-    The limit of `rows_max` rows is divided among the logs in proportion to their backlog.
+    A limited batch takes the `rows_max` oldest rows, so that all logs advance to the same time. A log that ran ahead
+    would move the query's watermark past the other logs' rows. A log without new rows holds nothing back.
+
+    Args:
+        times_of: Returns an array with the acceptance time of each of a slot's offsets.
 
     Raises:
         SparkError: A slot's log (`ends`) ends before the query's position, so the checkpoint is from another log.
@@ -49,17 +55,17 @@ def advance(start: Offsets, ends: Offsets, rows_max: int | None) -> Offsets:
                 f"slot {slot}: the query has read up to offset {offset}, and the log ends at {ends.get(slot, 0)}: "
                 "the checkpoint belongs to another log"
             )
-    waiting = {slot: end - start.get(slot, 0) for slot, end in sorted(ends.items())}
-    total = sum(waiting.values())
-    if rows_max is None or total <= rows_max:
+    waiting = {slot: range(start.get(slot, 0), end) for slot, end in sorted(ends.items()) if end > start.get(slot, 0)}
+    if rows_max is None or sum(map(len, waiting.values())) <= rows_max:
         return dict(ends)
-    shares = {slot: rows_max * rows // total for slot, rows in waiting.items()}
-    left = rows_max - sum(shares.values())
-    for slot, rows in waiting.items():
-        more = min(left, rows - shares[slot])
-        shares[slot] += more
-        left -= more
-    return {slot: start.get(slot, 0) + share for slot, share in shares.items()}
+    shares = [rows_max]
+    if len(waiting) > 1:
+        # A log is only roughly in time order, and a row cannot be read before those that precede it.
+        times = [np.maximum.accumulate(times_of(slot, offsets[:rows_max])) for slot, offsets in waiting.items()]
+        oldest = np.argsort(np.concatenate(times), kind="stable")[:rows_max]
+        owners = np.repeat(np.arange(len(times)), [len(one) for one in times])
+        shares = np.bincount(owners[oldest], minlength=len(times)).tolist()
+    return ends | {slot: offsets.start + share for (slot, offsets), share in zip(waiting.items(), shares, strict=True)}
 
 
 def check_log(log: Log, log_id: str | None, offsets: Offsets) -> None:

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
+
+import numpy as np
+from numpy.typing import NDArray
 
 from cluster.errors import SparkError
 from cluster.output.adopting import seal_ended_at
+from cluster.output.errors import OffsetsGoneError
 from cluster.output.manifest import Segment
 from cluster.output.reader import Log, open_log
+from cluster.output.rows import int64s
 from cluster.spark.options import Options
 
 _log = logging.getLogger(__name__)
@@ -35,3 +41,15 @@ def in_period(options: Options, segment: Segment) -> bool:
     is_earlier = options.since_us is not None and segment.time_last_us < options.since_us
     is_later = options.until_us is not None and segment.time_first_us >= options.until_us
     return not (is_earlier or is_later)
+
+
+def accepted_times(options: Options, log: Log, slot: int, offsets: range) -> NDArray[np.int64]:
+    """Return `time_accepted` for each offset, in microseconds, or 0 if the row is gone or its file is skipped."""
+    times = np.zeros(len(offsets), np.int64)
+    for segment in log.segments(slot, offsets.start, offsets.stop):
+        if in_period(options, segment):
+            first, stop = max(offsets.start, segment.first), min(offsets.stop, segment.last + 1)
+            with contextlib.suppress(OffsetsGoneError):  # reading the micro-batch reports it
+                for table in log.rows(slot, first, stop, ["offset", "time_accepted"]):
+                    times[int64s(table["offset"]) - offsets.start] = int64s(table["time_accepted"])
+    return times

@@ -14,7 +14,7 @@ Requires Spark 4.2 or later, and this package on the executors. `writer.py` is t
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 import pyarrow as pa
@@ -34,7 +34,7 @@ from cluster.output.reader import Log
 from cluster.spark import offsets
 from cluster.spark.columns import arrow_schema, spark_schema
 from cluster.spark.offsets import LOG, Position
-from cluster.spark.opening import check_lost, in_period, open_sealed
+from cluster.spark.opening import accepted_times, check_lost, in_period, open_sealed
 from cluster.spark.options import Options, read_options
 from cluster.spark.partitions import Piece, SegmentPartition, gone, plan_partitions, read_partition
 from cluster.spark.writer import StreamWriter
@@ -127,7 +127,7 @@ class StreamReader(DataSourceStreamReader, SupportsTriggerAvailableNow):
             # Skip rows deleted by retention, so that they do not count towards the read limit.
             begin |= {slot: max(begin.get(slot, 0), one.first) for slot, one in log.slots().items()}
         rows_max = limit.max_rows if isinstance(limit, ReadMaxRows) else None
-        end = offsets.advance(begin, ends, rows_max)
+        end = offsets.advance(begin, ends, rows_max, partial(accepted_times, self._options, log))
         # If only the ID differed, Spark would run an empty micro-batch.
         return start if end == offsets.from_json(start) else offsets.to_json(end, log)
 

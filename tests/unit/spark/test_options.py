@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import subprocess
 import sys
 from pathlib import Path
@@ -12,7 +11,7 @@ import pytest
 from cluster.errors import SparkError
 from cluster.output.reader import SlotRange
 from cluster.spark.java import DROPPED, Java, find_java, java_home, probe
-from cluster.spark.offsets import advance, starting
+from cluster.spark.offsets import starting
 from cluster.spark.options import read_options
 
 
@@ -67,33 +66,6 @@ def test_where_a_query_starts() -> None:
     assert starting("earliest", there) == {0: 5, 2: 0}
     assert starting("latest", there) == {0: 9, 2: 4}
     assert starting({0: 7}, there) == {0: 7, 2: 0}
-
-
-def test_a_micro_batch_takes_what_there_is() -> None:
-    assert advance({0: 5}, {0: 9, 3: 2}, None) == {0: 9, 3: 2}
-    assert advance({0: 5}, {0: 9, 3: 2}, 6) == {0: 9, 3: 2}
-    assert advance({}, {}, 5) == {}
-
-
-@pytest.mark.parametrize("seed", range(20))
-def test_a_limit_is_used_up_and_kept_to(seed: int) -> None:
-    rng = random.Random(seed)
-    start = {slot: rng.randrange(50) for slot in range(3)}
-    ends = {slot: start.get(slot, 0) + rng.randrange(100) for slot in range(5)}
-    limit = rng.randint(1, 80)
-    while start != ends:
-        end = advance(start, ends, limit)
-        taken = sum(end.values()) - sum(start.values())
-        assert taken == min(limit, sum(ends.values()) - sum(start.values()))
-        assert all(start.get(slot, 0) <= end[slot] <= ends[slot] for slot in ends)
-        start = end
-
-
-def test_another_log_than_the_checkpoints() -> None:
-    with pytest.raises(SparkError, match="slot 1: the query has read up to offset 8, and the log ends at 3"):
-        advance({0: 1, 1: 8}, {0: 4, 1: 3}, None)
-    with pytest.raises(SparkError, match=r"slot 7.* ends at 0"):
-        advance({7: 1}, {0: 4}, None)
 
 
 def fake_java(folder: Path, listed: str) -> Path:

@@ -238,6 +238,38 @@ def test_available_now_stops_at_what_was_there(log: Path) -> None:
     assert reader.latestOffset({"0": 160, "1": 80}, ReadAllAvailable()) == at(log, {"0": 160, "1": 80, "4": 0})
 
 
+@pytest.mark.parametrize("available_now", [False, True])
+def test_limited_batches_follow_the_time_across_scaling(tmp_path: Path, available_now: bool) -> None:
+    """Slot 1 joins at midnight and leaves again, slot 2 is idle, and compaction has merged slot 0's segments."""
+    midnight_us = NOON_US + DAY_US // 2
+    append(tmp_path, 2, readings(0, 5, time_us=NOON_US))
+    for slot, first, count in [(0, -60, 50), (0, -10, 50), (1, 0, 40), (0, 40, 30)]:
+        append(tmp_path, slot, readings(100 + first, count, time_us=midnight_us + 1000 * first))
+    compact(tmp_path, 0)
+    reader = stream(tmp_path, columns="time_accepted")
+    if available_now:
+        reader.prepareForTriggerAvailableNow()
+        append(tmp_path, 3, readings(0, 5, time_us=NOON_US))
+    start, batches = reader.initialOffset(), []
+    while (end := reader.latestOffset(start, ReadMaxRows(35))) != start:
+        batches.append(sorted(row["time_accepted"] for row in rows_of(reader, reader.partitions(start, end))))
+        start = end
+    assert list(map(len, batches)) == [35] * 5
+    times = [time for batch in batches for time in batch]
+    assert times == sorted(times)
+
+
+def test_a_slot_that_is_behind_in_a_checkpoint_catches_up_first(log: Path) -> None:
+    assert stream(log).latestOffset({"0": 10, "1": 25}, ReadMaxRows(19)) == at(log, {"0": 27, "1": 27})
+
+
+def test_a_limited_batch_does_not_open_segments_outside_the_period(log: Path) -> None:
+    for segment in open_log(log).segments(1):
+        (log / segment.path).write_bytes(b"damaged")
+    reader = stream(log, since="2017-06-02")
+    assert reader.latestOffset({}, ReadMaxRows(190)) == at(log, {"0": 110, "1": 80})
+
+
 def test_a_stream_whose_rows_are_gone(log: Path) -> None:
     expire(log, 0, 100)
     start = {"0": 60, "1": 0}
@@ -246,7 +278,9 @@ def test_a_stream_whose_rows_are_gone(log: Path) -> None:
     with pytest.raises(SparkError, match=r"slot 0: offset 60 is gone.* before 100"):
         reader.partitions(start, end)
     lenient = stream(log, failOnDataLoss="false")
-    assert lenient.latestOffset(start, ReadMaxRows(65)) == at(log, {"0": 125, "1": 40})
+    assert lenient.latestOffset(start, ReadMaxRows(105)) == at(log, {"0": 125, "1": 80})
+    with pytest.raises(SparkError, match=r"slot 0: offset 60 is gone.* before 100"):
+        reader.partitions(start, reader.latestOffset(start, ReadMaxRows(10)))
     rows = rows_of(lenient, lenient.partitions(start, lenient.latestOffset(start, ReadAllAvailable())))
     assert names(rows) == [name for name in EVERY if name[0] == 1 or name[1] >= 100]
 
