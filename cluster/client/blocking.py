@@ -402,7 +402,7 @@ class BlockingStream(Generic[StreamT]):
     def __init__(self, thread: LoopThread, stream: StreamT) -> None:
         self._thread = thread
         self._stream = stream
-        self._taken: deque[Notification] = deque()
+        self._taken = stream._inbox.fetched
         self._unreported: deque[list[Notification]] = deque()
         """The durable notifications that each call has returned, of which the event loop has not been informed yet."""
         self._report_due = False
@@ -438,7 +438,7 @@ class BlockingStream(Generic[StreamT]):
             TimeoutError: Nothing arrived within `timeout_s`. No notification is lost.
         """
         if not self._taken:
-            self._fetch(TAKE_MAX, timeout_s)
+            self._fetch(1, timeout_s)
         if not self._taken:
             return None
         notification = self._taken.popleft()
@@ -455,7 +455,7 @@ class BlockingStream(Generic[StreamT]):
         if limit < 1:
             raise ValueError(f"limit is {limit}, at least 1 is needed")
         if not self._taken:
-            self._fetch(max(limit, TAKE_MAX), timeout_s)
+            self._fetch(limit, timeout_s)
         taken = [self._taken.popleft() for _ in range(min(limit, len(self._taken)))]
         if durable := [notification for notification in taken if notification.position]:
             self._hand(durable, any(notification.redelivered for notification in durable))
@@ -464,7 +464,7 @@ class BlockingStream(Generic[StreamT]):
     def _fetch(self, limit: int, timeout_s: Duration | None) -> None:
         seconds = None if timeout_s is None else seconds_of(timeout_s, "timeout_s")
         try:
-            self._taken.extend(self._thread.run(self._take(limit, seconds)))
+            self._thread.run(self._take(limit, seconds))
         except ConnectionLostError:
             if not self._thread.stopped:
                 raise
@@ -504,9 +504,11 @@ class BlockingStream(Generic[StreamT]):
         except ConnectionLostError:
             return  # closing the client has already closed the stream
 
-    async def _take(self, limit: int, timeout_s: float | None) -> list[Notification]:
+    async def _take(self, limit: int, timeout_s: float | None) -> None:
+        # Fetch what was reported in advance first. Otherwise a slow reader's buffer would grow with each fetch.
+        ahead = self._stream._delivery.reported - self._stream._delivery.taken
         async with asyncio.timeout(timeout_s):
-            return await self._stream._take_out(limit)
+            self._taken.extend(await self._stream._take_out(max(limit, ahead if 0 < ahead < TAKE_MAX else TAKE_MAX)))
 
     def __enter__(self) -> Self:
         return self

@@ -462,6 +462,7 @@ class SubscribingClient:
     def _report(self) -> None:
         self._report_handle = None
         self._check_unread()
+        self._protocol.report_progress()
         self._channel.report_consumed()
         if not self._protocol.delivery.at_rest:
             self._report_later()

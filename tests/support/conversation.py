@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import selectors
 import time
@@ -56,19 +57,26 @@ def simulated(work):
 
     @functools.wraps(work)
     def test(**fixtures):
-        loop = SimulatedLoop(turn_s=1e-5)  # so that a loop around `sleep(0)` cannot stop the clock
-        start_ns = time.time_ns()
-
-        def monotonic_ns():
-            return round(loop.time() * 1e9)
-
-        def time_ns():
-            return start_ns + monotonic_ns()
-
-        with (
-            mock.patch.multiple(time, monotonic_ns=monotonic_ns, time_ns=time_ns, time=lambda: time_ns() / 1e9),
-            asyncio.Runner(loop_factory=lambda: loop) as runner,
-        ):
+        with simulated_runner() as runner:
             runner.run(_bounded(work(**fixtures)))
 
     return test
+
+
+@contextlib.contextmanager
+def simulated_runner():
+    """Yield an `asyncio.Runner` in simulated time, which the clocks of `time` follow."""
+    loop = SimulatedLoop(turn_s=1e-5)  # so that a loop around `sleep(0)` cannot stop the clock
+    start_ns = time.time_ns()
+
+    def monotonic_ns():
+        return round(loop.time() * 1e9)
+
+    def time_ns():
+        return start_ns + monotonic_ns()
+
+    with (
+        mock.patch.multiple(time, monotonic_ns=monotonic_ns, time_ns=time_ns, time=lambda: time_ns() / 1e9),
+        asyncio.Runner(loop_factory=lambda: loop) as runner,
+    ):
+        yield runner

@@ -75,7 +75,8 @@ class Delivery:
         """The number of notifications received on this connection."""
         self.taken = 0
         """The number of notifications on this connection that the application has read or the client has discarded."""
-        self.reported = 0  # the value of `taken` at the last report
+        self.reported = 0  # the count in the last report, which `report_progress` can raise above `taken`
+        self._watched: tuple[Inbox, Notification] | None = None  # the fullest inbox, and its `first` at the last check
         self.report_at = self._report_step
         """The count of consumed notifications (`taken`) at which the client next reports it to the broker."""
         self.dropped: Counter[str] = Counter()
@@ -278,10 +279,28 @@ class Delivery:
 
     def report(self) -> int | None:
         """Return the number of consumed notifications to report to the broker, or None if it has not changed."""
-        if self.taken == self.reported:
+        if self.taken <= self.reported:
             return None
         self.mark_reported()
         return self.taken
+
+    def report_progress(self) -> int | None:
+        """Return the last report plus one if the application reads without releasing credit. Call it periodically.
+
+        Notifications hold no credit after a reconnect, a time set aside, or a blocking stream's fetch, so their reader
+        would look stalled. Only the fullest inbox counts, because credit for a faster one would let it grow unbounded.
+        """
+        watched, self._watched = self._watched, None
+        if self.positions is not None or not self.taken <= self.reported < self.received:
+            return None
+        inboxes = [self.wide] if self.wide is not None else [one for one in self.inboxes if not one.aside]
+        fullest = max(inboxes, key=lambda one: len(one.queue) + len(one.fetched), default=None)
+        if fullest is not None and (first := fullest.first) is not None:
+            self._watched = fullest, first
+        if watched is None or watched[0].first is watched[1]:
+            return None
+        self.reported += 1
+        return self.reported
 
     def mark_reported(self) -> None:
         self.reported = self.taken

@@ -17,13 +17,14 @@ class Inbox:
 
     Attributes:
         queue: The stream pops notifications from the left and passes them to `Delivery.took`.
+        fetched: Notifications that a blocking stream has moved out of `queue`. Its reader's thread pops them.
         dropped: The number of dropped notifications, by reason.
         skipped: The number of readings that the rules of the stream's subscriptions have skipped, by reason.
         numbers: The stream's subscription numbers, maintained by `Delivery`.
         attribute: The key attribute of a `latest_per_key` policy.
         aside: Whether the stream is set aside as unread, and so uses no shared credit (`unread.py`).
         returned: Durable notifications that are being given back to the broker, or None.
-        head: The first queued notification at the last inspection.
+        head: The value of `first` at the last inspection.
         idle: The number of inspections for which `head` has not changed.
         was_read: Whether an inspection has ever seen the stream make progress.
         overflows: Whether the stream was idle for `idle_limit` inspections, and now drops regardless of its policy.
@@ -32,11 +33,12 @@ class Inbox:
 
     __slots__ = (
         *("aside", "attribute", "closed", "dropped", "head", "idle", "failure", "numbers", "overflows", "idle_limit"),
-        *("policy", "queue", "returned", "skipped", "warned", "was_read"),
+        *("fetched", "policy", "queue", "returned", "skipped", "warned", "was_read"),
     )
 
     def __init__(self, policy: str = BLOCK) -> None:
         self.queue: deque[Notification] = deque()
+        self.fetched: deque[Notification] = deque()
         self.dropped: Counter[str] = Counter()
         self.skipped: Counter[str] = Counter()
         self.numbers: set[int] = set()
@@ -51,6 +53,14 @@ class Inbox:
         self.returned: deque[Notification] | None = None
         self.head: Notification | None = None
         self.idle = self.idle_limit = 0
+
+    @property
+    def first(self) -> Notification | None:
+        """The notification that the application reads next."""
+        try:
+            return self.fetched[0]
+        except IndexError:  # testing the length first would race with the reader's thread
+            return self.queue[0] if self.queue else None
 
     @property
     def lossy(self) -> bool:
@@ -77,7 +87,7 @@ class Inbox:
             while len(queue) > most:
                 queue.popleft()
                 self._count(totals, reason)
-        self.head = queue[0]  # so that dropping does not count as reading
+        self.head = self.first  # so that dropping does not count as reading
 
     def _outdate(self, totals: Counter[str]) -> None:
         """Keep only the newest notification for each value of the key attribute."""

@@ -281,6 +281,11 @@ class ClientProtocol:
         if self.state == "open":
             self._append_consumption(self._output)
 
+    def report_progress(self) -> None:
+        """Queue a report that shows the broker that a slow reader is not stalled; see `Delivery.report_progress`."""
+        if self.state == "open" and (count := self.delivery.report_progress()) is not None:
+            self._output.append(encode_frame(Consumed(count)))
+
     def _has_ended(self) -> bool:
         return self.state == "ended"
 

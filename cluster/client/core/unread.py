@@ -68,7 +68,7 @@ class Unread:
 
     def _track_progress(self, inbox: Inbox) -> None:
         """Count an inspection as idle if the same notification is still first in the queue."""
-        head = inbox.queue[0] if inbox.queue else None
+        head = inbox.first
         if head is not None and head is inbox.head:
             inbox.idle += 1
             return
