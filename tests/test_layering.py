@@ -395,7 +395,7 @@ def test_the_map_shows_who_imports_from_whom() -> None:
     lines = [line.split(maxsplit=1) for line in drawn().splitlines() if line]
     assert [name for name, _ in lines] == [one for layer in LAYERS for one in layer]
     assert dict(lines)["errors"] == "-"
-    assert dict(lines)["wire"] == "errors, messages"
+    assert dict(lines)["wire"] == "errors, messages, helpers"
 
 
 @pytest.mark.full(after=1)

@@ -24,6 +24,7 @@ import msgspec
 
 from actors.storage.commit_records import CommitRecord
 from actors.storage.database import is_damage, transaction
+from cluster.helpers import fast_paths
 
 ROWS_PER_STATEMENT = 64
 SEALED_ROWS = 2000
@@ -124,7 +125,7 @@ def checksum(row: Row) -> int:
 
 def put(database: sqlite3.Connection, table: Table, rows: Sequence[Row]) -> None:
     """Insert or replace rows, with their checksums."""
-    if len(rows) == 1 and not (table.has_side_table or table.is_part):  # the fast path for a single message
+    if fast_paths.ENABLED and len(rows) == 1 and not (table.has_side_table or table.is_part):  # a single message
         database.execute(table.insert_one, (*rows[0], zlib.crc32(_encode(rows[0]))))
         return
     sums = zip(rows, map(zlib.crc32, map(_encode, rows)), strict=True)

@@ -40,6 +40,7 @@ from collections import defaultdict
 from itertools import accumulate, pairwise
 
 from cluster.config import Config
+from cluster.helpers import fast_paths
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -268,7 +269,7 @@ class AccessPoint:
 
     def _assign_exit_points(self, view: View, runs: list[Run]) -> tuple[list[int], list[int]]:
         """Return each run's exit point, and allocate its first sequence number in the stream to that exit point."""
-        if len(view.exit_points) == 1:
+        if fast_paths.ENABLED and len(view.exit_points) == 1:
             key = view.epoch, view.exit_points[0]
             sequences = list(accumulate([run.count for run in runs], initial=self._exit_sequences[key]))
             self._exit_sequences[key] = sequences.pop()

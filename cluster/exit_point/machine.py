@@ -40,6 +40,7 @@ from cluster.exit_point.rounds import MATCHED, UNMATCHED, OpenRounds
 from cluster.exit_point.settlement import Settlement, settled_before
 from cluster.exit_point.shares import BatchShare, combined
 from cluster.exit_point.written import Written
+from cluster.helpers import fast_paths
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -291,7 +292,7 @@ class ExitPoint:
         # A round has no state per publisher, which both a handover and the report of a rejection need. Every matcher
         # decodes the whole batch, so the first result lists all rejections.
         is_round = self._handover is None and not results[0].rejected and are_readings(share.runs)
-        if is_round and (self._written is None or self._written.takes_round(share.runs)):
+        if fast_paths.ENABLED and is_round and (self._written is None or self._written.takes_round(share.runs)):
             self._release_round(share.runs, results)
             return
         awaited: list[Waiting] = []  # the pending acknowledgement of each run

@@ -16,6 +16,7 @@ from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import accumulate, compress
 
+from cluster.helpers import fast_paths
 from cluster.messages.matched import Matched
 from cluster.wire.columns import UINT32, unpack
 from cluster.wire.sequences import Ranges
@@ -74,7 +75,8 @@ class WrittenMarks:
             run, first = matched.runs[at], firsts[at]
             key = run.publisher, run.instance
             self._raise_watermark(key, run.first_sequence + run.count - 1)
-            if run.count == 1 and run.settled == run.first_sequence - 1 and not run.skipped and first in places:
+            is_single = fast_paths.ENABLED and run.count == 1
+            if is_single and run.settled == run.first_sequence - 1 and not run.skipped and first in places:
                 self.unmatched.pop(key, None)  # fast path for a device's matched reading
                 continue
             ranges = self.unmatched.get(key) or Ranges()

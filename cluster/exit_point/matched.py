@@ -14,6 +14,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 import numpy as np
 
+from cluster.helpers import fast_paths
 from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
 from cluster.wire.columns import U32, UINT32, UINT64, cut, unpack
@@ -96,7 +97,7 @@ def merge(answers: Sequence[HitColumns]) -> Found:
             cut(answer.payload, unpack(UINT32, answer.lengths)),
             strict=True,
         ):
-            if count == 1 and place not in merged:
+            if fast_paths.ENABLED and count == 1 and place not in merged:
                 # Fast path for the common case of a single client.
                 stop = offset + 4 * matches[at]
                 merged[place] = payload, {clients[at]: answer.numbers[offset:stop]}

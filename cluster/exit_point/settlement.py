@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 
 from cluster.exit_point.handover import Handover, Pending, Publisher, PublisherKey, Waiting
+from cluster.helpers import fast_paths
 from cluster.messages import (
     CONNECTION_POINT,
     EXIT_POINT,
@@ -66,7 +67,7 @@ class Settlement:
             if waiting is None:
                 continue  # a token from before a recovery
             _, publisher, pending = waiting
-            if pending.waits == 1 == len(publisher.pending) and publisher.follower is None:
+            if fast_paths.ENABLED and pending.waits == 1 == len(publisher.pending) and publisher.follower is None:
                 # Fast path for a publisher's only pending run; twice as fast as `settle`.
                 del self.tokens[token], publisher.pending[0]
                 acknowledgements, outcomes = self.acknowledgements[pending.client >> SESSION_BITS]
@@ -87,7 +88,7 @@ class Settlement:
 
         Returns whether the publisher has moved to another exit point and has no pending runs left here.
         """
-        if len(publisher.pending) == 1 and not publisher.pending[0].waits:
+        if fast_paths.ENABLED and len(publisher.pending) == 1 and not publisher.pending[0].waits:
             # Fast path for a single run.
             done = publisher.pending.pop(0)
             self._acknowledge(key, publisher, done, 1, done.rejected, done.outcome, handover, out)

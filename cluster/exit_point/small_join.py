@@ -18,6 +18,7 @@ from operator import attrgetter
 from cluster.exit_point.join import Joined, NotificationShare
 from cluster.exit_point.matched import Found, merge
 from cluster.exit_point.shared_groups import keep_one_member, members_of
+from cluster.helpers import fast_paths
 from cluster.messages import SESSION_BITS, Result, Run, slot_of
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire.columns import UINT32, UINT64, cut, pack, unpack
@@ -32,7 +33,7 @@ _count = attrgetter("count")
 def small_join(runs: list[Run], answers: Sequence[Result], skipped: Collection[int]) -> Joined | None:
     """Merge the matchers' results like `join`, or return None if the batch is so large that `join` is faster."""
     size = sum([len(answer.matches) for answer in answers]) // 4  # a uint32 per notification
-    if size > NOTIFICATIONS_MAX:
+    if size > NOTIFICATIONS_MAX or not fast_paths.ENABLED:
         return None
     # Columns can be reused only if nothing must be removed. With `output.all`, they include unmatched publications.
     if len(answers) == 1 and not (skipped or answers[0].members or 0 in unpack(UINT32, answers[0].notifications)):

@@ -8,6 +8,7 @@
     timeouts        a timeout that also works in a cancelled task
     turns           splits long work on an event loop into turns
     empty           shared empty containers, which save memory per client
+    fast_paths      the switch with which tests turn off the fast paths
     loopback        recognises loopback and wildcard addresses
     yaml_lines      parses YAML, and records line numbers
     files           replaces local files atomically

@@ -31,6 +31,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from cluster.config import Config
+from cluster.helpers import fast_paths
 from cluster.index import BatchLimits, DecodedBatch, Index, ReusableBuffer, answer
 from cluster.matcher.leftovers import Leftovers
 from cluster.matcher.recent_attributes import RecentAttributes
@@ -433,7 +434,7 @@ class _Part(NamedTuple):
 def _parts(batch: Batch, publications: DecodedBatch) -> list[_Part]:
     rejected = publications.rejected
     exit_points = set(batch.exit_points)
-    if len(exit_points) == 1:
+    if fast_paths.ENABLED and len(exit_points) == 1:
         return [_Part(batch.exit_points[0], batch.exit_sequences[0], batch.runs, [0, publications.count], rejected)]
     parts: dict[int, _Part] = {}
     counts = dict.fromkeys(exit_points, 0)

@@ -28,6 +28,7 @@ from typing import Final, cast
 
 import msgspec
 
+from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_DEQUE
 from cluster.mqtt import link as link_limits
 from cluster.mqtt.delivering import Delivering
@@ -213,11 +214,12 @@ class MqttConnection:
         if link.is_over:
             return True
         was_idle = self._is_idle
-        plain = was_idle and self._plain.read(data, link.version)
+        is_fast = was_idle and fast_paths.ENABLED
+        plain = is_fast and self._plain.read(data, link.version)
         if plain and self._publishing.publish(plain[0], plain[1]):  # the packet and its publication
             return False
         self._backlog_bytes += len(data)
-        for packet in (was_idle and plain_pubacks(data)) or self._reader.feed(data):
+        for packet in (is_fast and plain_pubacks(data)) or self._reader.feed(data):
             if isinstance(packet, PingreqPacket) and self.login.is_in:
                 self.link.write(PingrespPacket())
             else:
@@ -370,7 +372,8 @@ class MqttConnection:
         Returns None, having done nothing, if `handle_frame` must handle the frame.
         """
         link = self.link
-        if not self._is_idle or link.is_over or frame.rejected or frame.not_kept or self._publishing.has_qos_2:
+        is_fast = self._is_idle and fast_paths.ENABLED
+        if not is_fast or link.is_over or frame.rejected or frame.not_kept or self._publishing.has_qos_2:
             return None
         self._publishing.acknowledged(frame)
         data, link.to_client = b"".join(link.to_client), []

@@ -20,6 +20,7 @@ from zlib import crc32
 
 import msgspec
 
+from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST, NO_SET
 from cluster.mqtt.encoding import encode, encode_publish
 from cluster.mqtt.link import MqttLink
@@ -169,7 +170,7 @@ class Exchanges:
     @property
     def takes_plain(self) -> bool:
         """Whether the fast encoder may be used: there are no topic aliases and no handshakes left to resume."""
-        return not self.aliases_max and not self._resumed_ids
+        return fast_paths.ENABLED and not self.aliases_max and not self._resumed_ids
 
     def send_plain(self, positions: Iterable[int], packets: bytes) -> None:
         """Send already encoded QoS 0 packets, one for each notification."""

@@ -23,6 +23,7 @@ from typing import Annotated, Any, Final, NamedTuple
 import msgspec
 from msgspec import Meta
 
+from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_SET
 from cluster.payloads.decoded import (
     DECODED_BYTES,
@@ -198,8 +199,9 @@ class PayloadReader:
         if not meaning.split:
             return [self.attributes(topic, payload, taken, content_type)]
         capacity = self.attributes_max - taken - 1 - len(meaning.attributes)  # 1 is for `topic`
+        is_plain = meaning.is_plain and fast_paths.ENABLED
         try:
-            readings = self._read_flat_list(topic, payload, capacity) if meaning.is_plain else None
+            readings = self._read_flat_list(topic, payload, capacity) if is_plain else None
             if readings is None:
                 message = _Message(topic, payload, meaning, content_type, self.user, _NOTHING_FIXED)
                 collectors, problem = self._collect_split(message, capacity)
@@ -233,7 +235,7 @@ class PayloadReader:
             meaning = self._known.get(topic) or self.meaning(topic)
             capacity -= len(meaning.attributes)
         values = None
-        if meaning.is_plain:
+        if meaning.is_plain and fast_paths.ENABLED:
             last_object = payload.rfind(b"{")
             if last_object == 0:  # the only brace is the first byte, so nothing is nested
                 values = self._read_flat(payload, capacity)
@@ -283,7 +285,7 @@ class PayloadReader:
     def describe(self, topic: str, payload: bytes, content_type: str | None = None, user: str = "") -> list[Described]:
         """Like `readings_again`, but also report which names share a value, and what was skipped. This is slow."""
         meaning = self.meaning(topic)
-        is_flat = meaning.is_plain and payload.rfind(b"{") == 0
+        is_flat = meaning.is_plain and fast_paths.ENABLED and payload.rfind(b"{") == 0
         if is_flat and (found := self._read_flat(payload, self.attributes_max - 1 - len(meaning.attributes))):
             return [Described({**found, **meaning.attributes, "topic": topic}, {}, skipped=0, skips=[], is_blind=False)]
         message = _Message(topic, payload, meaning, content_type, user, _NOTHING_FIXED)

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from cluster.errors import FilterError
+from cluster.helpers import fast_paths
 from cluster.language import geo
 from cluster.language.context import Context, ContextName, bound_predicate, names_of
 from cluster.language.evaluate import evaluate
@@ -344,7 +345,7 @@ def _joined(operands: list[Evaluator], *, decisive: bool) -> Evaluator:
 
 def _compared(node: Compared, left: Evaluator, right: Evaluator) -> Evaluator:
     compare = _COMPARISONS[node.operator]
-    if isinstance(node.left, PresentValue) and isinstance(node.right, Constant):
+    if fast_paths.ENABLED and isinstance(node.left, PresentValue) and isinstance(node.right, Constant):
         # Fast path for the most common condition, an attribute compared with a number: three times faster.
         name, constant = node.left.name, node.right.value
         if type(constant) is int or type(constant) is float:

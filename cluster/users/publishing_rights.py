@@ -28,6 +28,7 @@ from typing import Any, Final
 import msgspec
 
 from cluster.errors import NotPermittedError
+from cluster.helpers import fast_paths
 from cluster.language.covering import names_of
 from cluster.language.holds import conjunction_holds, normal_matches
 from cluster.language.normal import GeoAtom, NormalForm
@@ -146,7 +147,7 @@ class PublishingRights:
             self._check_topic(values, payloads)
         if not self._packed:
             return publication
-        if is_small and len(values) == count:  # nothing is overwritten, and appending is faster than encoding again
+        if fast_paths.ENABLED and is_small and len(values) == count:  # nothing is overwritten, and appending is faster
             return b"%c%b%b" % (0x80 + count, publication[1:], self._appended)
         return _encode(_decode_raw(publication) | self._packed)
 

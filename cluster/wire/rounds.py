@@ -12,6 +12,7 @@ from operator import attrgetter
 
 import msgspec
 
+from cluster.helpers import fast_paths
 from cluster.messages import Run
 
 PACKED_FROM = 4
@@ -28,7 +29,7 @@ def are_readings(runs: Iterable[Run]) -> bool:
 
 def packed(runs: Sequence[Run]) -> list[Run]:
     """Return one run that stands for all of `runs` if they are a round of readings, and otherwise `runs`."""
-    if len(runs) < PACKED_FROM or not are_readings(runs):
+    if len(runs) < PACKED_FROM or not fast_paths.ENABLED or not are_readings(runs):
         return list(runs)
     # The run has no publisher, instance, client or sequence number of its own, and takes the middle reading's time.
     return [Run("", 0, 0, 0, len(runs), runs[len(runs) // 2].time_us, home=runs[0].home, readings=_encode(runs))]

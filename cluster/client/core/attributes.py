@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 
 from cluster.errors import RejectedError
+from cluster.helpers import fast_paths
 from cluster.helpers.values import PLAIN_TYPES, plain_value
 from cluster.payloads.flattening import INTEGER_END, INTEGER_LOWEST, LIST_BYTES, NAME_BYTES, NESTING, flattened
 
@@ -56,7 +57,8 @@ class AttributePacker:
             RejectedError: An attribute is invalid or a limit is exceeded. The message names it.
         """
         limits = self.limits
-        if type(attributes) is dict and len(attributes) <= limits.attributes and self._plain(attributes):
+        is_small_dict = type(attributes) is dict and len(attributes) <= limits.attributes
+        if fast_paths.ENABLED and is_small_dict and self._plain(attributes):
             packed = self._encode(attributes)
         else:
             packed = self._encode(self._flattened(attributes))
@@ -64,7 +66,7 @@ class AttributePacker:
             raise RejectedError(f"the publication takes {len(packed)} bytes, the limit is {limits.publication_bytes}")
         return packed
 
-    def _plain(self, attributes: dict[Any, Any]) -> bool:
+    def _plain(self, attributes: Mapping[Any, Any]) -> bool:
         """Return whether the attributes can be encoded as they are, without conversion or further validation."""
         known = self._known
         string_bytes = self.limits.string_bytes

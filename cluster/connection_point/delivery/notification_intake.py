@@ -37,6 +37,7 @@ from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers import fast_paths
 from cluster.messages import Deliver
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire.sequences import Key, Watermarks
@@ -84,7 +85,7 @@ class NotificationIntake:
         run_of, sequence_of = memoryview(message.run).cast("I"), memoryview(message.sequence).cast("Q")
         names = list(map(_without_token, message.runs))  # (publisher, instance, time) of each run
         is_addressed = needs_addressing(names)  # whether some runs are only for certain subscribers (`audience.py`)
-        if len(run_of) >= LONG_RUN * len(names):
+        if fast_paths.ENABLED and len(run_of) >= LONG_RUN * len(names):
             duplicates = self._watermarks.take_runs(names, run_of, sequence_of)
         else:
             duplicates = self._watermarks.take(map(names.__getitem__, run_of), sequence_of)

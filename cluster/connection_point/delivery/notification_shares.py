@@ -21,6 +21,7 @@ from itertools import accumulate, repeat
 import numpy as np
 
 from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.helpers import fast_paths
 from cluster.messages import Deliver
 from cluster.wire.columns import U32, UINT32, UINT64, cut, pack, pick, u32, u64, unpack
 
@@ -39,9 +40,9 @@ def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:
     `names` holds (publisher, instance, time) for each run in the message.
     """
     sessions, notifications = len(message.sessions) // 4, len(message.publication) // 4
-    if sessions and notifications == sessions * (len(message.run) // 4):
+    if fast_paths.ENABLED and sessions and notifications == sessions * (len(message.run) // 4):
         return _split_broadcast(message, names)
-    if notifications >= max(MANY, MANY_EACH * sessions):
+    if fast_paths.ENABLED and notifications >= max(MANY, MANY_EACH * sessions):
         return _split_with_numpy(message, names)
     return _split_in_python(message, names)
 
@@ -88,7 +89,7 @@ def _split_in_python(message: Deliver, names: Names) -> Iterator[SessionShare]:
         last = first + 4 * sum(matches[begin:end])
         chosen = publication[begin:end]
         hits = message.matches[4 * begin : 4 * end], message.numbers[first:last]
-        if count == 1:
+        if fast_paths.ENABLED and count == 1:
             # Most shares have one notification. This is the general case below without building lists.
             index = chosen[0]
             used_runs = [run_of[index]]

@@ -26,6 +26,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters, count_drops
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers import fast_paths
 from cluster.wire.frames import Bye
 
 DROP_REPORT_MS = 100
@@ -74,7 +75,7 @@ class NotificationWriter:
         """
         number, outbox = session.connection, session.outbox
         size = self._sent_directly.get(number, 0) + len(chunk.payload)
-        if number is None or chunk.facts or size > DIRECT_BYTES:
+        if number is None or chunk.facts or size > DIRECT_BYTES or not fast_paths.ENABLED:
             return False
         connection = self._table.connections[number]
         if (

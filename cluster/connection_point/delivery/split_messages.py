@@ -22,6 +22,7 @@ from msgspec.structs import astuple
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.records import Session
 from cluster.connection_point.state.table import ClientTable
+from cluster.helpers import fast_paths
 from cluster.language import decode_normal, normal_matches
 from cluster.messages import Run
 from cluster.mqtt.subscribing import carried_text
@@ -83,7 +84,8 @@ class SplitMessages:
         if not any(lookups):
             return chunk
         first, last = (int.from_bytes(uint64, "little") for uint64 in (chunk.sequence[:8], chunk.sequence[-8:]))
-        if len(lookups) == 1 and (message := lookups[0].get(first)) is not None and message == lookups[0].get(last):
+        message = lookups[0].get(first) if fast_paths.ENABLED and len(lookups) == 1 else None
+        if message is not None and message == lookups[0].get(last):
             # The usual case, a chunk that begins and ends in the same message, needs no work for each reading.
             original = self._original(session, message, chunk.numbers, run=0, sequence=last)
             return chunk if original is None else _chunk_of(chunk, [original])

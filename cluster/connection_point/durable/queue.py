@@ -15,6 +15,7 @@ import msgspec
 from cluster.config import Durable
 from cluster.connection_point.durable.entries import OwedNotification, StoredNotification
 from cluster.connection_point.journal import Append, Discard, Write
+from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_LIST, NO_SET
 from cluster.helpers.quota import may_take
 from cluster.users.names import sharer_of
@@ -239,7 +240,7 @@ class UnsettledQueue:
         if not self._fresh:
             return writes
         fresh, self._fresh = self._fresh, NO_LIST
-        if len(fresh) == 1:
+        if fast_paths.ENABLED and len(fresh) == 1:
             (one,) = fresh
             return [Append(self._number, one.position, one.position, msgspec.msgpack.encode([one.to_store()]))]
         fresh.sort(key=attrgetter("position"))

@@ -35,6 +35,7 @@ from cluster.connection_point.journal import (
     SaveSubscription,
     Write,
 )
+from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_SET
 from cluster.language.tree import Scalar
 from cluster.users.gate import Gate
@@ -66,7 +67,7 @@ class _Receipt(msgspec.Struct, frozen=True):
 
 def _rows(chunk: Chunk) -> Iterable[tuple[int, int, bytes, bytes, Facts | None]]:
     """Return the run, sequence, subscription numbers, payload and rule result of each notification."""
-    if len(chunk.run) == 4 and len(chunk.runs) == 1 and not chunk.facts:  # the fast path for one notification
+    if fast_paths.ENABLED and len(chunk.run) == 4 and len(chunk.runs) == 1 and not chunk.facts:  # one notification
         return ((0, int.from_bytes(chunk.sequence, "little"), chunk.numbers, chunk.payload, None),)
     return zip(
         columns.unpack(columns.UINT32, chunk.run),

@@ -29,6 +29,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import NotPermittedError
+from cluster.helpers import fast_paths
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
 from cluster.wire.frames import Done, KeepIdentifiers, KeptIdentifiers, PublishAgain, Refused, SetWill
@@ -47,7 +48,7 @@ def unhindered_session(connection: Connection) -> DurableSession | None:
     if connection.session is None or connection.backlog or connection.traces or connection.full_ms is not None:
         return None
     durable = connection.session.durable
-    return None if durable is None or durable.mqtt is None else durable
+    return durable if fast_paths.ENABLED and durable is not None and durable.mqtt is not None else None
 
 
 class MqttSessions:

@@ -46,6 +46,7 @@ from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import NotPermittedError
+from cluster.helpers import fast_paths
 from cluster.messages import Acknowledge, Peer, Run
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.retained import KeyHolder
@@ -244,7 +245,7 @@ class PublicationIntake:
         session = connection.session
         if session is None or connection.backlog or connection.full_ms is not None or self._membership.recovering:
             return False
-        if connection.traces:
+        if connection.traces or not fast_paths.ENABLED:
             return False
         publications, batch = session.publications, connection.publishes_after
         return (

@@ -29,16 +29,19 @@ FEATURES = {
     # A check that the product fails by design: a crash may undo a retained value that was seen but not acknowledged.
     "strict-retained": 0,
 }  # fmt: skip
-MOVES = {"moves": 0.3, "aim-moves": 0.5, "fleet": 0.2, "plain": 0.7, "failed-pass": 0.15, "repeats": 0.1}
-MOVES |= {"workers": 0.25, "replay": 0.4}
-"""These are drawn from a random stream of their own, so a run without them does not depend on them."""
-FEATURES |= MOVES
+SEPARATE = {"moves": 0.3, "aim-moves": 0.5, "fleet": 0.2, "plain": 0.7, "failed-pass": 0.15, "repeats": 0.1}
+SEPARATE |= {"workers": 0.25, "replay": 0.4, "no-fast-paths": 0.15}
+"""These are drawn from a random stream of their own, so a run without them does not depend on them.
+
+Add a feature at the end, where it changes no seed's other features.
+"""
+FEATURES |= SEPARATE
 
 
 def draw(seed, rng, forced):
     """Return a seed's features. With `forced`, `a,b` replaces them, and `+a,-b` adds and removes some."""
     own = random.Random(f"moves {seed}")
-    features = {name for name, chance in FEATURES.items() if (own if name in MOVES else rng).random() < chance}
+    features = {name for name, chance in FEATURES.items() if (own if name in SEPARATE else rng).random() < chance}
     words = [word for word in forced.split(",") if word]
     if unknown := [word for word in words if word.lstrip("+-") not in FEATURES]:
         raise click.UsageError(f"unknown features: {unknown}")

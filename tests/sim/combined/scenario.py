@@ -15,6 +15,7 @@ import msgspec
 from cluster import config
 from cluster.config.sections import ClientLimits
 from cluster.connection_point import machine
+from cluster.helpers import fast_paths
 from cluster.testing.assembly import Assembly
 from cluster.users.document import encode
 from tests.sim.client import require
@@ -53,6 +54,7 @@ class Run:
         self.features = features = draw(seed, rng, forced)
         self._loop, self._trace, self._patches, self._tasks = asyncio.get_running_loop(), trace, ExitStack(), []
         self.note(f"features: {','.join(sorted(features))}")
+        self.patch(fast_paths, "ENABLED", "no-fast-paths" not in features)
         kind = CheckedAssembly if "references" in features else Assembly
         self.network = Network(self._config(), rng, SharingAssembly if features & {"one-process", "workers"} else kind)
         self.network.assembly.checks_messages = bool(features & {"references", "one-process"})  # it is slow

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from cluster.config import ClientLimits, Config, Flow
+from cluster.config import ClientLimits, Config, Flow, MqttSettings
 from cluster.messages import ClientBytes, ClientConnected, ClientReads, Tick
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import ConnectPacket, PublishPacket, SubscribePacket, TopicRequest
@@ -15,11 +15,12 @@ from cluster.testing.assembly import Assembly
 class Fleet:
     """A cluster with numbered MQTT 5 clients. Client 0 subscribes to everything."""
 
-    def __init__(self, devices, flow=None, limits=None, **login):
+    def __init__(self, devices, flow=None, limits=None, mqtt=None, **login):
         self.written = defaultdict(bytearray)
         self.closed = set()
         self.now_ms = 1000
-        self.assembly = Assembly(Config(flow=flow or Flow(), client_limits=limits or ClientLimits()), self._write)
+        config = Config(flow=flow or Flow(), client_limits=limits or ClientLimits(), mqtt=mqtt or MqttSettings())
+        self.assembly = Assembly(config, self._write)
         self.settle()
         (self.peer,) = self.assembly.connection_points()
         self.wait(50)

@@ -9,7 +9,7 @@ import pytest
 from cluster.config import Flow
 from cluster.connection_point.client_requests import ClientRequests
 from cluster.connection_point.durable import NotifyBatch
-from cluster.connection_point.mqtt import mqtt_clients
+from cluster.helpers import fast_paths
 from cluster.messages import (
     COORDINATOR_PEER,
     ClientConnected,
@@ -98,7 +98,7 @@ def received_by_a_persistent_session(seed):
 
 def test_the_fast_encoder_changes_nothing_that_a_persistent_session_gets(monkeypatch):
     fast = received_by_a_persistent_session(1)
-    monkeypatch.setattr(Exchanges, "takes_plain", False)
+    monkeypatch.setattr(fast_paths, "ENABLED", False)
     assert sum(packet.qos for packet in fast) > 40
     assert fast == received_by_a_persistent_session(1)
 
@@ -117,7 +117,7 @@ def test_a_single_notification_needs_no_frame_and_is_stored_as_with_frames(monke
         return fleet.written, stores
 
     direct = exchanges((NotifyBatch, "frame"), (ClientRequests, "handle"))
-    monkeypatch.setattr(mqtt_clients, "unhindered_session", lambda _: None)
+    monkeypatch.setattr(fast_paths, "ENABLED", False)
     assert direct == exchanges()
 
 

@@ -9,6 +9,8 @@ import pytest
 
 from cluster.config import ClientLimits, Flow
 from cluster.connection_point.clients.sweep import Sweep
+from cluster.exit_point import small_join
+from cluster.helpers import fast_paths
 from cluster.messages import COORDINATOR_PEER, MATCHER, ClientClosed, ClientConnected, Died, Peer
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.exchanges import Exchanges
@@ -25,7 +27,6 @@ from cluster.mqtt.packets import (
     Will,
 )
 from cluster.mqtt.payloads import PayloadReader
-from cluster.mqtt.plain_reading import PlainReader
 from cluster.mqtt.reader import PacketReader
 from cluster.mqtt.reasons import Reason
 from tests.support.mqtt.many_devices import Fleet
@@ -55,9 +56,10 @@ def all_received(seed):
 @pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_the_fast_codecs_change_nothing_that_clients_get(seed, monkeypatch):
+    # The two joins order a client's overlapping subscriptions differently, and MQTT allows either order.
+    monkeypatch.setattr(small_join, "NOTIFICATIONS_MAX", 0)
     fast = all_received(seed)
-    monkeypatch.setattr(PlainReader, "read", lambda *_: None)
-    monkeypatch.setattr(Exchanges, "takes_plain", False)
+    monkeypatch.setattr(fast_paths, "ENABLED", False)
     assert len(fast[0][0]) > 50
     assert fast == all_received(seed)
 
@@ -76,7 +78,7 @@ def test_flat_payloads_are_read_like_any_other(monkeypatch):
         return [(repr(reader.attributes("t", payload, 1)), reader.left_out) for payload in payloads]
 
     flat = read()
-    monkeypatch.setattr(PayloadReader, "_read_flat", lambda *_: None)
+    monkeypatch.setattr(fast_paths, "ENABLED", False)
     assert flat == read()
 
 

@@ -6,9 +6,9 @@ import pytest
 
 from cluster.config import Flow
 from cluster.connection_point.retained import search
+from cluster.helpers import fast_paths
 from cluster.matcher.machine import Matcher
 from cluster.messages import ClientConnected
-from cluster.mqtt import delivering
 from cluster.mqtt.packets import (
     ConnectPacket,
     Properties,
@@ -100,7 +100,7 @@ def test_the_fast_encoder_builds_the_same_retained_messages(qos, monkeypatch):
         return fleet.got(2)
 
     fast = received()
-    monkeypatch.setattr(delivering, "retained_packets", lambda *_: [])
+    monkeypatch.setattr(fast_paths, "ENABLED", False)
     assert fast == received()
     assert [packet.retain for packet in fast] == [True] * 19
 

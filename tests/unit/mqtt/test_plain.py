@@ -7,9 +7,9 @@ import random
 import msgspec
 import pytest
 
+from cluster.helpers import fast_paths
 from cluster.messages import COORDINATOR_PEER, EXIT_POINT, MATCHER, Died, OperatorRequest, Peer
 from cluster.mqtt.encoding import encode
-from cluster.mqtt.exchanges import Exchanges
 from cluster.mqtt.link import MqttSettings
 from cluster.mqtt.packets import ConnectPacket, Properties, PubackPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.payloads import PayloadReader, PayloadRule
@@ -103,7 +103,7 @@ def test_a_plain_packet_is_written_like_any_other(version, limit, monkeypatch):
                 yield connection.take()
 
     plain = list(written())
-    monkeypatch.setattr(Exchanges, "takes_plain", False)
+    monkeypatch.setattr(fast_paths, "ENABLED", False)
     assert sum(bool(data) for _, data in plain) > 30
     for one, general in zip(plain, written(), strict=True):
         assert one == general

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from cluster.config import Flow
-from cluster.connection_point.publishing.publication_intake import PublicationIntake
+from cluster.helpers import fast_paths
 from cluster.messages import (
     ACCESS_POINT,
     COORDINATOR_PEER,
@@ -259,5 +259,5 @@ def test_readings_without_frames_change_nothing_that_clients_get(monkeypatch):
         return [bytes(fleet.written[number]) for number in DEVICES], sorted(notified(fleet)), fleet.gauges()
 
     direct = written()
-    monkeypatch.setattr(PublicationIntake, "takes_reading", lambda *_: False)
+    monkeypatch.setattr(fast_paths, "ENABLED", False)
     assert direct == written()

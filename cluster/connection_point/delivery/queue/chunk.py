@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import msgspec
 import numpy as np
 
+from cluster.helpers import fast_paths
 from cluster.wire import columns
 from cluster.wire.columns import U32, UINT32, Column
 from cluster.wire.frames import Facts, Notify
@@ -85,9 +86,10 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
 
     def only(self, live: Column) -> Chunk:
         """Remove the matches of closed subscriptions. `live` is a mask by subscription number."""
+        has_few = fast_paths.ENABLED and len(self.numbers) <= 4 * FEW_MATCHES
         try:
-            if len(self.numbers) <= 4 * FEW_MATCHES and all(map(live.item, memoryview(self.numbers).cast("I"))):
-                return self
+            if has_few and all(map(live.item, memoryview(self.numbers).cast("I"))):
+                return self  # all are live
             kept = live[columns.u32(self.numbers)]
         except IndexError:  # the mask does not cover a subscription that was closed before a restart or migration
             numbers = columns.u32(self.numbers)

@@ -10,6 +10,7 @@ from typing import Final
 import numpy as np
 
 from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.helpers import fast_paths
 from cluster.wire import columns
 from cluster.wire.columns import UINT32
 
@@ -47,7 +48,7 @@ class DropLog:
         if drops is None:
             drops = self._unreported[reason] = Drops()
         notifications = len(lost)
-        if len(lost.numbers) <= FEW_BYTES:
+        if fast_paths.ENABLED and len(lost.numbers) <= FEW_BYTES:
             for number in columns.unpack(UINT32, lost.numbers):
                 drops.counts[number] = drops.counts.get(number, 0) + 1
         else:

@@ -43,6 +43,7 @@ from cluster.connection_point.delivery.queue.conflation import KeyAttributes, Ne
 from cluster.connection_point.delivery.queue.drops import FEW_BYTES, DropLog
 from cluster.connection_point.delivery.queue.flight import Flight
 from cluster.connection_point.delivery.queue.interface import Position, SessionQueue
+from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_DEQUE
 from cluster.language.queue_policy import (
     BLOCK,
@@ -282,11 +283,11 @@ class MemoryQueue(SessionQueue):
         if self._only_block:
             return ((_BLOCK, chunk, False),)
         known, mask = len(self._strictness), self._strictness
-        if len(chunk.numbers) == 4:  # one notification with one match
+        if fast_paths.ENABLED and len(chunk.numbers) == 4:  # one notification with one match
             number = int.from_bytes(chunk.numbers, "little")
             rank = int(mask[number]) if number < known else _BLOCK
             return ((rank, chunk, rank == _LATEST),)
-        if len(chunk) == 1 and len(chunk.numbers) <= FEW_BYTES:
+        if fast_paths.ENABLED and len(chunk) == 1 and len(chunk.numbers) <= FEW_BYTES:
             ranks = [
                 int(mask[number]) if number < known else _BLOCK for number in columns.unpack(UINT32, chunk.numbers)
             ]
@@ -465,7 +466,7 @@ class MemoryQueue(SessionQueue):
 
     def take(self) -> list[Chunk]:
         """Dequeue as many notifications as the credit allows, one chunk per frame, and count them as sent."""
-        if self._fresh and not self._queue and self._sieve is None and self._fits_one_frame():
+        if fast_paths.ENABLED and self._fresh and not self._queue and self._sieve is None and self._fits_one_frame():
             # Fast path for a client that keeps up: one frame is cheaper for both sides than one per push.
             chunk = joined([entry.chunk for entry in self._fresh])
             self.flight.add(self._fresh_messages, self._fresh_bytes)
