@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import csv
+import re
+from importlib import import_module
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from tests.sim.detection import first_catch, is_catch
+from tests.sim.edge.mutants import together
 from tests.sim.mutants import MUTANTS, applied
 from tests.sim.run import play
 from tests.sim.shrink import smallest
@@ -173,8 +177,39 @@ def test_the_measured_shares_are_of_these_mutants() -> None:
     assert not unguarded, "neither a seed nor a test catches these mutants"
 
 
-def test_every_mutant_can_be_applied_and_is_gone_afterwards() -> None:
+TABLES = {
+    "sim.mutants": lambda name, _: applied(name),
+    "sim.combined.mutants": lambda _, mutant: mutant(),
+    "sim.edge.mutants": lambda _, entry: entry[0](),
+    "sim.edge.placed": lambda _, entry: entry[0](),
+    "sim.links.mutants": lambda _, mutant: mutant(),
+    "sim.machines.mutants": lambda _, mutant: mutant(),
+    "sim.replay": lambda _, change: patch.object(*change),
+    "properties.test_leaks": lambda _, changes: together(*(patch.object(*one) for one in changes)),
+}
+"""For each module that defines `MUTANTS`, a function from an item of that table to a context that applies it."""
+
+
+def test_every_table_of_mutants_is_listed() -> None:
+    tests, table = Path(__file__).parents[1], re.compile(rb"\nMUTANTS\b")
+    paths = [path.relative_to(tests) for path in tests.rglob("*.py") if table.search(path.read_bytes())]
+    assert {".".join(path.with_suffix("").parts) for path in paths} == TABLES.keys()
+
+
+@pytest.mark.parametrize("module", TABLES)
+def test_every_mutant_can_be_applied(module: str) -> None:
     """Mutants patch by name, so this detects a renamed target of a slow mutant."""
+    outdated = {}
+    for name, entry in import_module(f"tests.{module}").MUTANTS.items():
+        try:
+            with TABLES[module](name, entry):
+                pass
+        except (AttributeError, ImportError) as error:
+            outdated[name] = error
+    assert not outdated
+
+
+def test_the_mutants_are_gone_afterwards() -> None:
     for name in MUTANTS:
         with applied(name):
             pass
