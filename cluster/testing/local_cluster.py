@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable
 from secrets import token_hex
 from types import TracebackType
-from typing import Any
+from typing import Any, Self
 
 import msgspec
 
@@ -92,7 +92,7 @@ class LocalCluster:
         self.admin = Admin(self._ask)
         """The administration API, for example to scale the cluster; see `cluster.admin`."""
 
-    async def __aenter__(self) -> LocalCluster:
+    async def __aenter__(self) -> Self:
         self._loop = asyncio.get_running_loop()
         self._assembly = Assembly(
             with_devices(self._config), self._client_output, lambda: time.time_ns() // 1000, token_hex(4)
