@@ -175,7 +175,7 @@ class Best:
             steps = [{layer: count} for count in range(policy.min_replicas, policy.max_replicas + 1)]
             if layer == MATCHER:
                 each = next((one.target_per_replica for one in policy.triggers if isinstance(one, MemoryUse)), math.inf)
-                bounds = policy.bounds.with_partitions(math.ceil(load.subscriptions / each))
+                bounds = policy.bounds.with_partitions(math.ceil(load.subscriptions / each))  # type: ignore[attr-defined]
                 steps = [grid.sizes for grid in self._cluster.truth.grids(bounds, load)]
             for step in steps:
                 sizes |= step

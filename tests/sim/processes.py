@@ -169,7 +169,7 @@ class ProcessScaling(Scaling):
 
     def _crash(self, peer: Peer, kept: Callable[[int], int]) -> None:
         assembly = self._world.assembly
-        slices = assembly.lose(peer)
+        slices = assembly.lose(peer)  # type: ignore[attr-defined]
         if len(slices) > 1:
             self._note_crash("process")
             self.deaths += 1  # a newcomer takes members with it
@@ -182,7 +182,7 @@ class ProcessScaling(Scaling):
     def _restart(self) -> None:
         self._note_crash("coordinator")
         for one in self.starting:
-            self._world.assembly.forget(*one)
+            self._world.assembly.forget(*one)  # type: ignore[attr-defined]
         super()._restart()
 
     def _instruct(self, peer: Peer, instructions: list[Instruction]) -> list[Instruction]:

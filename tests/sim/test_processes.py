@@ -25,7 +25,7 @@ def test_processes_and_the_coordinator_crash_in_every_phase():
         world = world_of(seed, "processes_crash")
         world.run()
         world.assembly.roles.clear()  # each matcher's index reserves much address space
-        missing -= world.scaling.crashed_at
+        missing -= world.scaling.crashed_at  # type: ignore[attr-defined]
         if not missing:
             break
     assert not missing

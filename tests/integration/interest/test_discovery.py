@@ -103,7 +103,7 @@ async def test_only_the_best_of_each_cell_wake_and_a_vacancy_is_filled():
         await cells.update("exists no2 and lat > 40.5")
         await selects(cells, 2, 4)
         await cells.close()
-        await asyncio.wait([cells._task])
+        await asyncio.wait([cells._task])  # type: ignore[attr-defined]
         await sensors.close()
 
 

@@ -112,7 +112,8 @@ def test_a_prefix_is_replaced_and_restored_and_the_client_id_is_the_given_one():
     for direction, topic, renamed in ((out, "home/a", "devices/7/a"), (back, "devices/7/a", "home/a")):
         form = direction.route.outgoing(Reading({"topic": topic}), NoPrivacyRules(), 0)
         assert form.reading.attributes["topic"] == renamed
-    assert (out.destination._login.client_id, back.source._login.client_id) == ("seven", "seven-back")
+    logins = out.destination._login, back.source._login  # type: ignore[attr-defined]
+    assert [login.client_id for login in logins] == ["seven", "seven-back"]
     with pytest.raises(ConfigError, match="a/# and a/b overlap"):
         LinkOptions(topics=["home/a/#"], back_topics=["a/b"], removed_prefix="home/", mqtt_version=4).check(
             from_mqtt=False, to_mqtt=True

@@ -11,6 +11,7 @@ import json
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
 from math import inf
+from typing import Any
 
 from cluster.errors import ConnectionLostError
 from cluster.mqtt import packets
@@ -45,6 +46,10 @@ async def program(run, name, login, **options):
 class Session:
     """The changes that are planned for a subscriber's session, and whether it is in doubt."""
 
+    run: Any
+    name: str
+    login: Any
+    account: Any
     plan, is_ready, _is_doubted = (), False, False
 
     def order(self, change):

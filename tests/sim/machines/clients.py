@@ -97,7 +97,7 @@ class Device(Receiver):
 
     async def act(self):
         mqtt = MqttClient(self.run, self.name, Login(self.name), is_persistent=True)
-        mqtt.receive = self._receive
+        mqtt.receive = self._receive  # type: ignore[attr-defined]
         while True:
             connection = await mqtt.connect()
             if self.first is None:

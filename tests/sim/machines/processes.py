@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from typing import Any
 
 from cluster import messages as m
 from cluster.coordinator.lease import RENEW_MS
@@ -24,6 +25,8 @@ class Link:
 
 class Process:
     """A process on a machine. `writes` are the instructions that wait for the store."""
+
+    handler: Any
 
     def __init__(self, site, peer, incarnation, machine):
         self.site, self.peer, self.incarnation, self.machine = site, peer, incarnation, machine

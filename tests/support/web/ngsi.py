@@ -29,6 +29,7 @@ class Api:
 
     def __init__(self, session, url, server=None):
         self.session, self.url, self.server = session, url, server
+        self.maintenance = None
 
     async def __call__(self, line, body=None, **headers):
         method, path = line.split(" ", 1)
@@ -87,7 +88,7 @@ class Endpoint:
     """Responds with `status`, or not at all if that is None. Requests that get status 200 are queued in `received`."""
 
     def __init__(self):
-        self.status = 200
+        self.status, self.port, self.url = 200, 0, ""
         self.received = asyncio.Queue()
         self.attempted = asyncio.Event()
 

@@ -5,6 +5,7 @@ import contextlib
 
 import pytest
 
+from cluster.client import Client
 from cluster.config import config_from
 from cluster.config.changes import LIVE_LIMITS
 from cluster.connection_point.durable import deduplication
@@ -18,6 +19,8 @@ PADDING = {"text": "x" * 1000}
 
 class Site:
     """A cluster with one connected client. Each probe calls `reload`, and returns whether it then met the limit."""
+
+    client: Client
 
     def __init__(self, cluster, stack, changes):
         self.cluster, self.stack, self.changes = cluster, stack, changes

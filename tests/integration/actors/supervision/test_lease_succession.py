@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from typing import Any
 
 import pytest
 
@@ -98,7 +99,7 @@ class Process:
 @contextlib.asynccontextmanager
 async def serving(config, first_config=None):
     """Yield a cluster and its first coordinator, which may reach the store through another URL."""
-    cluster = Sockets(config, config.directory)
+    cluster: Any = Sockets(config, config.directory)
     cluster.processes = []
     try:
         first = Process(cluster, "first", first_config)
