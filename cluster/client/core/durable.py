@@ -52,17 +52,20 @@ class DurableInboxes:
             unread.update(notification.position for notification in inbox.returned)
         return [position for position in self._delivery.positions.unsettled() if position not in unread]
 
-    def given_back(self, inbox: Inbox) -> None:
+    def given_back(self, inbox: Inbox, kept: Collection[int] = ()) -> None:
         """Discard the unread notifications that were returned to the broker, once it confirms that it has them."""
         returned, inbox.returned = inbox.returned or (), None
         for notification in returned:
+            if notification.position in kept:  # a copy of one that the application has, which the broker has not moved
+                self._delivery.took(notification, again=True)
+                continue
             notification._holders -= 1
             if notification._holders == 0 and notification._positions is not None:
                 notification._positions.pass_over(notification.position)
         if inbox is self._delivery.left_behind:
             resumed, self._resumed = self._resumed, []
             for new_inbox, _ in resumed:
-                self.given_back(new_inbox)
+                self.given_back(new_inbox, kept)
 
     def keep_returned(self, inboxes: Iterable[Inbox]) -> None:
         """Cancel returning unread notifications to the broker, and put them back in their queues.

@@ -515,7 +515,7 @@ class ClientProtocol:
         def answered(request: Request) -> None:
             if request.error is None:
                 for inbox in given_back:
-                    self.durable_inboxes.given_back(inbox)
+                    self.durable_inboxes.given_back(inbox, set(kept))
             elif given_back:
                 self.durable_inboxes.keep_returned(given_back)
                 self._set_aside_outdated = True  # the broker may have paused some of them earlier

@@ -27,7 +27,9 @@ from cluster.wire.codec import encode_frame
 from cluster.wire.frames import Done, Held, SetAside
 from tests.support.clients.scripted_broker import notify_frame
 from tests.support.clients.server import WELCOME_BACK, decoded
-from tests.support.waiting import deadline
+from tests.support.cluster.faults import cut
+from tests.support.conversation import simulated
+from tests.support.waiting import deadline, until
 
 WINDOW = 64
 KEPT = KEPT_WINDOWS * WINDOW
@@ -379,3 +381,17 @@ def test_who_reads_everything_reads_what_was_left(caplog: pytest.LogCaptureFixtu
 
     run(main())
     assert not caplog.messages
+
+
+@simulated
+async def test_a_reconnect_does_not_acknowledge_what_a_paused_stream_has_handed_out() -> None:
+    async with LocalCluster() as cluster:
+        async with cluster.connect("lab", durable=True, manual_ack=True, receive_window=4) as lab:
+            subscription = await lab.subscribe("n >= 0")
+            await lab.publish_many({"n": n} for n in range(4))
+            await anext(subscription)
+            await until(lambda: subscription._inbox.aside and subscription._inbox.returned is None)
+            cut(cluster, lab)
+            await until(lambda: lab.reconnections and subscription._inbox.returned is None)
+        async with cluster.connect("lab", durable=True) as lab:
+            assert await numbers_of(await lab.subscribe("n >= 0"), 1) == [0]
