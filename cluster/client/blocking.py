@@ -396,7 +396,8 @@ class BlockingClient:
 class BlockingStream(Generic[StreamT]):
     """A blocking iterator over notifications, for one reader at a time.
 
-    Iteration stops when the stream or the client is closed, and raises the same exceptions as `Stream`.
+    Iteration stops when the stream or the client is closed, and raises the same exceptions as `Stream`. `with` acts
+    as `async with` does there.
     """
 
     def __init__(self, thread: LoopThread, stream: StreamT) -> None:
@@ -492,17 +493,7 @@ class BlockingStream(Generic[StreamT]):
 
     def close(self) -> None:
         """Close the stream and discard its queued notifications."""
-        unread = [notification for notification in self._taken if notification.position]
-        self._taken.clear()
-
-        async def close_stream() -> None:
-            self._stream._queue.extendleft(reversed(unread))  # so that closing releases their credit
-            await self._stream.close()
-
-        try:
-            self._thread.run(close_stream())
-        except ConnectionLostError:
-            return  # closing the client has already closed the stream
+        self.__exit__(None, None, None)
 
     async def _take(self, limit: int, timeout_s: float | None) -> None:
         # Fetch what was reported in advance first. Otherwise a slow reader's buffer would grow with each fetch.
@@ -514,7 +505,17 @@ class BlockingStream(Generic[StreamT]):
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self.close()
+        async def close_stream() -> None:
+            await self._report()  # an interrupt may have prevented the last report
+            unread = [notification for notification in self._taken.copy() if notification.position]
+            self._taken.clear()
+            self._stream._queue.extendleft(reversed(unread))  # so that closing keeps them, or releases their credit
+            await self._stream.__aexit__(*exception)
+
+        try:
+            self._thread.run(close_stream())
+        except ConnectionLostError:
+            self._taken.clear()  # closing the client has already closed the stream
 
     def __repr__(self) -> str:
         return f"Blocking{self._stream!r}"

@@ -25,6 +25,7 @@ class Channel:
         """The latest connection attempt; None before the first one and after the client has closed."""
         self.stay_home: Callable[[], None] = lambda: None
         """Call this before a request that a partner cluster cannot serve; see `ClientConnection._stay_home`."""
+        self.requeued: Callable[[], None] = lambda: None  # call this after moving notifications between inboxes
         self.closing = False
         self.failure: ConnectionLostError | None = None
         """Why the client has ended, or None while it is running."""

@@ -84,7 +84,7 @@ class Notices:
         else:
             where = "in this program, and block all other streams"
         advice = "read it, or close it"
-        if inbox is delivery.left_behind:
+        if inbox is delivery.left_behind and self._protocol.interrupted.isdisjoint(inbox.numbers):
             advice = "an earlier program has left it: subscribe to it, or connect with held='close'"
         named = self._named(sorted(inbox.numbers))
         LOG.warning(

@@ -20,6 +20,7 @@ from cluster.client.core.notification import Notification
 from cluster.client.core.requests import Request
 from cluster.client.definer import retire_device
 from cluster.client.filters import THEN, filter_text, has_names, has_past, has_rule, lifetime_s, split_rule
+from cluster.client.notices import LOG
 from cluster.errors import KittiwakeError, RefusedError
 from cluster.helpers.duration import Duration, seconds_of
 from cluster.helpers.timeouts import time_limit
@@ -42,6 +43,10 @@ else:
 
 LIFETIME_CHECK_S = 0.5
 """How often a subscription whose lifetime is over checks whether a lost connection has kept it from ending."""
+MAX_DELIVER = 20  # the broker's default
+DISCARDING = (
+    "%s: closing %r discards %d unread notifications and any at the broker; to keep them, close only the client"
+)
 
 Initial = Literal["none", "valid"]
 """Whether a new subscription first receives the retained ("valid") publications that match it."""
@@ -54,7 +59,8 @@ class Stream(abc.ABC):
     read one stream, and each notification goes to one of them.
 
     In a durable session, a notification is acknowledged when the next one is requested, so one that was being processed
-    during a crash is redelivered. Use `manual_ack` if several tasks read the stream.
+    during a crash is redelivered. Use `manual_ack` if several tasks read the stream. An exception or a cancellation
+    that ends `async with` acknowledges nothing, and leaves the subscriptions and their queue in `Client.held`.
 
     Raises:
         ConnectionLostError: After the queued notifications, if the client ended other than by `close`.
@@ -72,6 +78,8 @@ class Stream(abc.ABC):
         self._end: KittiwakeError | Literal["closed"] | None = None
         self._handed: list[Notification] = []
         """The durable notifications returned last, which are acknowledged when the application requests more."""
+        self._unacknowledged: dict[int, Notification] = {}
+        """With `manual_ack`, the returned notifications by position. Acknowledged ones are removed lazily."""
 
     @property
     def dropped(self) -> Mapping[str, int]:
@@ -160,6 +168,11 @@ class Stream(abc.ABC):
             redelivered = redelivered or notification.redelivered
             if positions.manual:
                 self._delivery.took(notification)
+                if len(self._unacknowledged) > 2 * positions.outstanding:
+                    self._unacknowledged = {
+                        p: one for p, one in self._unacknowledged.items() if positions.is_pending(p)
+                    }
+                self._unacknowledged[notification.position] = notification
             else:
                 self._handed.append(notification)
         if redelivered:
@@ -183,7 +196,23 @@ class Stream(abc.ABC):
         return self
 
     async def __aexit__(self, *exception: object) -> None:
+        protocol = self._channel.protocol
+        if exception and exception[0] is not None and protocol.durable is not None and self._end is None:
+            self._requeue(protocol.durable.max_deliver or MAX_DELIVER)
+            protocol.keep(self._inbox)
+            self._channel.report_consumed()  # so that each attempt counts towards max_deliver
+            self._channel.requeued()
         await self.close()
+
+    def _requeue(self, max_deliver: int) -> None:
+        """Put the returned but unacknowledged notifications back at the front of the queue."""
+        handed, self._handed = [*self._unacknowledged.values(), *self._handed], []
+        queued = {one.position for one in (*self._queue, *(self._inbox.returned or ()))}  # already redelivered
+        for one in reversed(handed):
+            if one._positions and one.position not in queued and one._positions.requeue(one.position, max_deliver):
+                one.redelivered = True
+                one._holders += one._positions.manual  # `_hand` has released this stream's hold
+                self._queue.appendleft(one)
 
     async def _arrival(self) -> None:
         """Wait until notifications may have arrived. Raise if the stream has ended."""
@@ -255,9 +284,14 @@ class _Subscribed(Stream):
     async def close(self) -> None:
         """Unsubscribe, discard the queued notifications, and wait for the broker's confirmation.
 
-        Cancelling the call does not undo the unsubscribe.
+        In a durable session, this also deletes the subscription's queue at the broker, and warns of unread
+        notifications. Cancelling the call does not undo the unsubscribe.
         """
         if self._gone is None:
+            delivery, inbox = self._delivery, self._inbox
+            has_backlog = inbox.queue or inbox.aside or (delivery.crowded and delivery.wide is None)
+            if has_backlog and delivery.positions is not None and inbox.numbers and self._end is None:
+                LOG.warning(DISCARDING, self._channel.protocol.client_id, self, len(inbox.queue))
             self._unsubscribe()
         assert self._gone is not None
         await asyncio.shield(self._gone)
@@ -272,7 +306,7 @@ class _Subscribed(Stream):
         self._discard()
         requests = self._channel.protocol.requests
         for number in self._numbers:
-            if requests.closable(number):
+            if requests.closable(number) and number not in self._channel.protocol.left_behind:
                 self._unanswered += 1
                 requests.close(number, self._closed_one)
         if self._unanswered == 0:

@@ -43,6 +43,7 @@ class SubscribingClient:
     def __init__(self, channel: Channel, notices: Notices, *, closes_held: bool) -> None:
         self._channel = channel
         self._protocol = channel.protocol
+        channel.requeued = lambda: self._arrived(self._protocol.delivery.inboxes)
         self._notices = notices
         self._streams: dict[Inbox, Stream] = {}
         self._closes_held = closes_held
@@ -231,7 +232,7 @@ class SubscribingClient:
         """
         self._channel.check_open()
         if self._protocol.left_behind:
-            await self._close_held().close()
+            await self._close_held(tuple(self._protocol.left_behind)).close()
 
     async def subscribe_many(
         self, filters: Iterable[FilterLike], *, policy: Policy = "block", initial: Initial = "none", wakes: bool = True
@@ -416,16 +417,16 @@ class SubscribingClient:
 
     def _held_unread(self) -> None:
         self._held_handle = None
-        if self._protocol.left_behind and self._protocol.state == "open":
+        numbers = tuple(one for one in self._protocol.left_behind if one not in self._protocol.interrupted)
+        if numbers and self._protocol.state == "open":
             if self._closes_held and self._streams:
-                self._notices.closing(tuple(self._protocol.left_behind))
-                self._close_held()
+                self._notices.closing(numbers)
+                self._close_held(numbers)
             elif self._protocol.delivery.wide is None:
                 self._notices.held()
 
-    def _close_held(self) -> SubscriptionGroup:
+    def _close_held(self, numbers: tuple[int, ...]) -> SubscriptionGroup:
         """Start closing an earlier program's unresumed subscriptions, without waiting for the broker."""
-        numbers = tuple(self._protocol.left_behind)
         group = SubscriptionGroup(self._channel, self._streams, "block")
         group._numbers = numbers
         self._streams[group._inbox] = group

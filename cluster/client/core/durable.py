@@ -105,7 +105,7 @@ class DurableInboxes:
         self._move_queued(left_behind, numbers, inbox)
 
     def put_back(self, numbers: Collection[int], inbox: Inbox) -> None:
-        """Undo `take_up` for an inbox that nobody has read, and that is about to be closed."""
+        """Undo `take_up` for an inbox that is about to be closed."""
         left_behind = self._delivery.left_behind
         assert left_behind is not None, "nothing was left behind"
         inbox.numbers.difference_update(numbers)
@@ -131,6 +131,13 @@ class DurableInboxes:
         # Notifications from an ended session go first, because the new session restarts the positions.
         current = self._delivery.positions
         wide.queue.extend(sorted(unread.values(), key=lambda one: (one._positions is current, one.position)))
+
+    def scatter(self, wide: Inbox) -> None:
+        """Undo `collect` for the client-wide stream, which is about to be closed."""
+        for notification in reversed(wide.queue):
+            for inbox in filter(None, set(map(self._delivery.inbox_of, notification.subscription_ids))):
+                notification._holders += 1
+                inbox.queue.appendleft(notification)
 
     def _move_queued(self, source: Inbox, numbers: Collection[int], target: Inbox) -> None:
         """Move these subscriptions' notifications from `source` to `target`, in position order."""

@@ -60,6 +60,7 @@ class Positions:
         self._unsent_rejections: list[tuple[int, str]] = []  # those that are not yet reported on this connection
         self._handed_out: set[int] = set()  # outstanding, and handed to the application since their last arrival
         self._unsent_handouts: set[int] = set()  # those in `_handed_out` that are not yet reported
+        self._requeued: dict[int, int] = {}  # how often each outstanding position was passed to `requeue`
         self._reported_upto = 0  # the last cumulative position reported on this connection
         self.queued = 0
         """The number of notifications that have arrived and that the application has not consumed yet."""
@@ -132,6 +133,24 @@ class Positions:
             else:
                 self._settle(position)
 
+    def is_pending(self, position: int) -> bool:
+        """Return whether a notification is neither acknowledged nor refused."""
+        return self._outstanding.get(position) in ("queued", "taken")
+
+    def requeue(self, position: int, max_deliver: int) -> bool:
+        """Record that handling a notification was interrupted, and return whether to hand it out again.
+
+        A refusal would let later notifications overtake it, so that comes last, for the broker to make a dead letter.
+        """
+        if self.is_pending(position):
+            self._requeued[position] = self._requeued.get(position, 0) + 1
+            if self._requeued[position] >= max_deliver and self.over is None:
+                self.refuse(position)
+            else:
+                self._set_state(position, "queued")
+                self._handed_out.discard(position)
+        return self.is_pending(position)
+
     def pass_over(self, position: int) -> None:
         """Acknowledge a notification that no stream receives."""
         self._settle(position)
@@ -160,7 +179,7 @@ class Positions:
         """
         self._raise_if_over()
         token = object()
-        if self._outstanding.get(position) in ("taken", "queued"):
+        if self.is_pending(position):
             self._set_state(position, "refused")
             self.hand(position)
             self._delayed_refusals[position] = token
@@ -198,6 +217,7 @@ class Positions:
     def _remove(self, position: int) -> State | None:
         self._handed_out.discard(position)
         self._delayed_refusals.pop(position, None)
+        self._requeued.pop(position, None)
         self._unsent_handouts.discard(position)
         return self._outstanding.pop(position, None)
 

@@ -146,6 +146,7 @@ class ClientProtocol:
         """The number of distinct durable sessions that this client has used. More than one means that one was lost."""
         self.left_behind: dict[int, tuple[str, str]] = {}
         """The (filter, policy), by number, of an earlier program's subscriptions that this one has not resumed yet."""
+        self.interrupted: set[int] = set()  # the subscriptions that `keep` has added to `left_behind`
         self._session: int | None = None  # the broker's id of the durable session
         self.session_change = ""
         """What happened to the previous durable session, if the client has had more than one."""
@@ -452,6 +453,21 @@ class ClientProtocol:
         """Undo `take_up`, given the former entries of `left_behind`."""
         self.left_behind |= taken
         self.durable_inboxes.put_back(taken, inbox)
+
+    def keep(self, inbox: Inbox) -> None:
+        """Preserve the durable subscriptions and notifications of an interrupted stream, for a later one to resume."""
+        delivery, requests = self.delivery, self.requests
+        if inbox is delivery.wide:
+            self.durable_inboxes.scatter(inbox)
+            return
+        # Only inboxes that are not paused can merge. Cancelling a return in flight can cause duplicates, but no loss.
+        for one in filter(None, (inbox, delivery.left_behind)):
+            if one.aside or one.returned is not None:
+                self.read_again(one)
+            if one.returned is not None:
+                self.durable_inboxes.keep_returned(delivery.inboxes)
+        self.interrupted |= inbox.numbers
+        self.put_back({one: (requests.filter_of(one), requests.policy_of(one)) for one in sorted(inbox.numbers)}, inbox)
 
     # Unread streams
 

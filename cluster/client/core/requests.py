@@ -166,6 +166,9 @@ class Requests:
         entry = self._entries.get(number)
         return "" if entry is None else entry.filter or ""
 
+    def policy_of(self, number: int) -> str:
+        return self._entries[number].policy
+
     def knows(self, number: int) -> bool:
         """Return whether the broker may still use this subscription number."""
         return number in self._entries

@@ -1,0 +1,210 @@
+"""An exception that ends a stream's `with` block keeps a durable subscription and its queue."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+
+import pytest
+
+from cluster.client import subscriber
+from cluster.client.core import unread
+from cluster.testing import LocalCluster
+from tests.support.cluster.durable import durable, take
+from tests.support.cluster.faults import cut
+from tests.support.conversation import simulated
+from tests.support.waiting import until
+from tests.unit.client.blocking_support import blocking_program
+
+
+@pytest.fixture(autouse=True)
+def _impatient(monkeypatch):
+    monkeypatch.setattr(unread, "LONG_LOOKS", 10)
+    monkeypatch.setattr(subscriber, "HELD_S", 0.5)
+
+
+async def publish(local, count, name="n"):
+    async with local.connect() as publisher:
+        await publisher.publish_many({name: n} for n in range(count))
+
+
+async def fail(stream, count, error=LookupError):
+    """Read `count` notifications inside the stream's block, raise, and return their numbers."""
+    with contextlib.suppress(error):
+        async with stream:
+            got = await numbers(stream, count)
+            raise error
+    return got
+
+
+async def numbers(stream, count):
+    return [n for n, _ in await take(stream, count)]
+
+
+@pytest.mark.parametrize("error", [LookupError, asyncio.CancelledError, KeyboardInterrupt, SystemExit, GeneratorExit])
+@simulated
+async def test_the_next_run_starts_with_the_notification_that_failed(error, caplog):
+    async with LocalCluster() as local:
+        with contextlib.suppress(error):
+            async with durable(local) as client, await client.subscribe("n >= 0") as stream:
+                await publish(local, 100)
+                await take(stream, 4)
+                raise error
+        async with durable(local) as client:
+            assert client.held == {0: "n >= 0"}
+            assert await numbers(await client.subscribe("n >= 0"), 97) == list(range(3, 100))
+    assert caplog.messages == []
+
+
+@pytest.mark.parametrize("wide", [False, True])
+@pytest.mark.parametrize("same_run", [False, True])
+def test_a_blocking_stream_keeps_what_it_has_fetched(wide, same_run):
+    def open_stream(client):
+        subscription = client.subscribe("n >= 0")
+        return client.notifications() if wide else subscription
+
+    with blocking_program() as program:
+        client = program.connect(durable=True)
+        with contextlib.suppress(KeyboardInterrupt), open_stream(client) as stream:
+            program.run(program.publish(100))
+            assert [stream.get().attributes["n"] for _ in range(4)] == [0, 1, 2, 3]
+            raise KeyboardInterrupt
+        if not same_run:
+            client.close()
+            client = program.connect(durable=True)
+        with client:
+            stream = client.notifications() if wide else open_stream(client)
+            assert [stream.get(timeout_s=1).attributes["n"] for _ in range(97)] == list(range(3, 100))
+
+
+@pytest.mark.parametrize("kind", ["one", "passive", "group", "wide"])
+@pytest.mark.parametrize("manual_ack", [False, True])
+@simulated
+async def test_the_same_client_resumes_with_what_is_unacknowledged(kind, manual_ack):
+    async def open_stream():
+        if kind == "group":
+            return await client.subscribe_many(["n >= 0", "n > 1"])
+        return client.notifications() if kind == "wide" else await client.subscribe("n >= 0", wakes=kind == "one")
+
+    async with LocalCluster() as local, durable(local, manual_ack=manual_ack, receive_window=4) as client:
+        if kind == "wide":
+            await client.subscribe("n >= 0")
+        stream = await open_stream()
+        await publish(local, 20)
+        await (await anext(stream)).ack()
+        assert await fail(stream, 3) == [1, 2, 3]
+        assert [one async for one in stream] == []
+        await stream.close()
+        stream = await open_stream()
+        for n in range(1 if manual_ack else 3, 20):
+            one = await anext(stream)
+            assert (one.attributes["n"], one.redelivered) == (n, n <= 3)
+            await one.ack()
+        assert client.held == {}
+
+
+@pytest.mark.parametrize("manual_ack", [False, True])
+@simulated
+async def test_other_streams_continue_and_the_queue_survives(manual_ack):
+    async with LocalCluster() as local, durable(local, receive_window=4, held="close", manual_ack=manual_ack) as client:
+        other = await client.subscribe("m >= 0")
+        for _ in range(2):  # the second time, the held subscriptions have been set aside before
+            stream = await client.subscribe("n >= 0")
+            await publish(local, 10)
+            await publish(local, 10, "m")
+            with contextlib.suppress(LookupError):
+                async with stream:
+                    await stream.take(4)
+                    await asyncio.sleep(0.3)
+                    raise LookupError
+            for _ in range(10):
+                await (await anext(other)).ack()
+        await asyncio.sleep(1)
+        stream = await client.subscribe("n >= 0")
+        for n in [*range(10), *range(10)]:
+            one = await anext(stream)
+            assert one.attributes["n"] == n
+            await one.ack()
+
+
+@simulated
+async def test_a_notification_that_always_fails_becomes_a_dead_letter():
+    async with LocalCluster() as local, durable(local, max_deliver=3) as client:
+        stream = await client.subscribe("n >= 0")
+        await publish(local, 2)
+        for _ in range(3):
+            assert await fail(stream, 1) == [0]
+            stream = await client.subscribe("n >= 0")
+        assert await numbers(stream, 1) == [1]
+        await until(lambda: client.dropped == {"max_deliver": 1})
+
+
+@pytest.mark.full(after=6)
+@pytest.mark.parametrize("seed", range(40))
+@simulated
+async def test_workers_that_fail_at_random_lose_nothing(seed):
+    """Two workers of one client fail around pauses, returns to the broker and reconnects."""
+    rng = random.Random(seed)
+    manual_ack = seed % 2 == 1
+    first = 30 if manual_ack else 10  # `ack` would settle a shared notification for both workers
+
+    async def work(stream, missing):
+        while True:
+            with contextlib.suppress(LookupError):
+                async with stream:
+                    async for one in stream:
+                        if rng.random() < 0.1:
+                            await disturb(stream)
+                            raise LookupError
+                        missing.discard(one.attributes["n"])
+                        if manual_ack:
+                            await one.ack()
+            await asyncio.sleep(rng.choice([0, 0, 0.7, 1.3]))
+            stream = await client.subscribe(stream.filter)
+
+    async def disturb(stream):
+        await asyncio.sleep(rng.choice([0, 0, 1.3]))
+        if rng.random() < 0.3 and client.connected and not stream._inbox.aside:
+            client._protocol._send_set_aside([stream._inbox])  # the reply is still due when the worker fails
+        if rng.random() < 0.2 and client.connected:
+            cut(local, client)
+
+    async with LocalCluster() as local, durable(local, receive_window=4, manual_ack=manual_ack) as client:
+        streams = [await client.subscribe(text) for text in ("n < 30", f"n >= {first}")]
+        wanted = [set(range(30)), set(range(first, 40))]
+        await publish(local, 40)
+        workers = [asyncio.create_task(work(*each)) for each in zip(streams, wanted, strict=True)]
+        while any(wanted) and not any(worker.done() for worker in workers):
+            await asyncio.sleep(0.1)
+        client._protocol.delivery.positions.check()
+        for worker in workers:
+            worker.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await worker
+        assert not any(wanted)
+
+
+@simulated
+async def test_an_orderly_close_unsubscribes_and_warns_of_unread_notifications(caplog):
+    async with LocalCluster() as local:
+        async with (
+            durable(local) as client,
+            await client.subscribe("n < 0"),
+            await client.subscribe("n >= 0") as stream,
+        ):
+            await publish(local, 100)
+            await take(stream, 4)
+        async with durable(local) as client:
+            assert client.held == {}
+    (warning,) = caplog.messages
+    assert "lab: closing Subscription(id=1, filter='n >= 0', policy='block') discards 96 unread" in warning
+
+
+@simulated
+async def test_an_exception_still_unsubscribes_in_an_ordinary_session(caplog):
+    async with LocalCluster() as local, local.connect() as client:
+        stream = await client.subscribe("n >= 0")
+        await publish(local, 10)
+        await fail(stream, 1)
+        assert (client.held, client._protocol.requests.open_count, caplog.messages) == ({}, 0, [])
