@@ -21,6 +21,7 @@ from typing import Any
 
 from bench.common.brokers import THIS_CHECKOUT, command_of
 from bench.common.environment import environment
+from bench.common.machine_lock import run_alone
 
 RESULTS = Path(__file__).with_suffix(".json")
 COMMANDS = {
@@ -28,12 +29,14 @@ COMMANDS = {
     "topics": "bench.devices --table busy fan-out lone --brokers mosquitto kittiwake --seconds 8",
     "replay": "bench.replay",
     "scaling": "bench.sweep --workload mqtt --sizes w1 w8 --rounds 5 --mosquitto",
+    "production": "bench.sweep --workload mqtt-persistent --output --sizes w1 w8 --rounds 5 --mosquitto",
 }
 SMALL = {
     "filters": "--clients 20 --filters 4 --rates 100 --seconds 0.5",
     "topics": "--seconds 0.5",
     "replay": "--readings 5000 --runs 1",
     "scaling": "--devices 100 --rounds 1 --seconds 0.1",
+    "production": "--devices 100 --rounds 1 --seconds 0.1",
 }
 """The options that `--small` appends to each command."""
 SCENARIOS = {
@@ -41,6 +44,11 @@ SCENARIOS = {
     "fan-out": "one MQTT message at a time goes to 1,000 subscribers",
     "lone": "one MQTT message every 10 ms goes to one subscriber",
 }
+LOADS = {
+    "mqtt": "QoS 0, without logins, conditions or a stored output",
+    "mqtt-persistent": "logins, persistent QoS 1 sessions, a condition for each device, and every reading stored",
+}
+"""By the sweep's workload."""
 
 Row = tuple[str, str, str]
 """The workload, Kittiwake's result and the peers' results."""
@@ -94,9 +102,9 @@ def _scaling_rows(found: dict[str, Any]) -> Iterator[Row]:
     own, peer = sweep["sizes"]["w8"], sweep["mosquitto"]["w1"]
     cores = "simulated in slowed time" if found["method"] == "slowed" else "real"
     yield (
-        f"16,000 MQTT devices saturate eight workers on eight cores ({cores}), without a stored output",
+        f"16,000 MQTT devices saturate eight workers on eight cores ({cores}): {LOADS[found['workload']]}",
         f"{_number(own['publications_per_second'])} messages/s, {own['speedup']:.1f} times one process",
-        f"by topic, on its one core: Mosquitto {_number(peer['publications_per_second'])} messages/s",
+        f"by topic, in memory, on its one core: Mosquitto {_number(peer['publications_per_second'])} messages/s",
     )
 
 
@@ -105,6 +113,7 @@ ROWS: dict[str, Callable[[dict[str, Any]], Iterator[Row]]] = {
     "topics": _topic_rows,
     "replay": _replay_rows,
     "scaling": _scaling_rows,
+    "production": _scaling_rows,
 }
 
 
@@ -148,4 +157,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))
