@@ -55,6 +55,8 @@ HOME_WAIT_MS, ASK_AGAIN_MS = 4000, 200
 A refused client would back off for up to seconds, and so return long after its session. The wait is shorter than the
 SDK's login timeout. An MQTT login that waits longer is *overdue*.
 """
+OVERDUE_ASK_AGAIN_MS = 1500
+"""How often an overdue login asks. A whole fleet may be waiting while the coordinator replaces its home."""
 OVERTAKEN_MS = 2000
 """The time after a client connects in which a forwarded login with its client id is refused as `unavailable`.
 
@@ -106,8 +108,8 @@ class Login:
         """The cluster is shutting down, so logins are refused."""
         self._lookups: Counter[str] = Counter()
         """The number of unanswered requests to the coordinator for a durable session's location, by client id."""
-        self._retry_ms: dict[int, int] = {}
-        """When to ask again for each login that waits for its session's connection point, by connection number."""
+        self._retry_ms: dict[int, dict[int, int]] = {ASK_AGAIN_MS: {}, OVERDUE_ASK_AGAIN_MS: {}}
+        """When each waiting login asks again, by interval and connection number. Each inner dict is sorted by time."""
         self._overdue: dict[str, Connection] = {}
         """The overdue login of each client id. Keeping only one bounds the dead sockets that a device leaves behind."""
         self._user_connections: Counter[str] = Counter()
@@ -373,7 +375,8 @@ class Login:
         waiting = list(dict.fromkeys(hello.client_id for _, hello in asked))
         self._out.append(Send(COORDINATOR_PEER, DurableHomes(self._resident_sessions.client_ids, waiting)))
         self._lookups.clear()  # the previous coordinator may never have replied
-        self._retry_ms.clear()
+        for waiting in self._retry_ms.values():
+            waiting.clear()
         for number, hello in asked:
             self._look_up_home(number, hello)
         for session in self._table.by_client_id.values():
@@ -387,10 +390,11 @@ class Login:
 
     def tick(self) -> None:
         """Ask again where the durable sessions of the waiting logins are stored."""
-        while self._retry_ms and self._retry_ms[number := next(iter(self._retry_ms))] <= self._clock.now_ms:
-            del self._retry_ms[number]
-            if (hello := self._table.connections[number].pending_hello) is not None:
-                self._look_up_home(number, hello)
+        for waiting in self._retry_ms.values():
+            while waiting and waiting[number := next(iter(waiting))] <= self._clock.now_ms:
+                del waiting[number]
+                if (hello := self._table.connections[number].pending_hello) is not None:
+                    self._look_up_home(number, hello)
 
     def home_found(self, message: HomeFound) -> Connection | None:
         """Handle the location of a durable session: log the client in here, or redirect or forward the client.
@@ -414,7 +418,8 @@ class Login:
         if self.is_shared and not self._membership.has_slot(home):
             address = ""  # a home without an address is unreachable
         if home != own_slot and not address and not self.is_closed and self._keep_waiting(connection):
-            self._retry_ms[connection.number] = self._clock.now_ms + ASK_AGAIN_MS
+            interval_ms = OVERDUE_ASK_AGAIN_MS if self._overdue.get(client_id) is connection else ASK_AGAIN_MS
+            self._retry_ms[interval_ms][connection.number] = self._clock.now_ms + interval_ms
             return None
         connection.pending_hello = None
         self._stop_waiting(connection)
@@ -447,7 +452,8 @@ class Login:
         return True
 
     def _stop_waiting(self, connection: Connection) -> None:
-        self._retry_ms.pop(connection.number, None)
+        for waiting in self._retry_ms.values():
+            waiting.pop(connection.number, None)
         if self._overdue.get(connection.client_id) is connection:
             del self._overdue[connection.client_id]
 

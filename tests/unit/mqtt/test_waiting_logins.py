@@ -70,6 +70,18 @@ def test_a_login_waits_for_a_slow_replacement_beyond_the_login_timeout(shared, v
     assert not parts_of(site, STAYER).login._overdue
 
 
+def test_a_login_that_has_waited_long_asks_the_coordinator_rarely(monkeypatch):
+    site = site_with_a_session_at_home()
+    crash_home(site)
+    device = site.device("lamp", **PERSISTENT)
+    site.wait(5)
+    login, requests = parts_of(site, STAYER).login, []
+    look_up = login._look_up_home
+    monkeypatch.setattr(login, "_look_up_home", lambda *request: (requests.append(request), look_up(*request)))
+    site.wait(6)
+    assert (3 <= len(requests) <= 4, device.came) == (True, [])
+
+
 def test_only_the_newest_login_of_a_device_keeps_waiting():
     site = site_with_a_session_at_home()
     crash_home(site)

@@ -276,7 +276,7 @@ async def test_a_login_waits_for_the_replacement_of_its_home_and_is_authenticate
         cluster.broken.add(Peer(CONNECTION_POINT, 0))
         await cluster.die(Peer(CONNECTION_POINT, 0))
         second = await Wire().open(cluster, 1, durable_hello("/lab", **login))
-        await until(lambda: cluster.point(1).parts.login._retry_ms)
+        await until(lambda: any(cluster.point(1).parts.login._retry_ms.values()))
         cluster.broken.clear()
         welcome = await second.next()
         assert (welcome.resumed, welcome.client_id) == (True, "ann/lab")
