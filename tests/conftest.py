@@ -22,7 +22,9 @@ pytest_plugins = ["tests.support.selection", "tests.support.scheduling", "tests.
 
 # pytest explains failed assertions only in test modules and in the modules that are registered here.
 _ROOT = Path(__file__).parents[1]
-_HELPERS = (*_ROOT.glob("tests/**/*support.py"), *_ROOT.glob("tests/support/**/[a-z]*.py"))
+# If every run listed the folders with data, a new file in one would repeat all chunks of the release check.
+_FOLDERS = [one for one in _ROOT.glob("tests/*/") if one.name not in ("alerts", "formats", "released", "transcripts")]
+_HELPERS = [path for one in _FOLDERS for path in one.rglob("[a-z]*.py" if one.name == "support" else "*support.py")]
 pytest.register_assert_rewrite(
     *{".".join(path.relative_to(_ROOT).with_suffix("").parts) for path in _HELPERS} - set(sys.modules)
 )

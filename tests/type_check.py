@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import linecache
 import re
+import signal
 import subprocess
 import sys
 import tomllib
@@ -70,4 +71,5 @@ def main(arguments: list[str]) -> int:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # `subprocess.run` then kills mypy
     sys.exit(main(sys.argv[1:]))

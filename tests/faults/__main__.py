@@ -21,6 +21,7 @@ import time
 from collections import Counter
 from typing import Any
 
+from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from bench.recovery.report import quantiles
 from cluster import Client, connect
@@ -202,4 +203,4 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

@@ -15,6 +15,7 @@ from collections import Counter
 from pathlib import Path
 from types import ModuleType
 
+from bench.common.machine_lock import run_alone
 from tests.suites import paho, sequences
 from tests.suites.broker import with_broker
 from tests.suites.differences import reason_for
@@ -62,4 +63,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_alone(main))

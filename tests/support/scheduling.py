@@ -47,6 +47,7 @@ LOADS = {
     "tests/properties/leaks": Load.TIMELY,
     "tests/properties/test_alarms": Load.TIMELY,
     "tests/properties/test_leaks": Load.TIMELY,
+    "tests/properties/test_mqtt_clients": Load.TIMELY,
     "tests/properties/test_output_killed": Load.TIMELY,
     "tests/properties/test_ways_in": Load.TIMELY,
     "tests/properties": Load.SIMULATED,
@@ -65,28 +66,27 @@ def may_overlap(*loads: Load) -> bool:
     return Load.RAY not in loads and (Load.SPARK not in loads or Load.SIMULATED in loads)
 
 
-def _failed_files(config):
+def _failed_files(config, names):
+    """Return the files in which one of these tests failed when it last ran."""
     failed = config.cache.get("cache/lastfailed", {}) if hasattr(config, "cache") else {}
-    return {name.partition("::")[0] for name in failed}
+    return {name.partition("::")[0] for name in names if name in failed}
 
 
 class LoadScheduling(LoadScopeScheduling):
-    """Assigns whole files in collection order, and all tests with Ray or Spark to the first process.
+    """Assigns whole files in collection order, and all those with Ray or Spark to the first process.
 
-    A process starts a test only when it knows the next one. So that this cannot block both, the first process is the
-    only one that waits with a test pending.
+    These share clusters and a JVM, and the second process may already have the lowest priority. A process starts a
+    test only when it knows the next one. So that this cannot block both, only the first waits with a test pending.
     """
 
-    def __init__(self, config, log):
-        super().__init__(config, log)
-        self._failed = _failed_files(config)
+    def schedule(self):
+        self._failed = _failed_files(self.config, next(iter(self.registered_collections.values())))
+        super().schedule()
+        self._reschedule_all()
 
     def _split_scope(self, nodeid):
         file = nodeid.partition("::")[0]
-        if file in self._failed:
-            return FAILED_BEFORE
-        # These tests share clusters or a JVM, so each of their folders counts as one file.
-        return "/".join(file.split("/")[:2]) if load_of(file) in HEAVY else file
+        return FAILED_BEFORE if file in self._failed else file
 
     def _assign_work_unit(self, node):
         first = min(self.nodes, key=lambda one: one.gateway.id)
@@ -111,8 +111,11 @@ class LoadScheduling(LoadScopeScheduling):
         work, scope = self.assigned_work[node], self._split_scope(self.collection[item_index])
         if all(work[scope].values()):
             del work[scope]  # xdist would count these tests again after every later one
-            for one in 2 * self.nodes:  # twice, because a process starts a test only when it knows the next one
-                self._reschedule(one)
+            self._reschedule_all()
+
+    def _reschedule_all(self):
+        for one in 2 * self.nodes:  # twice, because a process starts a test only when it knows the next one
+            self._reschedule(one)
 
 
 def pytest_xdist_make_scheduler(config, log):
@@ -144,7 +147,7 @@ def pytest_collection_modifyitems(config, items):
     if hasattr(config, "workerinput"):
         items.sort(key=lambda item: item.path)
     result = yield
-    failed = _failed_files(config)
+    failed = _failed_files(config, [item.nodeid for item in items])
     sharing = {item.path for item in items if SHARED_CLUSTERS & set(item.fixturenames)}
 
     def rank(item):

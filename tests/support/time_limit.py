@@ -13,9 +13,10 @@ import pytest
 from tests.support.selection import TIER
 from tests.support.waiting import print_state
 
-LIMITS_S = {"default": 300, "full": 600, "slow": 3000, "soak": 3000}
-"""By tier, for each of a test's setup, call and teardown. They exceed the deadlines of single steps, which say more."""
-REPEAT_S = 5
+LIMITS_S = {"default": 360, "full": 960, "slow": 3000, "soak": 3000}
+"""By tier, for each of a test's setup, call and teardown. The deadlines of single steps expire first, and say more."""
+REPEAT_S = 30
+"""Longer than a test's own cleanup needs to stop a cluster."""
 
 
 @pytest.hookimpl(wrapper=True)
