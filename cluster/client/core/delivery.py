@@ -487,6 +487,7 @@ class Delivery:
         if self._routes_stale:
             self._reset_routes()
         touched: set[Inbox] = set()
+        seen = positions.highest  # a redelivery is never given back; see `durable.py`
         start = ids_start = 0
         for run, sequence, length, match_count, position, flags, facts in zip(
             of_run,
@@ -525,7 +526,7 @@ class Delivery:
                     facts,
                 )
                 for inbox in inboxes:
-                    (inbox.queue if inbox.returned is None else inbox.returned).append(notification)
+                    (inbox.queue if inbox.returned is None or position <= seen else inbox.returned).append(notification)
                 touched.update(inboxes)
                 if not inboxes:
                     self.taken += 1

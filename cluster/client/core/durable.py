@@ -1,7 +1,8 @@
 """Move a durable session's unread notifications between the streams' queues (inboxes), or back to the broker.
 
     give back   When an unread stream is set aside (`unread.py`), its notifications return to the broker's disk. They
-                are kept in `Inbox.returned`, with any new arrivals, until the broker confirms.
+                are kept in `Inbox.returned`, with any new arrivals, until the broker confirms. The broker does not move
+                what the application already has, so a redelivery of that stays in the queue, even across a reconnect.
     take up     An earlier program's subscriptions share the inbox `left_behind` until this program resumes them.
                 Resuming one moves its notifications to the new stream's inbox.
 
@@ -45,27 +46,26 @@ class DurableInboxes:
         assert self._delivery.positions is not None, "a session that is not durable"
         unread: set[int] = set()
         for inbox in inboxes:
+            inbox.returned = inbox.returned or deque()
+            if not inbox.aside:
+                inbox.returned.extend(inbox.queue)
+                inbox.queue.clear()
+                inbox.head = None  # so that emptying the queue does not count as reading
             inbox.aside = self._delivery.set_aside_any = True
-            inbox.returned = deque((*(inbox.returned or ()), *inbox.queue))
-            inbox.queue.clear()
-            inbox.head = None  # so that emptying the queue does not count as reading
             unread.update(notification.position for notification in inbox.returned)
         return [position for position in self._delivery.positions.unsettled() if position not in unread]
 
-    def given_back(self, inbox: Inbox, kept: Collection[int] = ()) -> None:
+    def given_back(self, inbox: Inbox) -> None:
         """Discard the unread notifications that were returned to the broker, once it confirms that it has them."""
         returned, inbox.returned = inbox.returned or (), None
         for notification in returned:
-            if notification.position in kept:  # a copy of one that the application has, which the broker has not moved
-                self._delivery.took(notification, again=True)
-                continue
             notification._holders -= 1
             if notification._holders == 0 and notification._positions is not None:
                 notification._positions.pass_over(notification.position)
         if inbox is self._delivery.left_behind:
             resumed, self._resumed = self._resumed, []
             for new_inbox, _ in resumed:
-                self.given_back(new_inbox, kept)
+                self.given_back(new_inbox)
 
     def keep_returned(self, inboxes: Iterable[Inbox]) -> None:
         """Cancel returning unread notifications to the broker, and put them back in their queues.

@@ -51,7 +51,7 @@ class Positions:
         self.over: KittiwakeError | None = None
         """The error to raise for acknowledgements after the session or the client has ended."""
         self._outstanding: OrderedDict[int, State] = OrderedDict()  # in ascending order
-        self._highest = 0  # the highest position received
+        self.highest = 0  # the highest position received
         self._acked_ahead: set[int] = set()  # acknowledged positions above the last cumulative report
         self._unsent_acks: list[int] = []  # those of them that this connection has yet to report
         self._unsent_refusals: list[int] = []
@@ -75,7 +75,7 @@ class Positions:
     @property
     def upto(self) -> int:
         """The position up to which all notifications are acknowledged."""
-        return next(iter(self._outstanding)) - 1 if self._outstanding else self._highest
+        return next(iter(self._outstanding)) - 1 if self._outstanding else self.highest
 
     @property
     def at_rest(self) -> bool:
@@ -100,13 +100,13 @@ class Positions:
             if state != "queued":
                 self._handed_out.discard(position)
             return state != "queued"
-        if position <= self._highest:  # a copy of a notification that is no longer outstanding
+        if position <= self.highest:  # a copy of a notification that is no longer outstanding
             if position > self.upto:
                 self._unsent_acks.append(position)
             else:
                 self._reported_upto = 0  # the acknowledgement was lost or is in flight, so repeat it
             return False
-        self._highest = position
+        self.highest = position
         self._outstanding[position] = "queued"
         self.queued += 1
         return True
@@ -258,7 +258,7 @@ class Positions:
     def check(self) -> None:
         assert list(self._outstanding) == sorted(self._outstanding)
         assert self.queued == list(self._outstanding.values()).count("queued")
-        assert all(one <= self._highest for one in self._acked_ahead)
+        assert all(one <= self.highest for one in self._acked_ahead)
         assert self._unsent_handouts | self._handed_out <= self._outstanding.keys()
         assert not self._acked_ahead & self._outstanding.keys()
         assert set(self._unsent_acks) - self._acked_ahead <= set(range(self.upto + 1))

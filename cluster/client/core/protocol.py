@@ -531,7 +531,7 @@ class ClientProtocol:
         def answered(request: Request) -> None:
             if request.error is None:
                 for inbox in given_back:
-                    self.durable_inboxes.given_back(inbox, set(kept))
+                    self.durable_inboxes.given_back(inbox)
             elif given_back:
                 self.durable_inboxes.keep_returned(given_back)
                 self._set_aside_outdated = True  # the broker may have paused some of them earlier

@@ -7,6 +7,7 @@ import logging
 import struct
 from collections.abc import Coroutine
 from typing import Any
+from unittest import mock
 
 import msgspec
 import pytest
@@ -395,3 +396,31 @@ async def test_a_reconnect_does_not_acknowledge_what_a_paused_stream_has_handed_
             await until(lambda: lab.reconnections and subscription._inbox.returned is None)
         async with cluster.connect("lab", durable=True) as lab:
             assert await numbers_of(await lab.subscribe("n >= 0"), 1) == [0]
+
+
+@pytest.mark.parametrize("manual_ack", [False, True])
+@pytest.mark.parametrize("retry", ["before the cut", "after the cut", "between two cuts"])
+@simulated
+async def test_a_reconnect_keeps_what_a_paused_stream_has_refused(retry: str, manual_ack: bool) -> None:
+    async with (
+        LocalCluster() as cluster,
+        cluster.connect("lab", durable=True, manual_ack=manual_ack, receive_window=4) as lab,
+    ):
+        subscription = await lab.subscribe("n >= 0")
+        inbox = subscription._inbox
+        await lab.publish_many({"n": n} for n in range(4))
+        await (await anext(subscription)).refuse(delay=1 if retry == "before the cut" else 3600)
+        await until(lambda: inbox.aside and inbox.returned is None)
+        await asyncio.sleep(2)
+        cut(cluster, lab)
+        if retry == "between two cuts":  # the reply to SetAside is lost
+            with mock.patch.object(DurableInboxes, "given_back"):
+                await asyncio.sleep(2)
+            cut(cluster, lab)
+        await asyncio.sleep(2)
+        got = []
+        while len(got) < 3 or subscription._queue:
+            got.append((one := await anext(subscription)).attributes["n"])
+            await one.ack()
+        assert got == [0, 1, 2, 3]
+        assert lab._protocol.delivery.positions.outstanding == 0
