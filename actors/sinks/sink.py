@@ -291,7 +291,8 @@ class SinkRunner:
                 await consumer.catch_up(subscription, lambda: self.has_backlog)
                 await subscription.close()
         self.has_previous_filter, self._subscription = False, current
-        await current.take()  # returns no notifications, because the consumer reads them all
+        while await current.take():
+            pass  # only a consumer that is failing leaves notifications here, and they stay unacknowledged
         raise RefusedError("the subscription has ended", code="closed")
 
 
