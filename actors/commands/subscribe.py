@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import shlex
 import sys
+import time
 from typing import IO, TYPE_CHECKING, Any, Literal
 
 import click
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from cluster.client import Client, Notification, Policy
 
 BATCH = 1024
+WRITE_BYTES, WRITE_S = 4096, 0.1  # a full pipe accepts a page at a time; see `_write`
 READINGS = ("reading", "urgent")
 """The kinds of notification that are printed as plain readings.
 
@@ -241,11 +243,16 @@ async def _subscribe(
                     lines = [encode(_enveloped(one, places)) for one in notifications]
                 else:
                     lines = [encode(one.attributes if one.what in READINGS else _event(one)) for one in notifications]
-                # Write in a thread, so that the client still answers pings while stdout is blocked.
-                await asyncio.to_thread(_write, b"\n".join(lines) + b"\n")
-                if session:
-                    # Acknowledging after the write means that a crash can repeat a line, but cannot lose one.
-                    await _acknowledge(notifications)
+                data, unwritten = b"\n".join(lines) + b"\n", stream._inbox.fetched
+                unwritten.extend(notifications)  # the client reports progress whenever this queue advances
+                while data:
+                    # Write in a thread, so that the client still answers pings while stdout is blocked.
+                    size = await asyncio.to_thread(_write, data)
+                    written = [unwritten.popleft() for _ in range(data.count(b"\n", 0, size))]
+                    data = data[size:]
+                    if session:
+                        # Acknowledging after the write means that a crash can repeat a line, but cannot lose one.
+                        await _acknowledge(written)
         finally:
             for task in filter(None, (explaining, following)):
                 task.cancel()
@@ -328,7 +335,11 @@ def _event(notification: Notification) -> dict[str, object]:
     return {name: value for name, value in facts.items() if value is not None} | {"attributes": notification.attributes}
 
 
-def _write(data: bytes) -> None:
-    stream = sys.stdout.buffer
-    stream.write(data)
-    stream.flush()
+def _write(data: bytes) -> int:
+    """Write whole lines until WRITE_S has passed, so that a slow reader's progress shows, and return their size."""
+    stream, size, deadline_s = sys.stdout.buffer, 0, time.monotonic() + WRITE_S
+    while size < len(data) and time.monotonic() < deadline_s:
+        start, size = size, data.rfind(b"\n", size, size + WRITE_BYTES) + 1 or data.index(b"\n", size) + 1
+        stream.write(data[start:size])
+        stream.flush()
+    return size

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
 
+from cluster.client.core.inbox import Inbox
 from cluster.errors import RejectedError
 from cluster.language import Filter, Fit, Seen, fit_of, parse
 from cluster.language.queue_policy import policy_of
@@ -75,6 +76,7 @@ class FakeStream:
         self.ids = tuple(range(len(self.filters)))
         self.queue: deque[Any] = deque()
         self.filled = asyncio.Event()
+        self._inbox = Inbox()
 
     def put(self, notifications: list[Any]) -> None:
         self.queue.extend(notifications)

@@ -1,0 +1,85 @@
+"""`kittiwake sub` writes to a pipe that a slow program reads."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import time
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+
+from actors.commands import subscribe
+from cluster.client.core import unread
+from cluster.config import Config, Durable, Flow
+from cluster.testing import LocalCluster
+from tests.support.conversation import simulated_runner
+
+COUNT, WINDOW, PAGE = 1000, 200, 4096
+CONFIG = Config(flow=Flow(queue_messages=10, stall_ms=1500), durable=Durable(queue_messages=10))
+
+
+class Pipe:
+    """A full pipe in simulated time. Its reader frees a page at a time, and takes `page_s` for each of the first 5."""
+
+    def __init__(self, page_s):
+        self.page_s, self.writes, self.size, self.blocked_s = page_s, [], 0, 0.0
+
+    def write(self, data):
+        before, self.size = self.size, self.size + len(data)
+        self.blocked_s += self.page_s * (min(self.size // PAGE, 5) - min(before // PAGE, 5))
+        self.writes.append(data)
+
+    def flush(self):
+        pass
+
+    async def to_thread(self, function, *arguments):
+        self.blocked_s = 0.0
+        with mock.patch.object(time, "monotonic", side_effect=lambda: self.blocked_s):
+            result = function(*arguments)
+        await asyncio.sleep(self.blocked_s)
+        return result
+
+
+async def publish(meter):
+    for first in range(0, COUNT, 200):
+        await meter.publish_many({"n": n, "text": 80 * "x"} for n in range(first, first + 200))
+
+
+async def run_sub(pipe, durable, monkeypatch):
+    """Print COUNT lines of 100 bytes, and return the client's disconnections."""
+    session = {"durable": True, "manual_ack": True} if durable else {}
+    async with LocalCluster(config=CONFIG) as local, local.connect() as meter:
+        client = local.connect("lab", receive_window=WINDOW, **session)
+        monkeypatch.setattr(subscribe, "connected", lambda *_, **__: client)
+        monkeypatch.setattr(subscribe, "sys", SimpleNamespace(stdout=SimpleNamespace(buffer=pipe)))
+        monkeypatch.setattr(subscribe, "_has_reader", lambda: False)
+        monkeypatch.setattr(asyncio, "to_thread", pipe.to_thread)
+        printing = asyncio.create_task(
+            subscribe._subscribe(("true",), None, "block", "none", COUNT, False, True, {}, {}, None, session)
+        )
+        await asyncio.sleep(0.1)
+        publishing = asyncio.create_task(publish(meter))
+        await asyncio.wait([printing], timeout=6)
+        for task in (printing, publishing):
+            task.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await task
+        return client.disconnections
+
+
+@pytest.mark.parametrize("durable", [False, True])
+def test_a_steady_reader_gets_everything(durable, monkeypatch, caplog):
+    monkeypatch.setattr(unread, "LONG_LOOKS", 10)
+    pipe = Pipe(page_s=0.02 * PAGE / 100)  # 200 ms for a line, with all times divided by 10
+    with simulated_runner() as runner:
+        assert runner.run(run_sub(pipe, durable, monkeypatch)) == {}
+    assert [json.loads(line)["n"] for data in pipe.writes for line in data.splitlines()] == list(range(COUNT))
+    assert caplog.messages == []
+
+
+def test_a_reader_that_stops_is_disconnected(monkeypatch):
+    with simulated_runner() as runner:
+        assert runner.run(run_sub(Pipe(page_s=3600), False, monkeypatch)) == {"slow": 1}
