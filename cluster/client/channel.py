@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from cluster.client.core.inbox import Inbox
 from cluster.client.core.protocol import ClientProtocol
 from cluster.client.core.publishing import CHUNK_BYTES_MAX, Offer
 from cluster.client.core.requests import Request
@@ -25,7 +26,7 @@ class Channel:
         """The latest connection attempt; None before the first one and after the client has closed."""
         self.stay_home: Callable[[], None] = lambda: None
         """Call this before a request that a partner cluster cannot serve; see `ClientConnection._stay_home`."""
-        self.requeued: Callable[[], None] = lambda: None  # call this after moving notifications between inboxes
+        self.requeued: Callable[[Inbox], None] = lambda _: None  # call this after `ClientProtocol.keep`
         self.closing = False
         self.failure: ConnectionLostError | None = None
         """Why the client has ended, or None while it is running."""

@@ -84,7 +84,7 @@ class Notices:
         else:
             where = "in this program, and block all other streams"
         advice = "read it, or close it"
-        if inbox is delivery.left_behind and self._protocol.interrupted.isdisjoint(inbox.numbers):
+        if inbox is delivery.left_behind and self._protocol.interrupted.keys().isdisjoint(inbox.numbers):
             advice = "an earlier program has left it: subscribe to it, or connect with held='close'"
         named = self._named(sorted(inbox.numbers))
         LOG.warning(
@@ -99,6 +99,13 @@ class Notices:
         inbox = self._protocol.delivery.left_behind
         if inbox is not None:
             self.unread(inbox)
+
+    def interrupted(self, inbox: Inbox) -> None:
+        """Warn if an exception has ended this inbox's stream, and its durable subscriptions are still held."""
+        protocol, text = self._protocol, "%s: nobody has resumed %s after an exception; resume it, or call close_held()"
+        numbers = [one for one in protocol.left_behind if protocol.interrupted.get(one) is inbox]
+        if numbers and protocol.requests.open_count and protocol.delivery.wide is None:  # an ended client has none open
+            LOG.warning(text, protocol.client_id, self._named(numbers))
 
     def closing(self, numbers: Sequence[int]) -> None:
         """Log that `held="close"` is closing these subscriptions of an earlier program."""

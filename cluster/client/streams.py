@@ -201,7 +201,7 @@ class Stream(abc.ABC):
             self._requeue(protocol.durable.max_deliver or MAX_DELIVER)
             protocol.keep(self._inbox)
             self._channel.report_consumed()  # so that each attempt counts towards max_deliver
-            self._channel.requeued()
+            self._channel.requeued(self._inbox)
         await self.close()
 
     def _requeue(self, max_deliver: int) -> None:

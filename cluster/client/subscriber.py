@@ -43,7 +43,7 @@ class SubscribingClient:
     def __init__(self, channel: Channel, notices: Notices, *, closes_held: bool) -> None:
         self._channel = channel
         self._protocol = channel.protocol
-        channel.requeued = lambda: self._arrived(self._protocol.delivery.inboxes)
+        channel.requeued = self._requeued
         self._notices = notices
         self._streams: dict[Inbox, Stream] = {}
         self._closes_held = closes_held
@@ -408,6 +408,10 @@ class SubscribingClient:
             stream._lose(error)
 
     # Unread streams
+
+    def _requeued(self, inbox: Inbox) -> None:
+        self._arrived(self._protocol.delivery.inboxes)
+        asyncio.get_running_loop().call_later(HELD_S, self._notices.interrupted, inbox)
 
     def _schedule_held_check(self) -> None:
         """Schedule a check in HELD_S seconds for an earlier program's subscriptions that are still not resumed."""

@@ -146,7 +146,7 @@ class ClientProtocol:
         """The number of distinct durable sessions that this client has used. More than one means that one was lost."""
         self.left_behind: dict[int, tuple[str, str]] = {}
         """The (filter, policy), by number, of an earlier program's subscriptions that this one has not resumed yet."""
-        self.interrupted: set[int] = set()  # the subscriptions that `keep` has added to `left_behind`
+        self.interrupted: dict[int, Inbox] = {}  # the last inbox of each subscription that `keep` has left behind
         self._session: int | None = None  # the broker's id of the durable session
         self.session_change = ""
         """What happened to the previous durable session, if the client has had more than one."""
@@ -466,7 +466,7 @@ class ClientProtocol:
                 self.read_again(one)
             if one.returned is not None:
                 self.durable_inboxes.keep_returned(delivery.inboxes)
-        self.interrupted |= inbox.numbers
+        self.interrupted |= dict.fromkeys(inbox.numbers, inbox)
         self.put_back({one: (requests.filter_of(one), requests.policy_of(one)) for one in sorted(inbox.numbers)}, inbox)
 
     # Unread streams

@@ -208,3 +208,18 @@ async def test_an_exception_still_unsubscribes_in_an_ordinary_session(caplog):
         await publish(local, 10)
         await fail(stream, 1)
         assert (client.held, client._protocol.requests.open_count, caplog.messages) == ({}, 0, [])
+
+
+@pytest.mark.parametrize("held", ["keep", "close"])
+@simulated
+async def test_each_interrupted_subscription_that_is_not_resumed_is_logged(held, caplog):
+    async with LocalCluster() as local, durable(local, held=held) as client:
+        await client.subscribe("m >= 0")
+        for text in ["n > 0", "n > 1", *10 * ["n > 2"]]:  # the later failures must not postpone the warnings
+            await fail(await client.subscribe(text), 0)
+            await asyncio.sleep(0.2)
+        assert len(client.held) == 3
+    assert [message.partition(" after")[0] for message in caplog.messages] == [
+        "lab: nobody has resumed subscription 1 (n > 0)",
+        "lab: nobody has resumed subscription 2 (n > 1)",
+    ]
