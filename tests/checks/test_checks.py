@@ -21,9 +21,9 @@ name = sys.argv[1]
 print(*sys.argv[1:], file=open(os.environ["RAN"], "a"), flush=True)
 if name == "a":
     import tests.helper
-    subprocess.run(["cat", "docs/changelog.md"], check=True)
+    subprocess.run(["cat", "manual/changelog.md"], check=True)
 if name == "b":
-    os.listdir("docs")
+    os.listdir("manual")
 if name == os.environ.get("EDITS"):
     open(os.environ["CHECKOUT"] + "/product.py", "w").write("raise SystemExit('broken')")
 if name == os.environ.get("HANGS"):
@@ -34,8 +34,8 @@ FILES = {
     "fake.py": SIMULATOR,
     "product.py": "",
     "tests/helper.py": "",
-    "docs/changelog.md": "",
-    "docs/guide.md": "",
+    "manual/changelog.md": "",
+    "manual/guide.md": "",
     "pyproject.toml": "[project]\nversion = '1.0.0'\n",
     ".gitignore": "__pycache__\n.venv",
     ".ci/setup": f'#!/bin/sh\ncd "${{0%/*}}/.."; mkdir -p .venv/bin; ln -sf "{sys.executable}" .venv/bin/python',
@@ -82,6 +82,7 @@ def test_a_failing_range_is_printed_and_fails_the_run_without_stopping_it(check)
     assert "python -m fake a 7\n    a violation\n" in result.output
 
 
+@pytest.mark.full
 def test_an_interrupted_run_resumes_and_only_a_new_version_gets_new_seeds(check, monkeypatch, tmp_path):
     def interrupt(_):
         raise KeyboardInterrupt
@@ -118,6 +119,7 @@ def test_other_seeds_or_another_source_do_not_replace_a_failed_range(check):
     assert (result.exit_code, ran) == (0, ["a 7", "a 8", "b 8"])
 
 
+@pytest.mark.full
 def test_an_edit_during_the_run_neither_disturbs_it_nor_counts_as_checked(check, monkeypatch):
     monkeypatch.setattr("tests.checks.__main__.PROCESSES", 1)
     result, ran = check("release --first 7", EDITS="a")
@@ -125,12 +127,13 @@ def test_an_edit_during_the_run_neither_disturbs_it_nor_counts_as_checked(check,
     assert check("release --first 7")[0].output.count("    broken") == 2
 
 
+@pytest.mark.full
 def test_an_edit_repeats_only_the_chunks_that_used_the_file(check):
     check("release --first 7")
     for name, repeated in [
-        ("docs/changelog.md", "a"),  # read by a subprocess that is not Python
-        ("docs/guide.md", ""),
-        ("docs/new.md", "b"),
+        ("manual/changelog.md", "a"),  # read by a subprocess that is not Python
+        ("manual/guide.md", ""),
+        ("manual/new.md", "b"),
         ("tests/test_new.py", ""),
         ("tests/helper.py", "a"),
         ("product.py", "ab"),  # by now, read only as bytecode
@@ -140,6 +143,7 @@ def test_an_edit_repeats_only_the_chunks_that_used_the_file(check):
         assert "".join(one[0] for one in check("release --first 7")[1]) == repeated, name
 
 
+@pytest.mark.full
 def test_without_access_times_every_edit_repeats_all_chunks(check, monkeypatch):
     used = WorkTree.used
 
@@ -151,7 +155,7 @@ def test_without_access_times_every_edit_repeats_all_chunks(check, monkeypatch):
 
     monkeypatch.setattr(WorkTree, "used", without_access_times)
     check("release --first 7")
-    edit("docs/guide.md")
+    edit("manual/guide.md")
     assert check("release --first 7")[1] == ["a 7", "b 7"]
 
 
