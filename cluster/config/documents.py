@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import functools
 import re
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
@@ -167,17 +168,23 @@ def no_such_key(key: str, allowed: Iterable[str]) -> str:
     return f"no such key (did you mean {near[0]}?)" if near else "no such key"
 
 
+@functools.cache
+def _type_info(kind: Any) -> Any:
+    from msgspec import inspect  # only needed for errors, and slow to import
+
+    return inspect.type_info(kind)
+
+
 def _types_at(kind: Any, path: Places) -> list[Any]:
     """Return the types that are allowed at a path in the YAML document, as `msgspec.inspect` objects.
 
     `kind` is the settings class of the whole document.
     """
-    from msgspec import inspect  # only needed for errors, and slow to import
 
     def alternatives(types: Iterable[Any]) -> list[Any]:
         return [inner for outer in types for inner in getattr(outer, "types", (outer,))]
 
-    types = alternatives([inspect.type_info(kind)])
+    types = alternatives([_type_info(kind)])
     for part in path:
         fields = [field.type for one in types for field in getattr(one, "fields", ()) if field.encode_name == part]
         types = alternatives([*fields, *(one.item_type for one in types if hasattr(one, "item_type"))])
