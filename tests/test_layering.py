@@ -241,6 +241,7 @@ def test_actors_import_in_the_order_that_their_package_lists() -> None:
     assert upwards == {("actors.supervision.active_coordinator", "actors.lifecycle.cluster_services")}
 
 
+@pytest.mark.full
 def test_test_modules_share_helpers_through_support_modules() -> None:
     """A test module that others import cannot be split or deleted alone. Only the mutants run other modules' tests."""
     of_a_test = re.compile(
@@ -313,6 +314,7 @@ def test_a_client_machine_needs_little(part: str) -> None:
         assert not heavy, f"{name} needs {sorted(heavy)}"
 
 
+@pytest.mark.full
 def test_only_what_is_compiled_needs_the_compiler() -> None:
     compiled = {f"cluster.index.kernel.{name}" for name in sources()}
     for name in MODULES.keys() - compiled:
@@ -398,7 +400,7 @@ def test_the_map_shows_who_imports_from_whom() -> None:
     assert dict(lines)["wire"] == "errors, messages, helpers"
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("module", "absent"),
     [

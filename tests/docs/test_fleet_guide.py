@@ -10,6 +10,7 @@ import subprocess
 import sys
 
 import aiomqtt
+import pytest
 
 from cluster.client import connect
 from cluster.config import load_config
@@ -17,6 +18,7 @@ from tests.support import manual
 from tests.support.brokers.edge import edge_broker
 
 
+@pytest.mark.full
 def test_each_customer_gets_the_readings_and_alarms_of_its_own_trucks(tmp_path):
     (steps,) = manual.blocks(manual.marked("how-to/set-up-a-fleet.md", "steps"), "sh")
     command = f'kittiwake() {{ "{sys.executable}" -m actors.cli "$@"; }}'

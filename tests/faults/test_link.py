@@ -50,7 +50,7 @@ def through(proxy: FaultProxy, client_id: str) -> Client:
 # A publisher -----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.full(after=3)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("name", [*LASTING, *CUTTING])
 @pytest.mark.parametrize("places", [(0,), (0, 1)], ids=["same", "changing"])
 def test_what_is_acknowledged_through_a_bad_link_is_delivered_once_and_in_order(
@@ -173,7 +173,7 @@ def test_a_slow_or_sliced_link_loses_a_subscriber_nothing(name: str) -> None:
     story()
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("name", [name for name in CUTTING if name != "late doubles"])
 def test_a_subscriber_that_reconnects_misses_nothing_from_its_own_next_publication_on(name: str) -> None:
     @conversation

@@ -71,6 +71,7 @@ def database_from(recorded, folder):
     return path
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     ("kind", "number", "opens", "error"),
     [
@@ -150,7 +151,7 @@ for opens, path in ((CoordinatorStore, sys.argv[1]), (lambda one: session_store.
 """
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_released_version_refuses_current_files(tmp_path, release):
     """It opens a file only if the file's format has not changed since."""

@@ -78,7 +78,7 @@ async def publish_by_ngsi(_, ngsi, user, reading):
     assert response.status == (204 if reading["name"] in TABLE[user][0] else 403)
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize(
     "publish", [publish_by_sdk, publish_by_mqtt, publish_by_http, publish_on_a_topic, publish_by_ngsi]
 )
@@ -150,6 +150,7 @@ async def test_each_user_receives_the_same_by_every_protocol(tmp_path):
             assert found == [received for _, received in TABLE.values()], receive.__name__
 
 
+@pytest.mark.full
 @conversation
 async def test_failed_logins_at_every_http_server_are_in_the_metrics(tmp_path, monkeypatch):
     monkeypatch.setattr("actors.web.users.REPORT_S", 0)

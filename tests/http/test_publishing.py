@@ -54,6 +54,7 @@ async def test_every_form_of_body_is_published_in_order(tmp_path):
         assert found[0]["wind.speed"] == 3
 
 
+@pytest.mark.full
 @conversation
 async def test_a_bad_request_gets_its_cause_and_publishes_nothing(tmp_path):
     async with api_of(tmp_path) as api, api.connect() as client:

@@ -156,6 +156,7 @@ async def test_an_idle_stream_advances_its_id_and_ends_with_its_caller(tmp_path,
         assert last > first
 
 
+@pytest.mark.full
 @conversation
 async def test_a_bearer_token_publishes_and_subscribes(tmp_path):
     (tmp_path / "jwks.json").write_text(keys(public("ES", "ES256", kid="one")))

@@ -11,7 +11,6 @@ from bench.fleet.mixed import MixedFleet, exercise
 pytestmark = pytest.mark.live
 
 
-@pytest.mark.quick
 def test_a_cluster_serves_the_mixed_fleet(tmp_path):
     async def scenario(port):
         async with command_process("up", str(tmp_path), mqtt={"port": port}, web={"port": 0}):

@@ -115,7 +115,7 @@ def test_clients_neither_receive_nor_publish_the_internal_attributes(tmp_path):
     asyncio.run(run())
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("change", ["removed", "replaced", "replaced while the server is down"])
 def test_the_subscriptions_of_a_user_end_with_the_user(tmp_path, change):
     async def run():

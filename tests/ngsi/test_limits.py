@@ -115,6 +115,7 @@ async def test_subscriptions_endpoints_and_pending_updates_have_a_share_per_user
         await api.upsert("a", headers=login("s1"))
 
 
+@pytest.mark.full
 @conversation
 async def test_entities_have_a_share_per_user(tmp_path):
     write_users(tmp_path, {role: {"publish": "all"} for role in ROLES})
@@ -124,6 +125,7 @@ async def test_entities_have_a_share_per_user(tmp_path):
             assert [one.status for one in replies] == [201] * count + [503]
 
 
+@pytest.mark.full
 @scenario
 async def test_a_batch_in_turns_keeps_its_order_and_reports_an_oversize_entity(api, hook, broker):
     await api.subscribe(hook.url, {"expression": {"q": "kept"}})

@@ -31,6 +31,7 @@ async def test_a_user_changes_only_what_the_role_may_publish(api, hook, director
     assert found == [{"id": "R1", "type": "Room", "owner": "s1", "t": 2}]
 
 
+@pytest.mark.full
 @with_users
 async def test_queries_and_notifications_show_only_what_the_role_may_receive(api, hook, directory):
     maria, three = login("maria"), login("three")
@@ -68,6 +69,7 @@ async def test_a_batch_counts_against_the_rate_limit(api, hook, directory):
     await api.ok("POST /v2/entities", {"id": "late"}, **login("maria"))
 
 
+@pytest.mark.full
 def test_other_users_can_neither_read_credentials_nor_change_the_records(tmp_path):
     async def run():
         write_users(tmp_path, ROLES)

@@ -19,7 +19,7 @@ def column(owners: list[int]) -> bytes:
     return np.array(owners, U16).tobytes()
 
 
-@pytest.mark.full(after=10)
+@pytest.mark.full(after=4)
 @pytest.mark.parametrize("seed", range(30))
 def test_any_history_stays_even_and_moves_the_fewest(seed: int) -> None:
     rng = random.Random(seed)

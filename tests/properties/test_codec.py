@@ -66,6 +66,7 @@ def draw_struct(kind: type[msgspec.Struct], rng: random.Random) -> Any:
     return kind(**{name: draw(hints[name], rng) for name in kind.__struct_fields__})
 
 
+@pytest.mark.full(after=16)
 @pytest.mark.parametrize("kind", [*CLIENT_FRAMES, *SERVER_FRAMES], ids=lambda kind: kind.__name__)
 def test_frames_come_back_as_they_were(kind: type[frames.Frame]) -> None:
     rng = random.Random(kind.__name__)
@@ -79,6 +80,7 @@ def test_frames_come_back_as_they_were(kind: type[frames.Frame]) -> None:
         assert type(again) is kind
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("kind", MESSAGES, ids=lambda kind: kind.__name__)
 def test_messages_come_back_as_they_were(kind: type[messages.Message]) -> None:
     rng = random.Random(kind.__name__)

@@ -192,6 +192,7 @@ def grows_as_it_may(controller: Controller, policy: ScalingPolicy, layer: str, t
     assert layer != "connection_point" or target <= 2 * decision.size or one.upscaling_factor > 1 or raised
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", seeds(6, len(SEEDS)))
 def test_limits_missing_signals_and_one_step_at_a_time(seed: int) -> None:
     random = Random(seed)

@@ -106,6 +106,7 @@ def spelt(rng, seconds):
     return rng.choice([float(seconds), *numbers, *map(str, numbers), *texts])
 
 
+@pytest.mark.full(after=5)
 @pytest.mark.parametrize("rule", RULES)
 def test_the_spelling_of_times_changes_nothing(rule):
     for seed in SEEDS:

@@ -86,7 +86,7 @@ def assert_same(index: Index, other: Engine, batch: DecodedBatch) -> int:
     return len(found)
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(3, 6))
 def test_groups_equal_the_oracle_under_changes(seed: int) -> None:
     rng = random.Random(f"groups {seed}")

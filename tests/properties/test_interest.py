@@ -13,6 +13,7 @@ from tests.support.rules.filters import filters, near_values
 from tests.support.selection import seeds
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", seeds(2, 60))
 def test_no_match_is_missed(seed):
     rng = random.Random(seed)

@@ -20,7 +20,7 @@ from tests.support.rules.filters import filters, near_values, random_attributes,
 from tests.support.selection import seeds
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(4))
 def test_text_and_json_give_the_tree_back(seed: int) -> None:
     for each in filters(seed, 500, 4):

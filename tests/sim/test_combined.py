@@ -70,7 +70,7 @@ RARE = (
 """Few seeds catch these, and seeds with conditions are slow, so the search is long whenever the schedules change."""
 
 
-@pytest.mark.full(after=40)
+@pytest.mark.full(after=7)
 @pytest.mark.parametrize("seed", [*range(120), 46125127, 585713885])
 def test_safety_and_liveness_hold(seed):
     assert play(seed).failure is None, f"python -m tests.sim.combined --replay {seed}"

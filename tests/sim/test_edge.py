@@ -8,7 +8,7 @@ from tests.sim.edge.scenario import play
 QUICK_MUTANTS = ("raw-payload-leaks", "deleted-when-sent")
 
 
-@pytest.mark.full(after=4)
+@pytest.mark.full(after=3)
 @pytest.mark.parametrize("seed", range(8))
 def test_a_gateway_delivers_each_wanted_reading_once_and_nothing_private(seed):
     outcome = play(seed)

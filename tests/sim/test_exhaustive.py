@@ -39,7 +39,7 @@ def test_nothing_is_wrong(scope: str, executions: int) -> None:
     assert outcome.executions >= executions or outcome.complete
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("mutant", [name if limit <= 1_000 else slow(name) for name, (_, limit) in CATCHES.items()])
 def test_a_mistake_is_found(mutant: str) -> None:
     outcome = first_search_for(mutant)

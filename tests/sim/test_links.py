@@ -8,6 +8,7 @@ from tests.sim.links.world import play
 from tests.support.selection import slow
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(2))
 def test_a_ring_delivers_each_reading_once_and_no_interest_remains(seed):
     counts = play(seed, rounds=2)

@@ -14,6 +14,7 @@ KNOWN = {
 """For each mutant, the seed that is tried first and the failure that it must cause."""
 
 
+@pytest.mark.full(after=3)
 @pytest.mark.parametrize("seed", range(12))
 def test_a_lost_machine_loses_nothing(seed):
     outcome = play(seed)
@@ -21,7 +22,7 @@ def test_a_lost_machine_loses_nothing(seed):
     assert outcome.deliveries
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_mutant_is_found(name):
     first, failure = KNOWN[name]

@@ -10,6 +10,7 @@ from tests.sim.run import play, world_of
 NAMES = [name for name in SCENARIOS if name.startswith("processes")]
 
 
+@pytest.mark.full(after=4)
 @pytest.mark.parametrize("seed", range(10))
 def test_no_promise_is_broken(seed):
     outcome = play(seed, NAMES[seed % len(NAMES)])

@@ -6,6 +6,7 @@ from tests.sim.replay import MUTANTS, SCHEDULES, Subscriber, World, interrupted_
 from tests.support.selection import seeds, slow
 
 
+@pytest.mark.full(after=7)
 @pytest.mark.parametrize("seed", [*range(20), 305933755])  # in the last, two copies of a publisher's stream interleave
 def test_a_late_subscriber_gets_what_an_early_one_got(seed):
     run(seed)

@@ -21,12 +21,14 @@ mixed_run = lru_cache(20)(play)
 """The outcome of a seed of the mixed scenario, which several tests examine."""
 
 
+@pytest.mark.full(after=15)
 @pytest.mark.parametrize("seed", range(20))
 def test_no_promise_is_broken(seed: int) -> None:
     outcome = mixed_run(seed)
     assert outcome.failure is None, f"{outcome.story}\nseed {seed}: {outcome.failure}"
 
 
+@pytest.mark.full(after=8)
 @pytest.mark.parametrize(("seed", "scenario"), [full(*one) if one[0] % 2 else one for one in enumerate(SCENARIOS)])
 def test_no_promise_is_broken_by(seed: int, scenario: str) -> None:
     """The scenarios take turns, as in `python -m tests.sim --scenario '*'`."""

@@ -121,6 +121,7 @@ def test_a_customer_is_not_shown_a_rule_that_names_others():
     assert shown == ["when temp > 8 per customer, truck", "", "", ""]
 
 
+@pytest.mark.full
 async def test_two_writers_store_all_records_and_those_of_earlier_releases_are_read(tmp_path):
     async with edge_broker(tmp_path) as broker:
         stores = [records.RecordStore(broker.config) for _ in range(2)]

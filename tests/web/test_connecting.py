@@ -82,6 +82,7 @@ async def test_a_certificate_file_that_is_being_replaced_changes_nothing(authori
     await log_in(shown)
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("name", ["broker.example", "*.city.example", "192.0.2.7", "127.0.0.1"])
 async def test_with_an_authority_the_name_in_the_configured_certificate_is_checked(authority, log_in, name):
     await log_in(issue(authority, name), ca=str(authority.file))

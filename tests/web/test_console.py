@@ -38,6 +38,7 @@ async def way(console, client, offset=None, **others):
     return f"{stop} {state}: {found['text']}"
 
 
+@pytest.mark.full
 async def test_nothing_is_answered_without_the_key_and_the_cluster_cannot_be_scaled_with_it(tmp_path):
     async with console_of(tmp_path) as console:
         for name in REQUESTS:
@@ -152,6 +153,7 @@ async def test_why_names_the_stop_at_which_each_way_ends(tmp_path):
                 assert (await way(console, client, line=pasted)).startswith(expected), (client, pasted)
 
 
+@pytest.mark.full
 async def test_why_reports_a_permission_and_does_not_confuse_two_runs_of_a_publisher(tmp_path):
     set_users(tmp_path)
     async with console_of(tmp_path) as console, console.cluster.connect("office", user="office") as office:
@@ -179,6 +181,7 @@ async def test_results_of_conditions_count_only_for_filters_that_name_them(tmp_p
         assert "result of a condition" in await way(console, "lab", found["row"][1], number=readings.id)
 
 
+@pytest.mark.full
 async def test_why_does_not_claim_to_know_what_a_durable_session_has_settled(tmp_path):
     async with console_of(tmp_path) as console, console.cluster.connect("lab", durable=True, manual_ack=True) as lab:
         readings = await lab.subscribe("n > 0")

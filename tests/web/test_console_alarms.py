@@ -106,6 +106,7 @@ async def test_a_publisher_cannot_acknowledge_even_in_a_cluster_without_users(tm
         assert list(await store.records()) == [("warm", "T1", 4.0)]
 
 
+@pytest.mark.full
 async def test_a_customer_gets_no_internals_no_late_answer_and_only_a_share_of_the_console(tmp_path, monkeypatch):
     begun, may_end = asyncio.Event(), asyncio.Event()
 

@@ -122,6 +122,7 @@ async def test_a_change_needs_the_right_role_and_site_and_is_logged(tmp_path, ca
     assert capsys.readouterr().err.count(done) == 30
 
 
+@pytest.mark.full
 async def test_ten_pages_ask_the_broker_no_more_than_one(tmp_path, monkeypatch):
     async with Receiver() as hook, fleet_console_of(tmp_path, hook) as console:
         tokens = [console.key, await console.log_in("boss")] * 5

@@ -91,6 +91,7 @@ async def test_devices_are_named_searched_and_evaluated_by_their_own_interval(tm
         assert names(await console.ask("devices")) == names(listed)
 
 
+@pytest.mark.full
 async def test_the_list_is_updated_while_an_operator_has_another_screen_open(tmp_path, monkeypatch):
     store(tmp_path, [(1, {"station": "a"})])
     async with console_of(tmp_path) as console:
@@ -197,6 +198,7 @@ async def test_retiring_clears_the_row_and_the_alarms_of_one_device_and_survives
         await console.ask_until("devices", lambda one: names(one) == ["a, fridge", "c, fridge"])
 
 
+@pytest.mark.full
 async def test_an_index_of_format_1_keeps_its_devices_and_loses_its_side_topics(tmp_path):
     at_s = time.time() - 20 * 86_400
     plug = {"station": ("plug", at_s + 9), "value": ("Offline", at_s + 9), "power": (5, at_s)}

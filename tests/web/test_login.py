@@ -96,6 +96,7 @@ async def test_the_first_login_shows_a_truck_that_only_the_history_knows(tmp_pat
         await asyncio.wait_for(stations_become(websocket, {"acme-1"}), 20)
 
 
+@pytest.mark.full
 async def test_a_required_login_guards_every_route_and_bad_logins_get_a_reason(tmp_path):
     async with fleet_of(tmp_path, login="required") as fleet:
         set_users(tmp_path, open={"role": "operator", "anonymous": "any-name"}, bolt={"listeners": ["mqtt"]})

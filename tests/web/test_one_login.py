@@ -38,6 +38,7 @@ async def test_either_page_logs_in_and_out_of_both(tmp_path):
             assert (await http.get(path)).url.path == "/cluster"
 
 
+@pytest.mark.full
 async def test_a_user_of_the_map_alone_gets_no_console_and_no_failed_login(tmp_path, caplog):
     async with fleet_of(tmp_path) as fleet:
         set_users(tmp_path, acme={"listeners": ["http", "sdk"]})

@@ -63,6 +63,7 @@ async def newest(cluster: Sockets) -> dict[str, Any]:
     return dict(entry)
 
 
+@pytest.mark.full
 @conversation
 async def test_it_grows_with_the_load_and_shrinks_after_it_and_nothing_is_lost() -> None:
     async with autoscaled(by_match_time()) as (cluster, _):

@@ -27,6 +27,7 @@ async def passed(fleet):
     return verdict
 
 
+@pytest.mark.full
 def test_mosquitto_passes_with_outages_and_reconnects():
     async def scenario(port):
         async with MixedFleet(port, rate=math.inf) as fleet:
@@ -94,6 +95,7 @@ def test_a_broker_without_persistence_loses_sessions_and_commands():
         asyncio.run(scenario(port, broker))
 
 
+@pytest.mark.full
 def test_the_command_can_run_twice_against_one_broker(capsys):
     with mosquitto(port := unused_port()):
         words = ["--port", str(port), "--devices", "18", "--seconds", "0.3"]

@@ -85,6 +85,7 @@ def test_an_edge_forwards_only_what_its_filter_and_conditions_pass():
     assert [one["readings"] for one in others] == [0, 0]
 
 
+@pytest.mark.full
 @pytest.mark.skipif(command_of("mosquitto") is None, reason="needs the Debian package mosquitto")
 def test_the_footprint_counts_the_bytes_of_each_protocol():
     rows = asyncio.run(footprint.measure(READINGS))

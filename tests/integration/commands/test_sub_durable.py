@@ -49,6 +49,7 @@ async def test_a_second_run_prints_what_the_first_has_not_written(tmp_path, sub,
         assert await sub(broker, "--end-session") == (0, [], "there is no durable session lab\n")
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     "words", [["n > 0", "--no-wake"], ["n > 0 then when n > 0 per n lifetime 1h"], ["n > $least", "--context=least=0"]]
 )

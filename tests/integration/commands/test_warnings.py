@@ -136,6 +136,7 @@ async def test_the_sdk_recognises_a_web_server():
                 pass
 
 
+@pytest.mark.full(after=14)
 @pytest.mark.parametrize(
     ("text", "advice"),
     [

@@ -13,6 +13,7 @@ from tests.support.conversation import conversation
 from tests.support.rules.conditions import HIGH, take
 
 
+@pytest.mark.full
 @conversation
 async def test_a_reload_applies_a_severity_and_warns_only_of_a_restart(tmp_path, caplog):
     async def reload(condition):
@@ -33,6 +34,7 @@ async def test_a_reload_applies_a_severity_and_warns_only_of_a_restart(tmp_path,
         assert (await client.conditions())[0].severity == ""
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("when", "kept"), [("x > 6 and secret > 0", [1]), ("x > 6", [])])
 @conversation
 async def test_an_edge_keeps_its_alarms_unless_the_edit_stops_reading_an_attribute(tmp_path, when, kept):

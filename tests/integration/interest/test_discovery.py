@@ -142,6 +142,7 @@ async def test_the_selection_follows_the_context_and_survives_the_loss_of_its_co
         assert (await anext(around)).attributes["no2"] == 7
 
 
+@pytest.mark.full
 @conversation
 async def test_the_details_and_the_selection_come_back_after_a_restart_of_the_broker(tmp_path):
     port = {"port": unused_port()}

@@ -22,6 +22,7 @@ async def invoke(*words):
     return await asyncio.to_thread(CliRunner().invoke, main, ["link", *map(str, words)])
 
 
+@pytest.mark.full
 @conversation
 async def test_the_client_id_and_the_prefixes_apply_in_both_directions(tmp_path, monkeypatch):
     given = []

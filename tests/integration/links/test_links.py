@@ -56,6 +56,7 @@ async def test_three_clusters_in_a_ring_deliver_each_reading_once_and_no_interes
         assert {(one.interest, one.taken, one.sent, one.waiting) for one in statuses} == {(None, 59, 59, 0)}
 
 
+@pytest.mark.full
 @conversation
 async def test_roles_and_rules_guard_the_border_and_a_cut_with_a_restart_loses_nothing(tmp_path):
     for name in ("madrid", "valencia"):
@@ -99,6 +100,7 @@ async def test_roles_and_rules_guard_the_border_and_a_cut_with_a_restart_loses_n
     assert (refused.attributes["no2"], "publishes only" in reason) == (2000, True)
 
 
+@pytest.mark.full
 @conversation
 async def test_only_readings_that_always_cross_stay_retained(tmp_path):
     async with (

@@ -64,6 +64,7 @@ async def test_roles_and_privacy_rules_apply_to_each_reading_and_a_replay_repeat
         await Device.close_all()
 
 
+@pytest.mark.full
 @conversation
 async def test_a_link_from_an_mqtt_broker_splits_its_messages(tmp_path):
     async with (
@@ -84,6 +85,7 @@ async def test_a_link_from_an_mqtt_broker_splits_its_messages(tmp_path):
         await Device.close_all()
 
 
+@pytest.mark.full
 @conversation
 async def test_sparkplug_aliases_survive_the_restart_of_a_link(tmp_path):
     async with (

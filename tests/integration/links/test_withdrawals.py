@@ -99,6 +99,7 @@ async def test_notices_start_when_an_uplink_asks_for_them_at_any_connection_poin
         assert (await take(hidden, 1))[0].attributes["n"] == 2
 
 
+@pytest.mark.full
 @conversation
 async def test_the_sdk_s_withdrawals_travel_down_and_do_not_return(tmp_path):
     async with (
@@ -133,6 +134,7 @@ async def test_an_mqtt_broker_gets_one_empty_message_for_a_withdrawal(tmp_path):
             await Device.close_all()
 
 
+@pytest.mark.full
 @conversation
 async def test_a_reading_that_imitates_a_notice_does_not_pass_the_filter(tmp_path):
     async with (

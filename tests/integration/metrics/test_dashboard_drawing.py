@@ -118,7 +118,7 @@ def test_missing_data_is_labelled_and_what_is_unknown_is_an_error() -> None:
         draw(board, [(strange, [Answer("", (Series({}, (1.0,), (1.0,)),))])], [], (0, 10))
 
 
-@pytest.mark.full(after=3)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("minutes", [0.1, 1, 2.5, 3.3, 5, 14, 40, 150, 800, 3000, 40_000])
 def test_any_time_can_be_shown(minutes: float) -> None:
     panel = {"type": "timeseries", "title": "Long", "gridPos": {"x": 0, "y": 0, "w": 12, "h": 8}}

@@ -49,6 +49,7 @@ def writer_of(cluster: Sockets, slot: int) -> OutputWriter:
     return writer
 
 
+@pytest.mark.full
 def test_what_matched_is_written_once_whatever_ends(tmp_path: Path) -> None:
     async def story() -> None:
         cluster = Sockets(settings(tmp_path), tmp_path)

@@ -118,6 +118,7 @@ def test_only_the_same_user_gets_the_sessions_and_conditions(versions, inherited
     asyncio.run(run())
 
 
+@pytest.mark.full
 @conversation
 async def test_a_user_who_is_replaced_while_the_broker_is_down_leaves_nothing(tmp_path):
     login = {"client_id": "/1", "user": "ana", "password": "old", "durable": True}

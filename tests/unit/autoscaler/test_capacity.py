@@ -63,6 +63,7 @@ def test_least_squares_keeps_to_the_prior_what_no_row_has_touched() -> None:
     assert fit.deviation([0.0, 1.0]) == pytest.approx(15.0), "three times the prior: nothing is known of it"
 
 
+@pytest.mark.full(after=6)
 @pytest.mark.parametrize("seed", range(20))
 def test_no_coefficient_is_below_zero_and_the_minimum_is_the_best_of_many(seed: int) -> None:
     source = random.Random(seed)

@@ -69,6 +69,7 @@ def test_a_request_that_came_to_nothing_is_tried_again_after_a_growing_pause() -
     assert entry.reason == "failed 5 times in a row, next attempt in 111 s: matcher 2 did not start: no room"
 
 
+@pytest.mark.full
 def test_the_backoff_stays_at_its_maximum_after_a_week_of_failures() -> None:
     one, ten_minutes = controller(), msgspec.structs.replace(BUSY, interval_s=600.0)
     for attempt in range(1030):  # 2 ** 1024 does not fit in a float

@@ -67,6 +67,7 @@ def test_a_window_that_ends_or_begins_next_to_a_clock_change() -> None:
     assert skipped == at("2026-03-29T01:30")
 
 
+@pytest.mark.full(after=9)
 @pytest.mark.parametrize("seed", range(30))
 def test_it_agrees_with_looking_at_every_minute(seed: int) -> None:
     source = random.Random(seed)

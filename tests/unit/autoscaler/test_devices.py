@@ -38,6 +38,7 @@ def decided(signals):
     return controller
 
 
+@pytest.mark.full(after=7)
 @pytest.mark.parametrize(
     ("signals", "size", "words"),
     [

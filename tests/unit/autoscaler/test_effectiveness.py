@@ -141,6 +141,7 @@ def test_a_growth_that_gains_ends_the_row() -> None:
     assert world.made.effectiveness.blocks == {}
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(("rate", "said"), [(250.0, "250"), (40.0, "40")])
 def test_a_row_ends_where_the_load_is_another(rate: float, said: str) -> None:
     """After a load change only the first block applies, and the backoff restarts at the next ineffective scale-up."""
@@ -174,6 +175,7 @@ def test_a_row_ends_with_other_subscriptions() -> None:
     assert "30,000 subscriptions are held, and 12,000 were then" in world.notes[2]
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(("size", "said"), [(2, "it has shrunk from 3 to 2"), (6, "there are 6, and 3 were then")])
 def test_a_row_ends_where_the_size_is_another(size: int, said: str) -> None:
     """For example, an operator has resized the layer."""

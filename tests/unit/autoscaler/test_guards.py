@@ -120,6 +120,7 @@ VALUES = [
 ]
 
 
+@pytest.mark.full(after=15)
 @pytest.mark.parametrize("silent", [*VALUES, "publications_per_s of the cluster", "all"])
 @pytest.mark.parametrize("slots", [{0}, {0, 1, 2, 3}])
 def test_a_growth_under_overload_can_be_evaluated_without_any_of_the_signals(silent: str, slots: set[int]) -> None:

@@ -221,7 +221,7 @@ def test_no_node_is_drained_in_an_excluded_period():
     assert "excluded period Thu" in cloud.explained()
 
 
-@pytest.mark.full(after=3)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(12))
 def test_the_number_of_nodes_settles_under_a_steady_load(seed):
     chance = random.Random(seed)

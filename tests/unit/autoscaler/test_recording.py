@@ -68,6 +68,7 @@ def some(source: random.Random) -> Signals:
     )
 
 
+@pytest.mark.full(after=3)
 @pytest.mark.parametrize("seed", range(10))
 def test_what_is_written_is_read_again(tmp_path: Path, seed: int) -> None:
     source = random.Random(seed)
@@ -86,6 +87,7 @@ def test_what_is_written_is_read_again(tmp_path: Path, seed: int) -> None:
     assert [path.name for path in tmp_path.iterdir() if path.name.startswith(".")] == []
 
 
+@pytest.mark.full
 def test_a_clock_that_is_ahead_for_a_minute_leaves_out_that_minute(tmp_path: Path) -> None:
     row, ahead_s = some(random.Random(1)), 92 * 86_400
     recorder = Recorder(tmp_path, rotate_s=30)
@@ -95,7 +97,7 @@ def test_a_clock_that_is_ahead_for_a_minute_leaves_out_that_minute(tmp_path: Pat
     assert [at - 1e9 for at, _ in Recording(tmp_path)] == [*range(1, 200), *range(260, 601)]
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("off_s", [92 * 86_400, -92 * 86_400, -1800])
 def test_a_clock_that_is_set_for_good_is_followed_after_a_while(tmp_path: Path, off_s: int) -> None:
     row = msgspec.structs.replace(some(random.Random(1)), interval_s=10.0)
@@ -215,6 +217,7 @@ def test_an_interval_has_a_length(tmp_path: Path, value: float | None) -> None:
     assert read_with(tmp_path / "odd.parquet", 0, "interval_s", 1e-3) == ""
 
 
+@pytest.mark.full(after=11)
 @pytest.mark.parametrize("column", SCHEMA.names)
 def test_whatever_value_is_missing_a_recording_is_read_or_refused_by_name(tmp_path: Path, column: str) -> None:
     for place in (0, 1):  # the cluster's, and a slice's

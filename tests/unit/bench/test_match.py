@@ -25,6 +25,7 @@ def read_lines(path: Path) -> list[Any]:
     return [json.loads(line) for line in path.read_text().splitlines()]
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("name", workloads.NAMES)
 def test_the_three_engines_agree(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     status = match.main(

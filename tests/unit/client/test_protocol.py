@@ -214,6 +214,7 @@ def test_frames_keep_to_every_limit() -> None:
     assert all(len(output) <= 4096 + 4 for output in again if len(split(decoded([output])[0])) > 1)
 
 
+@pytest.mark.full(after=9)
 @pytest.mark.parametrize("seed", range(20))
 def test_publishing_at_random_loses_and_duplicates_nothing(seed: int) -> None:
     """A deduplicating broker accepts every admitted publication exactly once, despite random disconnects."""
@@ -419,6 +420,7 @@ def test_an_answer_to_nothing_is_malformed() -> None:
         Requests().answer(Done(5))
 
 
+@pytest.mark.full(after=6)
 @pytest.mark.parametrize("seed", range(20))
 def test_requests_at_random_agree_with_the_broker(seed: int) -> None:
     """After random disconnects, broker and client end up with the same subscriptions and confirmed filters."""

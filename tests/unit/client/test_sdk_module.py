@@ -104,6 +104,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.full
 def test_an_ordinary_program_runs(tmp_path):
     done = run(PROGRAM, tmp_path)
     assert done.stdout == "{'t': 1.5, 'time': 1748736000.0, 'power.0': 20, 'power.1': 0}\n" * 2, done.stderr

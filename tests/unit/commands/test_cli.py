@@ -53,7 +53,7 @@ def test_importing_it_imports_no_part_of_the_broker() -> None:
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("command", "missing"),
     [

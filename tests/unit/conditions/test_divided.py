@@ -256,6 +256,7 @@ async def test_a_new_part_keeps_the_permission_of_the_definer():
         assert len({one.attributes["condition_scope"] for one in await take(alarms, 15)}) == 1
 
 
+@pytest.mark.full
 @simulated
 async def test_an_edit_reaches_all_parts_while_the_layer_changes():
     async with cluster_of(2) as cluster, cluster.connect() as client:

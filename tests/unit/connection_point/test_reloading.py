@@ -161,6 +161,7 @@ async def test_a_replay_reads_batches_that_fit_a_lowered_queue():
         assert site.parts.replays._feeding.batch_bytes == 65536 // 8
 
 
+@pytest.mark.full(after=11)
 @pytest.mark.parametrize("direction", ["lowered", "raised"])
 @pytest.mark.parametrize("key", [f"{section}.{name}" for section, names in LIVE_LIMITS.items() for name in names])
 @simulated

@@ -212,7 +212,7 @@ FAULTS = {
 }
 
 
-@pytest.mark.full(after=3)
+@pytest.mark.full
 @pytest.mark.parametrize("writes", [2, 5, *map(slow, (0, 1, 3, 4, *range(6, 16)))])
 @pytest.mark.parametrize("fault", FAULTS)
 @conversation
@@ -402,6 +402,7 @@ def test_the_command_shows_progress_and_exits_with_1_if_the_drain_is_undone(monk
     assert (result.exit_code, json.loads(result.stdout)[0]["state"]) == (1, "in service")
 
 
+@pytest.mark.full
 @conversation
 async def test_the_only_holder_of_the_configured_port_is_neither_drained_nor_rebalanced(monkeypatch):
     async with Site(monkeypatch, "a") as site:

@@ -38,6 +38,7 @@ async def test_the_holder_of_the_configured_ports_is_not_replaced():
         assert (await local.admin.scale(connection_points=1))["wanted"]["connection_point"] == [0]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("gauge", "setting"), [("durable_bytes", "durable.total_bytes"), ("fold_bytes", "folding.bytes")]
 )

@@ -27,6 +27,7 @@ def workers(control):
     return status["workers"]
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     "start", [cluster, split_cluster, lambda: cluster("separate"), lambda: cluster(layers=Layers(4, 2, 3, 2, 2))]
 )
@@ -75,6 +76,7 @@ def test_a_worker_that_was_starting_at_a_takeover_starts_again_as_a_whole():
     assert control.machine.process_of(Peer("matcher", 1)) != former
 
 
+@pytest.mark.full
 def test_a_worker_is_replaced_as_a_whole_and_layers_still_scale_alone():
     control = scaled(cluster("separate"), workers=3)
     for layer in DATA_LAYERS:

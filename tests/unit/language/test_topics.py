@@ -32,7 +32,7 @@ def model(pattern, topic):
     return fits and not (topic[:1] == "$" and pattern[0] in "+#")
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("form", "outcomes"), [("{}", {True}), ("not {}", {False}), ("({}) is not true", {False, None})]
 )

@@ -222,7 +222,7 @@ def converse(seed):
     assert [payload for _, payload in live.got] == [payload for _, payload in past.got] == sent
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.usefixtures("at_once")
 @pytest.mark.parametrize("seed", sorted({*range(SEEDS), 6, 15}))  # in those two, a recovery delays a cut
 def test_an_immediate_announcement_causes_no_duplicate(seed):

@@ -73,6 +73,7 @@ def join(fleet, numbers):
     fleet.written.clear()
 
 
+@pytest.mark.full
 def test_the_work_per_event_is_the_same_in_a_larger_fleet():
     def costs(fleet, number):
         steps = {step.__name__: step for step in (connect, subscribe, exchange, disconnect)}

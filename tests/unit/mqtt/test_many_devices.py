@@ -53,7 +53,7 @@ def all_received(seed):
     return [(fleet.got(number), fleet.got(number, PubackPacket)) for number in range(5)]
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(4))
 def test_the_fast_codecs_change_nothing_that_clients_get(seed, monkeypatch):
     # The two joins order a client's overlapping subscriptions differently, and MQTT allows either order.

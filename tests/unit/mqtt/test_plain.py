@@ -125,7 +125,7 @@ def test_tokens_that_nobody_waits_for_return_with_the_tick():
     assert fleet.gauges()["in_flight"] == 0
 
 
-@pytest.mark.full(after=3)
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize(
     "change", [Peer(MATCHER, 0), Peer(EXIT_POINT, 0), "matchers", "exit_points", "access_points"], ids=str

@@ -44,6 +44,7 @@ INTERRUPTIONS = {
 }
 
 
+@pytest.mark.full(after=1)
 @each_session
 @pytest.mark.parametrize("interruption", INTERRUPTIONS)
 def test_only_the_device_that_stays_away_has_a_will(session, interruption):
@@ -76,6 +77,7 @@ def test_wills_are_held_when_the_start_has_fewer_connection_points(session):
     assert len(world.assembly.connection_points()) == 1
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("cause", ["restart", "removal"])
 @pytest.mark.parametrize(
     ("before", "after", "wills"),
@@ -110,6 +112,7 @@ def test_only_the_same_user_can_cancel_a_will(user, expected):
     assert watcher.messages() == expected
 
 
+@pytest.mark.full(after=1)
 @each_session
 def test_wills_wait_while_the_fleet_keeps_returning(session):
     world, names = started(watcher := KeptClient("watcher", "state/#")), [f"lamp-{n}" for n in range(2 * HOLD_S)]
@@ -159,6 +162,7 @@ def test_a_stored_will_needs_its_login_to_be_valid(changes, expected):
     assert (watcher.messages(), notes(world)) == (expected, [])
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(8))
 def test_a_shared_group_gets_each_qos_2_message_once(seed):
     members = [KeptClient(name, "$share/workers/air/#") for name in "ab"]

@@ -87,7 +87,7 @@ def by_publisher(rows):
     return [(*row[:4], repr(sorted(row[4].items()))) for row in sorted(rows, key=lambda row: row[0])]
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(4))
 def test_each_publishers_matching_rows_come_once_and_in_order(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(past, "SCAN_ROWS", 7)

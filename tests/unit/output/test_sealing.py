@@ -104,6 +104,7 @@ def random_records(rng):
         offset += rows
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("seed", range(8))
 def test_columns_hold_the_rows_of_the_records(seed, monkeypatch):
     monkeypatch.setattr(sealing, "GROUP_BYTES", 8**seed)

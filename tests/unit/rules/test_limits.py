@@ -66,6 +66,7 @@ def test_the_estimate_is_close_to_the_real_memory(rule) -> None:
     assert 0.9 < running_rule.size / real < 2, (running_rule.size, real)
 
 
+@pytest.mark.full(after=7)
 @pytest.mark.parametrize("rule", GROWING)
 def test_a_client_stays_within_its_limit_and_is_notified(rule) -> None:
     budget = RuleBudget(10**6, 60_000)

@@ -158,6 +158,7 @@ def test_durations(text: str, seconds: int) -> None:
     assert Duration().convert(text, None, None) == seconds
 
 
+@pytest.mark.full(after=3)
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [

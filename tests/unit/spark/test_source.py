@@ -238,6 +238,7 @@ def test_available_now_stops_at_what_was_there(log: Path) -> None:
     assert reader.latestOffset({"0": 160, "1": 80}, ReadAllAvailable()) == at(log, {"0": 160, "1": 80, "4": 0})
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("available_now", [False, True])
 def test_limited_batches_follow_the_time_across_scaling(tmp_path: Path, available_now: bool) -> None:
     """Slot 1 joins at midnight and leaves again, slot 2 is idle, and compaction has merged slot 0's segments."""

@@ -56,6 +56,7 @@ def test_a_summary_survives_a_restart_and_has_only_what_the_report_uses():
     assert "reports    1 placed here; 3 readings in 2 summaries (0 open), 33% saved" in status_lines(gateway.status)
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("is_numbered", [False, True])
 @pytest.mark.parametrize("change", ["privacy", "definition"])
 def test_a_change_discards_the_unsent_summaries(change, is_numbered):

@@ -68,6 +68,7 @@ upstream: {url: "kittiwakes://localhost", user: u, password_file: b/secret, ca: 
 """
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("backups", "scales"), [(1, False), pytest.param(6, True, marks=pytest.mark.slow)])
 def test_a_backup_under_load_has_everything_that_was_acknowledged(tmp_path, backups, scales):
     (original := tmp_path / "original").mkdir()

@@ -59,6 +59,7 @@ def test_all_copies_show_one_instant(tmp_path):
     assert not (tmp_path / BACKUP_MARKER).exists()
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("pauses", [True, False])
 def test_a_copy_during_which_the_log_restarts_is_never_used(tmp_path, monkeypatch, pauses):
     monkeypatch.setattr(database, "BACKUP_CHECK_S", 0)

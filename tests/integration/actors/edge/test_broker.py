@@ -66,6 +66,7 @@ async def test_settings_that_need_ray_are_refused(tmp_path):
             pass
 
 
+@pytest.mark.full
 @conversation
 async def test_the_internal_user_keeps_its_session_when_users_are_added(tmp_path):
     def internal(broker, password):

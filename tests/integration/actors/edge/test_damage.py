@@ -18,7 +18,7 @@ from tests.support.conversation import conversation
 from tests.support.waiting import take
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("name", ["outbox.db", "inbox.db", "sessions-0.db", "coordinator.db"])
 @conversation
 async def test_a_damaged_file_is_moved_aside_and_reported_and_the_site_is_served(tmp_path, caplog, name):
@@ -63,7 +63,7 @@ async def test_a_site_is_served_although_every_file_in_its_directory_is_zeroed(t
     assert list(tmp_path.rglob("damaged-manifest-*")) or list(tmp_path.rglob("manifest-*.damaged-1"))
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("down", [{}, {"down": "exists on"}])
 @pytest.mark.parametrize("loss", ["restored", "damaged"])
 @conversation

@@ -28,6 +28,7 @@ def quick_reloads(monkeypatch):
     monkeypatch.setattr(privacy_file, "POLL_S", 0.01)
 
 
+@pytest.mark.full
 @conversation
 async def test_a_site_with_users_sends_what_its_rules_allow_and_receives_commands(tmp_path):
     (tmp_path / "data").mkdir()

@@ -217,6 +217,7 @@ async def test_up_waits_for_the_sinks_and_names_those_that_have_not_started(mach
             assert any("sinks have not started" in line for line in said) == (state == "starting")
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     ("setting", "gauge"), [("durable.total_bytes", "durable_bytes"), ("folding.bytes", "fold_bytes")]
 )
@@ -277,6 +278,7 @@ async def test_a_replacement_that_dies_before_its_stop_request_changes_nothing(m
         assert run_record.locate(config).secret == SECRET.hex()
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize(("next_path", "seals"), [("same", False), ("other", True), (None, True)])
 def test_a_stop_seals_the_output_unless_a_replacement_continues_it(machines, tmp_path, monkeypatch, next_path, seals):
     def writing_to(name):

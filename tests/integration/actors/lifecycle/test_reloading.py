@@ -80,6 +80,7 @@ async def serving(path, **sections):
             yield broker
 
 
+@pytest.mark.full
 @conversation
 async def test_conditions_change_live_and_unchanged_ones_keep_their_state(path):
     async with serving(path, conditions={"kept": WARM, "old": WARM}) as broker, connect(broker.url) as client:

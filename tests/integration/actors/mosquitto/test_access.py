@@ -150,7 +150,7 @@ def mosquitto_allows(rules: list[str], user: str, client: str, topic: str) -> bo
     return False
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("conjunctions", [128, 4])
 def test_deep_topics_odd_client_ids_and_small_filters_never_get_more(conjunctions: int) -> None:
     for seed in range(100):

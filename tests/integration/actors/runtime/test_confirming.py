@@ -3,6 +3,8 @@
 import asyncio
 import socket
 
+import pytest
+
 from actors.runtime import confirming
 from actors.storage.database import Fenced, StoreUnavailable
 from actors.storage.postgres_sessions import PostgresSessions, SlotOwner
@@ -12,6 +14,7 @@ from tests.support.brokers.shells import sockets
 from tests.support.conversation import conversation
 
 
+@pytest.mark.full
 @conversation
 async def test_the_machines_substitute_for_the_store_and_a_later_owner_ends_the_process(store_url, monkeypatch):
     is_store_up, check = True, SlotOwner.check

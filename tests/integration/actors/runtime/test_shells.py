@@ -208,6 +208,7 @@ async def _ask(writer: asyncio.StreamWriter, count: int, frame: Callable[[int], 
 # While it serves -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.full
 @conversation
 async def test_layers_grow_and_shrink_under_traffic() -> None:
     async with (

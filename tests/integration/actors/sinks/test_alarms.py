@@ -38,6 +38,7 @@ def quick(monkeypatch):
     monkeypatch.setattr(muting, "POLL_S", 0.02)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("filter", ["exists condition", "exists condition and exists truck", RULE, f"{RULE} shared"])
 def test_more_muted_alarms_than_the_window_outlast_a_restart(tmp_path, filter):
     async def scenario():
@@ -63,6 +64,7 @@ def test_more_muted_alarms_than_the_window_outlast_a_restart(tmp_path, filter):
     assert asyncio.run(scenario()) == [*early, (0, "entered"), (1, "entered"), (0, "left")]
 
 
+@pytest.mark.full
 def test_a_sink_that_gets_only_starts_sends_only_the_active_ones(tmp_path):
     write_users(tmp_path, ana={"receive": "all", "publish": "all"})
     (tmp_path / "ana").write_text("ana")
@@ -85,6 +87,7 @@ def test_a_sink_that_gets_only_starts_sends_only_the_active_ones(tmp_path):
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_a_device_mute_covers_silence_in_the_sinks_own_rule_until_it_expires(tmp_path):
     async def scenario():
         async with (
@@ -104,6 +107,7 @@ def test_a_device_mute_covers_silence_in_the_sinks_own_rule_until_it_expires(tmp
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_an_edit_during_a_mute_withholds_no_end_of_a_sent_alarm(tmp_path):
     async def scenario():
         async with (
@@ -125,6 +129,7 @@ def test_an_edit_during_a_mute_withholds_no_end_of_a_sent_alarm(tmp_path):
     asyncio.run(scenario())
 
 
+@pytest.mark.full(after=1)
 @pytest.mark.parametrize("is_full", [False, True])
 def test_an_archive_or_a_lack_of_space_overrides_a_mute(tmp_path, monkeypatch, is_full):
     monkeypatch.setattr(mutes, "HELD_BYTES", 0 if is_full else 1000)
@@ -143,6 +148,7 @@ def test_an_archive_or_a_lack_of_space_overrides_a_mute(tmp_path, monkeypatch, i
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_a_released_alarm_is_retried_and_held_again_if_it_is_refused(tmp_path, monkeypatch):
     monkeypatch.setattr(muting, "RELEASE_AGAIN_S", 0)
     script = [503, 200, 400, 200]
@@ -164,6 +170,7 @@ def test_a_released_alarm_is_retried_and_held_again_if_it_is_refused(tmp_path, m
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_a_rule_that_restarts_under_another_permission_leaves_no_held_alarm(tmp_path):
     write_users(tmp_path, ana={"receive": "all", "publish": "all"})
     (tmp_path / "ana").write_text("ana")
@@ -232,6 +239,7 @@ def test_wrong_mutes_are_refused(tmp_path, monkeypatch):
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_a_test_is_marked_as_such_and_ends_the_backoff_and_a_missing_condition_is_a_warning(tmp_path):
     script = [web.Response(status=503, headers={"Retry-After": "3000"})]
 
@@ -307,6 +315,7 @@ async def until_alerts(port, is_expected):
             await asyncio.sleep(0.05)
 
 
+@pytest.mark.full
 def test_an_alarm_that_is_not_retained_keeps_firing(tmp_path):
     async def scenario():
         async with Receiver() as receiver:
@@ -322,6 +331,7 @@ def test_an_alarm_that_is_not_retained_keeps_firing(tmp_path):
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_alertmanager_resolves_an_alarm_that_was_muted_while_the_sink_was_stopped(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
@@ -341,6 +351,7 @@ def test_alertmanager_resolves_an_alarm_that_was_muted_while_the_sink_was_stoppe
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_alertmanager_has_the_active_alarms_across_restarts_of_both_sides(tmp_path, monkeypatch):
     monkeypatch.setattr("actors.sinks.alertmanager.time", SimpleNamespace(time=lambda: time.time() + 5))  # a fast clock
     with socket.create_server(("127.0.0.1", 0)) as free:

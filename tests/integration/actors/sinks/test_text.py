@@ -60,6 +60,7 @@ async def test_a_value_forms_no_mention_or_link_in_mattermost(text):
     assert ("@here" in sent) == bool(text)
 
 
+@pytest.mark.full
 @conversation
 async def test_a_service_without_markup_gets_the_exact_value():
     async with Receiver() as receiver:

@@ -79,6 +79,7 @@ async def test_a_connection_point_waits_and_loses_nothing(tmp_path, caplog):
     assert caplog.text.count("connection_point 0 has disk space again") == 1
 
 
+@pytest.mark.full
 @conversation
 async def test_a_subscriber_that_waits_for_the_disk_is_not_slow_and_the_cluster_can_stop(tmp_path, monkeypatch):
     cluster = await started(tmp_path, flow=Flow(queue_messages=1, stall_ms=200))

@@ -52,6 +52,7 @@ def test_only_the_coordinator_of_the_latest_term_raises_the_format(older, store_
     assert older.stored_format() == FORMAT
 
 
+@pytest.mark.full
 def test_old_writers_are_fenced_and_a_rollback_keeps_the_users(older, store_url, tmp_path):
     path = tmp_path / "cluster.yaml"
     path.write_text(json.dumps({"name": "a-city", "data_directory": str(tmp_path), "store": {"url": store_url}}))

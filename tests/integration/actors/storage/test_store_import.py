@@ -99,6 +99,7 @@ def test_an_interrupted_import_blocks_the_start_and_can_be_repeated(move, monkey
     assert move.is_complete()
 
 
+@pytest.mark.full
 def test_a_repeated_import_empties_only_its_own_tables_and_raises_the_format(move):
     assert move.fill().run().exit_code == 0
     with open_store(move.new) as store:
@@ -111,6 +112,7 @@ def test_a_repeated_import_empties_only_its_own_tables_and_raises_the_format(mov
         assert store.postgres.stored_format() > 1
 
 
+@pytest.mark.full
 def test_a_copy_that_differs_is_reported_and_only_a_fresh_start_ignores_it(move, monkeypatch):
     writes = session_import._writes
     monkeypatch.setattr(session_import, "_writes", lambda saved: [*writes(saved), SaveSession(7, b"stray")])
@@ -121,6 +123,7 @@ def test_a_copy_that_differs_is_reported_and_only_a_fresh_start_ignores_it(move,
     move.check_start()
 
 
+@pytest.mark.full
 def test_a_store_that_is_in_use_is_refused(move):
     with opened(move.new) as store:
         store.write([SaveSession(1, b"in use")])
@@ -147,6 +150,7 @@ def test_an_import_needs_a_store_and_data(move):
     assert "store.url is not set" in move.run().output
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("release", "archive"), [one if "killed" in one else slow(*one) for one in DATA_DIRECTORIES])
 def test_the_data_of_each_release_is_imported(move, tmp_path, release, archive):
     subprocess.run(["tar", "-xf", RELEASED / release / "data" / f"{archive}.tar.gz"], cwd=tmp_path, check=True)

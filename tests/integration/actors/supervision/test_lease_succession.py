@@ -293,6 +293,7 @@ async def test_after_a_shutdown_no_standby_takes_over_and_the_next_cluster_start
         first.store.close()
 
 
+@pytest.mark.full
 @conversation
 async def test_a_replacement_requests_the_stop_and_fences_a_predecessor_that_does_not_obey(config, monkeypatch):
     monkeypatch.setattr(lease_succession, "PREDECESSOR_S", 0.05)

@@ -82,6 +82,7 @@ async def test_commands_come_down_and_nothing_returns(tmp_path):
         assert both.up.status().taken == both.down.status().taken == 2
 
 
+@pytest.mark.full
 @conversation
 async def test_a_refused_login_keeps_the_outbox_and_a_refused_reading_is_kept(tmp_path):
     (tmp_path / "city").mkdir()

@@ -54,6 +54,7 @@ def table_of(disk):
     return [log.read(one).to_pylist() for one in log.segments()]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("release", "state"), DATA_DIRECTORIES)
 def test_released_output_is_imported_whole(config, bucket, tmp_path, release, state):
     with tarfile.open(RELEASED / release / "data" / f"{state}.tar.gz") as archive:

@@ -153,6 +153,7 @@ def crashed_copies(directory, action):
             return
 
 
+@pytest.mark.full
 def test_a_crash_during_the_copy_leaves_one_whole_copy_after_the_next_start(older):
     for directory in crashed_copies(older, keep_copy):
         start(directory)
@@ -160,6 +161,7 @@ def test_a_crash_during_the_copy_leaves_one_whole_copy_after_the_next_start(olde
         assert [path.name for path in directory.glob("*upgrade*")] == [COPY]
 
 
+@pytest.mark.full
 def test_an_interrupted_rollback_blocks_the_start_and_can_be_completed(older):
     start(older)
     shutil.copy(older / "sessions-3.db", older / "sessions-4.db")

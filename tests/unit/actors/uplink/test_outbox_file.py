@@ -76,6 +76,7 @@ def test_a_backlog_gives_up_its_reserve_when_the_disk_is_full(store, tmp_path):
     assert not (tmp_path / "outbox.db-reserve").exists()
 
 
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("count", [1, 500, 20_000])
 def test_any_backlog_drains_when_another_file_has_filled_the_disk(tmp_path, count):
     with tmpfs(tmp_path, 32), contextlib.closing(OutboxFile(tmp_path / "outbox.db")) as store:

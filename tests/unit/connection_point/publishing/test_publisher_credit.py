@@ -78,7 +78,7 @@ def run(edge: Edge, publishers: list[Publisher], seconds: int, size: int = 1) ->
     return sum(one.sent for one in publishers) - before
 
 
-@pytest.mark.full(after=4)
+@pytest.mark.full(after=2)
 @pytest.mark.parametrize("rate", [1, 10, 1000])
 @pytest.mark.parametrize("clients", [1, 10])
 def test_a_user_that_publishes_all_the_time_is_held_to_its_rate_and_never_cut_off(rate: int, clients: int) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import msgspec
+import pytest
 
 from cluster.config import Config
 from cluster.testing import LocalCluster
@@ -12,6 +13,7 @@ from tests.support.conversation import simulated
 from tests.support.rules.conditions import valid
 
 
+@pytest.mark.full
 @simulated
 async def test_old_silence_gives_way_before_it_fills_the_retained_results():
     config = msgspec.convert({"folding": {"forget_s": 100}, "valid": {"publications": 16}}, Config)

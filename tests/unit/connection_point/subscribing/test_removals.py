@@ -67,7 +67,7 @@ def test_others_subscribe_while_it_is_removed() -> None:
     assert frames.Done(1) in edge.heard(other)
 
 
-@pytest.mark.full(after=1)
+@pytest.mark.full
 @pytest.mark.parametrize("held", [HELD, REMOVALS_IN_FLIGHT, 2 * REMOVALS_IN_FLIGHT, 1])
 def test_a_connection_point_is_empty_when_the_last_is_removed(held: int) -> None:
     edge, clients, ids = crowd("a", "b", held=held)
@@ -90,6 +90,7 @@ def test_a_connection_point_is_empty_when_the_last_is_removed(held: int) -> None
     assert emptied == 1
 
 
+@pytest.mark.full
 def test_a_recovery_in_between_loses_none() -> None:
     """Recovery resends unconfirmed removals under the same numbers; the remaining removals follow."""
     edge, clients, ids = crowd("a", "b")

@@ -43,6 +43,7 @@ def comparable(recovered):
     return recovered._replace(sessions=sessions, took=sorted(recovered.took), retained=sorted(recovered.retained))
 
 
+@pytest.mark.full
 def test_each_slot_holds_what_the_model_holds(config):
     rng, models = random.Random(1), [SessionDisk(), SessionDisk()]
     for incarnation in range(1, 13):
