@@ -54,6 +54,7 @@ def default_tolerance(policy: ScalingPolicy) -> ScalingPolicy:
     return msgspec.structs.replace(policy, layers=LayerPolicies(**layers))
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.full
 @pytest.mark.parametrize("name", ["autoscaler", "latency-first", "cost-first", "cupus"])
 @pytest.mark.parametrize("seed", [15, soak(24)])
@@ -68,7 +69,7 @@ def test_steady_noise_changes_nothing_under_any_policy_with_the_default_toleranc
     assert [at for at, _ in outcome.sizes if at > SCENARIOS["steady"].settled_s] == []
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_peaks_that_recur_are_held_where_the_policy_says_so(policy: ScalingPolicy) -> None:
     """The load rises eightfold for 20 seconds every ten minutes."""
     spikes = dataclasses.replace(SCENARIOS["spikes"], hours=1.0)

@@ -173,6 +173,7 @@ def test_a_slow_or_sliced_link_loses_a_subscriber_nothing(name: str) -> None:
     story()
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.full
 @pytest.mark.parametrize("name", [name for name in CUTTING if name != "late doubles"])
 def test_a_subscriber_that_reconnects_misses_nothing_from_its_own_next_publication_on(name: str) -> None:

@@ -20,7 +20,7 @@ INSTANCE = 2**63 + 5
 KILLS = 6
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @conversation
 async def test_a_killed_publisher_that_resumes_from_its_acknowledgements_duplicates_and_loses_nothing() -> None:
     rng = random.Random(22)

@@ -100,7 +100,7 @@ async def scenario(folder, server, kills):
     print(f"{kills} kills, {published:,} readings, {len(letters)} dead letters")
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize("kills", [3, slow(int(os.environ.get("KITTIWAKE_KILLS", "10"))), soak(100)])
 def test_each_row_is_there_once(tmp_path, kills):
     needs_programs("initdb")

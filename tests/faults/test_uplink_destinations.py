@@ -111,6 +111,7 @@ async def open_row(directory, kind, script):
             task.cancel()
 
 
+@pytest.mark.slow(after=4)
 @pytest.mark.full
 @pytest.mark.parametrize("fault", [pytest.param(one, marks=[pytest.mark.slow] * (one == "hanging")) for one in FAULTS])
 @pytest.mark.parametrize("kind", ["uplink", "link"])

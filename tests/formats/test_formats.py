@@ -21,7 +21,7 @@ from cluster.output import manifest
 from cluster.output.errors import OutputError
 from cluster.users.document import User, decode
 from tests.formats import schemas
-from tests.support.releases import RELEASES
+from tests.support.releases import NEWEST, RELEASES
 
 ROOT = Path(__file__).parents[2]
 
@@ -37,7 +37,7 @@ def test_no_schema_changes_without_a_new_number():
 
 
 def test_at_most_one_feature_release_is_not_recorded():
-    recorded = max(Version(name.partition("-")[2] or "0") for name in RELEASES)
+    recorded = Version(NEWEST.partition("-")[2])
     current = Version(RELEASE)
     assert (current.major, current.minor) <= (recorded.major, recorded.minor + 1), "record the previous release"
 

@@ -11,7 +11,7 @@ from tests.support.selection import slow, soak
 from tests.support.web.http_api import api_of, set_users
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("phases", "examples"), [("examples,fuzzing", 5), slow("examples,coverage,fuzzing", 50), soak("fuzzing", 300)]
 )

@@ -78,6 +78,7 @@ async def publish_by_ngsi(_, ngsi, user, reading):
     assert response.status == (204 if reading["name"] in TABLE[user][0] else 403)
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.full
 @pytest.mark.parametrize(
     "publish", [publish_by_sdk, publish_by_mqtt, publish_by_http, publish_on_a_topic, publish_by_ngsi]

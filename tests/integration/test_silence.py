@@ -81,7 +81,7 @@ def test_the_example_of_the_readme_goes_on(served: Served) -> None:
     assert printed([sys.executable, "-c", README, served[0]]) == "12000 {}\n"
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_sub_reports_why_nothing_arrives_and_when_the_cluster_was_unreachable(served: Served, tmp_path: Path) -> None:
     url, cluster = served
     terminal, other_end = os.openpty()

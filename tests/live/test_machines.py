@@ -11,7 +11,6 @@ from bench.machines.clients import republication_recorder
 from bench.machines.ledger import Ledger, Sent
 from tests.support.manual import ROOT
 from tests.support.outside import needs_programs
-from tests.support.selection import slow
 
 SINGLE = ("cut:coordinator", "cut:head", "drain:node1", "objects", "store", "failover", "flap:node1")
 DOUBLE = ("wipe-with-store:node3", "wipe-with-head:node2", "wipe-two:coordinator")
@@ -40,8 +39,9 @@ def test_nothing_is_lost_in_an_upgrade():
     assert results["wills"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.live
-@pytest.mark.parametrize("plan", [("lose:coordinator",), slow(SINGLE + DOUBLE)], ids=["one fault", "each fault"])
+@pytest.mark.parametrize("plan", [("lose:coordinator",), SINGLE + DOUBLE], ids=["one fault", "each fault"])
 def test_nothing_is_lost_with_a_machine(plan):
     results = benchmark(plan)
     assert len(results["faults"]) == len(plan)

@@ -20,7 +20,7 @@ from cluster.errors import KittiwakeError
 from tests.support import manual, processes
 from tests.support.outside import needs_programs
 from tests.support.processes import Up, printed
-from tests.support.releases import RELEASED, RELEASES
+from tests.support.releases import NEWEST, RELEASED, RELEASES
 from tests.support.selection import slow
 
 pytestmark = pytest.mark.live
@@ -46,10 +46,11 @@ def verdict(script, *arguments):
 
 
 def stored_data():
-    """Return (release, part) for all data of all releases. The part `killed` runs by default."""
+    """Return (release, part) for all data of all releases. Only two killed clusters are not slow."""
     files = sorted(path for release in RELEASES for path in (RELEASED / release / "data").iterdir())
     parts = dict.fromkeys((path.parents[1].name, path.name.partition(".")[0]) for path in files)
-    return [one if one[1] == "killed" else slow(*one) for one in parts if one[1] != "expected"]
+    oldest_and_newest = {("a79fd62", "killed"), (NEWEST, "killed")}
+    return [one if one in oldest_and_newest else slow(*one) for one in parts if one[1] != "expected"]
 
 
 @pytest.mark.parametrize(("release", "part"), stored_data())

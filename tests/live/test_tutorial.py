@@ -198,6 +198,7 @@ def follow(reader, *names):
     reader.run("kittiwake config check broker.yaml")
 
 
+@pytest.mark.slow
 def test_the_tutorial_and_the_first_five_guides_work_in_the_order_of_the_index(reader):
     assert len(GUIDES) == 5
     follow(reader, TUTORIAL, *GUIDES)

@@ -89,7 +89,7 @@ def test_a_server_that_was_cut_off_does_not_displace_its_successor(tmp_path, mon
     asyncio.run(run())
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_an_outage_that_outlasts_the_queue_loses_nothing(tmp_path):
     async def run():
         sections = {"durable": {"queue_messages": 300}, "output": {"path": "output"}}

@@ -165,7 +165,7 @@ async def check_seed(folder, seed, rounds):
         await Scenario(folder, seed, hook, cluster).run(rounds)
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_the_active_alarms_are_those_of_the_model(tmp_path):
     asyncio.run(check_seed(tmp_path, 0, rounds=1))
 

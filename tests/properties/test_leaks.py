@@ -44,7 +44,7 @@ def test_nothing_leaks(tmp_path, seed):
     asyncio.run(run(tmp_path, seed, quick=not seed))
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [pytest.param(name, marks=() if name == QUICK else slow) for name in MUTANTS])
 def test_a_leak_is_found(tmp_path, monkeypatch, name):
     for change in MUTANTS[name]:

@@ -88,6 +88,7 @@ def test_a_seed_with_all_workloads_is_the_same_run_each_time():
     assert all(any(sign in line for line in first.trace) for sign in (" gets #", " gives ", " has awake sources"))
 
 
+@pytest.mark.slow(after=12)
 @pytest.mark.full(after=2)
 @pytest.mark.parametrize(
     "name", [slow(name) if name in RARE or "conditions" in KNOWN[name][2] else name for name in MUTANTS]

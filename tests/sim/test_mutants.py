@@ -140,6 +140,7 @@ def cases():
     ]
 
 
+@pytest.mark.slow(after=20)
 @pytest.mark.full(after=2)
 @pytest.mark.parametrize("name", cases())
 def test_the_mutant_is_caught(name: str) -> None:

@@ -125,6 +125,7 @@ def city() -> list[dict[str, Any]]:
     return found
 
 
+@pytest.mark.slow
 def test_clocks_that_are_ahead_do_not_silence_the_others(spark: SparkSession, tmp_path: Path) -> None:
     out = write(tmp_path / "out", city(), rows_each=250)
     options = JobOptions(columns=ReadingColumns(timezone="Europe/Berlin"), interval_s=600)

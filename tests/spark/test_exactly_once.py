@@ -11,11 +11,13 @@ from pyspark.sql import SparkSession
 from tests.spark import kills
 from tests.spark.query import finish, forget_last_batch, start
 from tests.support.output.rows import append, compact, expire, readings
+from tests.support.selection import slow
 
 
-def test_killed_in_the_middle_of_a_batch(spark: SparkSession, tmp_path: Path) -> None:
-    outcome = kills.run(spark, tmp_path, kills=3, seed=21)
-    assert outcome.at == ["writing", "in_sink", "planned"]
+@pytest.mark.parametrize("count", [1, slow(3)])
+def test_killed_in_the_middle_of_a_batch(spark: SparkSession, tmp_path: Path, count: int) -> None:
+    outcome = kills.run(spark, tmp_path, kills=count, seed=21)
+    assert outcome.at == ["writing", "in_sink", "planned"][:count]
     assert outcome.rows > 500
     assert (outcome.lost, outcome.doubled) == (0, 0)
 

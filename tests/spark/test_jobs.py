@@ -438,6 +438,7 @@ def test_topk_takes_a_late_reading_and_minds_no_batch_twice(spark: SparkSession,
     assert [tuple(row[name] for name in names) for row in table(folder, topk.TOP)] == top_plainly()
 
 
+@pytest.mark.slow
 def test_an_empty_log(spark: SparkSession, tmp_path: Path) -> None:
     made.write(tmp_path / "out", [ROWS[0]], slots=1)
     nothing = plain(tmp_path / "out").read(spark).where("offset < 0")

@@ -23,6 +23,7 @@ def publications(frame):
     return [(row.publisher, row.sequence) for row in sorted(frame.collect(), key=lambda row: row.offset)]
 
 
+@pytest.mark.slow
 def test_a_query_reads_the_bucket(spark, s3, tmp_path):
     location = output_location(load_config(config_file(tmp_path, s3.endpoint, s3.access_key, s3.secret_key)))
     write_rows(open_disk(location), 0, ROWS[:20])

@@ -165,7 +165,7 @@ async def test_past_alarms_keep_their_acknowledgement_across_an_edit_and_a_time_
         assert "'past'" in (await portal("alarm-history"))["note"]
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_a_customer_sees_its_devices_values_and_mutes_only_its_own_alarms(tmp_path):
     async with fleet_of(
         tmp_path, {"conditions": {"warm": WARM, "city": CITY}, "output": {"path": "output", "all": True}}
@@ -251,7 +251,7 @@ async def test_critical_alarms_come_first_and_a_past_alarm_keeps_its_severity(tm
         assert (await past_alarms(key, 1, search="critical"))[0]["severity"] == "critical"
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_the_command_lists_acknowledges_and_mutes(tmp_path, monkeypatch):
     for name in ("arm", "disarm"):  # the command runs in a thread
         monkeypatch.setattr(f"actors.commands.running.SignalHandlers.{name}", lambda _: None)

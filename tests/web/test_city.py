@@ -35,7 +35,7 @@ async def tab_to(page, locator):
     raise AssertionError(f"Tab does not reach {locator}")
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_the_first_view_is_small_stays_on_its_host_and_no_screen_has_an_accessibility_finding(tmp_path, browser):
     async with city(tmp_path, LARO, LARO) as (url, _), opened(browser, f"{url}/?limit=50") as page:
         await expect(page.locator("h1")).to_have_text("The air of Laro")
@@ -67,7 +67,7 @@ async def test_the_first_view_is_small_stays_on_its_host_and_no_screen_has_an_ac
         assert await accessibility_findings(page) == []
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_with_the_keyboard_alone_to_a_month_of_ozone_and_back_and_the_address_has_it_all(tmp_path, browser):
     async with city(tmp_path, LARO[-READINGS_AN_HOUR:], LARO) as (url, _), opened(browser, url) as page:
         await expect(page.locator(".row")).to_have_count(24)
@@ -122,7 +122,7 @@ async def test_what_users_write_stays_text(tmp_path, browser):
         assert await page.locator("img").count() == 1
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_marks_rise_fall_grow_old_and_stand_still_while_paused(tmp_path, browser):
     valid = [reading("a", 200.3), reading("dead", 999, 0.01, time=time.time() - 5 * 3600), {"station": 7, "no2": 200}]
     async with city(tmp_path, valid) as (url, publisher), opened(browser, url) as page:
@@ -141,7 +141,7 @@ async def test_marks_rise_fall_grow_old_and_stand_still_while_paused(tmp_path, b
         await expect(page.locator("h2")).to_have_text("Too few hours of readings for this mean")
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_a_wall_outlives_its_server_and_goes_on_to_the_next_pollutant(tmp_path, browser):
     async with LocalCluster() as cluster, cluster.connect() as publisher, opened(browser, "about:blank") as page:
         site = Site(config_from({"data_directory": str(tmp_path)}), cluster.connect)
@@ -160,7 +160,7 @@ async def test_a_wall_outlives_its_server_and_goes_on_to_the_next_pollutant(tmp_
                 await expect(page.locator(".status")).to_have_text("live")
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_thousands_of_stations_are_clustered_and_each_cluster_shows_its_worst(tmp_path, browser):
     valid = [reading(f"s{number}", number, number / 10_000) for number in range(2000)]
     async with city(tmp_path, valid) as (url, _), opened(browser, url) as page:
@@ -185,7 +185,7 @@ def test_both_languages_have_every_text_with_the_same_placeholders():
     assert set(re.findall(r'say\("([^"]+)"', scripts)) <= english.keys()
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_sources_and_gaps_are_drawn_on_request_and_follow_the_announcements(tmp_path, browser):
     async with city(tmp_path, [reading("A", 10)]) as (url, client), opened(browser, url) as page:
         await client.advertise({"lat": 48.1, "lon": 11.1}, no2=float)

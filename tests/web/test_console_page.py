@@ -15,7 +15,7 @@ from tests.web.fleet_site import fleet_of, truck
 from tests.web.support import HOSTILE, check_screen, press, set_users, tab_to
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_an_operator_follows_a_loss_to_its_reason_by_keyboard(tmp_path, browser):
     async with (
         console_of(tmp_path) as console,
@@ -115,7 +115,7 @@ async def test_an_operator_logs_in_sees_an_outage_and_is_out_when_disabled(tmp_p
         await expect(page.get_by_role("heading", level=1)).to_have_text("Console")
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_an_unread_payload_is_shown_as_text_with_its_setting(tmp_path, browser):
     async with console_of(tmp_path) as console, opened(browser, f"{console.url}/cluster#{console.key}") as page:
         main = page.get_by_role("main")

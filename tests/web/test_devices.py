@@ -50,7 +50,7 @@ async def chart_of(console, device, *names, **body):
     return {line["name"]: line for line in answer["lines"]} | {"step_s": answer["step_s"]}
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_devices_are_named_searched_and_evaluated_by_their_own_interval(tmp_path, monkeypatch):
     monkeypatch.setattr(scanning, "STEP_ROWS", 7)
     monkeypatch.setattr(index, "BATCH_ROWS", 2)
@@ -170,7 +170,7 @@ async def test_a_brief_state_survives_merging_and_text_stays_text_in_the_csv(tmp
     assert cells == {("'@a", one) for one in ("'=1+1", "ajar", "shut", str(-(2**60) - 1))}
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_retiring_clears_the_row_and_the_alarms_of_one_device_and_survives_a_restart(tmp_path):
     sections = {"device_key": ["customer", "station"], **STORED}
     fridges = [{"customer": one, "station": "fridge", "serial": n, "t": 9} for n, one in enumerate(["a", "b", "c"])]

@@ -31,7 +31,7 @@ HOUR_MS, DAY_MS = index.HOUR_MS, index.DAY_MS
 DOOR = Timeline("state", "door", "a")
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_a_fleet_in_the_browser(tmp_path, browser):
     now, numbers = int(time.time()), [1, 3, 5, 10, 12]
     stored = trucks.past(numbers, now, 3 * 3600) + trucks.past([2], now - 600, 600)

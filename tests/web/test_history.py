@@ -190,7 +190,7 @@ asyncio.run(History(config_from({"data_directory": folder, "output": {"path": "o
 """
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_sigkill_while_it_fills_loses_and_duplicates_nothing(tmp_path, history):
     write(tmp_path, [reading(n * 600, n) for n in range(1, 601)])
     for statement, after, saved in (("into reading", 100, 70), ("into hour", 30, 210), ("into upto", 1, 280)):

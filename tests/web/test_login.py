@@ -250,7 +250,7 @@ async def test_two_customers_see_their_own_trucks_and_alarms_in_a_browser(tmp_pa
         await expect(page.locator(".conditions.active bdi")).to_have_text(["city-3", "warm"])
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_a_required_login_is_a_page_of_its_own(tmp_path, browser):
     async with fleet_of(tmp_path, login="required") as fleet, opened(browser, f"{fleet.url}/?lang=es&alarms") as page:
         await expect(page.get_by_label("Usuario")).to_be_focused()

@@ -54,7 +54,7 @@ async def test_a_map_without_logins_gets_no_cookie(tmp_path):
         assert await users_of(http, await token_from(http, "/cluster-login")) == (None, "acme")
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_a_customer_moves_between_the_pages(tmp_path, browser):
     async with fleet_of(tmp_path, login="required") as fleet, opened(browser, f"{fleet.url}/console") as page:
         for user, other in (("acme", "Map"), ("bolt", "Console")):

@@ -304,6 +304,7 @@ SUBSCRIBE = """(({ endpoint, ...keys }) => {
 """Chromium would subscribe at Google's service."""
 
 
+@pytest.mark.slow
 @full
 @pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")
 async def test_a_browser_shows_an_alarm_while_the_map_is_closed(tmp_path):

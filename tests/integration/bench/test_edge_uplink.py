@@ -11,7 +11,7 @@ from bench.edge import day, drain
 BRIDGE = pytest.mark.skipif(not shutil.which("mosquitto", path="/usr/sbin:/usr/bin"), reason="mosquitto is missing")
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "size", ["--seconds 0.5 --interval 3600 --cuts 2 --kills 1", pytest.param("", marks=pytest.mark.slow)]
 )

@@ -73,7 +73,7 @@ def test_a_policy_names_the_line_of_a_wrong_partner():
         policy_of((POLICY % 4 + PARTNERS.replace("kittiwakes://sev", "https://sev")).encode())
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize("hours", [0.6, slow(3.0)])
 def test_partners_absorb_a_flash_crowd(hours):
     alone, helped = (crowd(0, partners=partners, hours=hours) for partners in (False, True))

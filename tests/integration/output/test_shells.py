@@ -161,6 +161,7 @@ def fill(writer: OutputWriter, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file, "write", write)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.full
 @pytest.mark.parametrize("running", [False, True])
 def test_a_clock_that_is_months_ahead_removes_nothing(

@@ -146,7 +146,7 @@ def test_a_block_of_a_process_whose_clock_was_ahead_lasts_no_longer_than_a_new_o
     assert asked[0] == 100
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead_s", [AHEAD_S, slow(-AHEAD_S), slow(1800.0), -1800.0])
 def test_a_clock_that_is_set_and_set_back_changes_nothing(ahead_s: float) -> None:
     """The policy uses every autoscaler timer: windows, delays, rate limits, a season and failure backoff."""

@@ -108,7 +108,7 @@ class InVain:
         return self.made.effectiveness.blocks["matcher"].times
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_each_further_growth_in_vain_is_waited_for_twice_as_long_up_to_a_limit() -> None:
     world = InVain()
     world.run(5_000)

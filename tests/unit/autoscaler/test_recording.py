@@ -97,6 +97,7 @@ def test_a_clock_that_is_ahead_for_a_minute_leaves_out_that_minute(tmp_path: Pat
     assert [at - 1e9 for at, _ in Recording(tmp_path)] == [*range(1, 200), *range(260, 601)]
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.full
 @pytest.mark.parametrize("off_s", [92 * 86_400, -92 * 86_400, -1800])
 def test_a_clock_that_is_set_for_good_is_followed_after_a_while(tmp_path: Path, off_s: int) -> None:

@@ -9,7 +9,7 @@ import pytest
 from bench import folds
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_each_rule_is_measured(capsys: pytest.CaptureFixture[str]) -> None:
     status = folds.main(["--matches", "3000", "--keys", "10", "--repeats", "1", "--commit", "1500", "--json"])
     figures = json.loads(capsys.readouterr().out)
@@ -20,7 +20,7 @@ def test_each_rule_is_measured(capsys: pytest.CaptureFixture[str]) -> None:
     assert silent == {"silent", "when_lasting", "show_every"}, "nothing lasts long enough in three seconds"
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_growth_is_measured_for_each_number_of_keys(capsys) -> None:
     assert folds.main(["--growth", "50,200", "--repeats", "1", "--json"]) == 0
     results = json.loads(capsys.readouterr().out)

@@ -7,7 +7,7 @@ import pytest
 from bench.hostile import costs
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_small_run_reaches_every_port(capsys):
     only = r"POST /v\d/(publish|entities) (gzip bomb|members)$|zeros|wide readings|PUBLISH batch|own patterns"
     costs.main(["--bytes", "20000", "--only", only, "--json"])

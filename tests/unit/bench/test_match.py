@@ -25,6 +25,7 @@ def read_lines(path: Path) -> list[Any]:
     return [json.loads(line) for line in path.read_text().splitlines()]
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.full(after=1)
 @pytest.mark.parametrize("name", workloads.NAMES)
 def test_the_three_engines_agree(name: str, capsys: pytest.CaptureFixture[str]) -> None:
@@ -43,7 +44,7 @@ def test_the_three_engines_agree(name: str, capsys: pytest.CaptureFixture[str]) 
     assert result["ratio"] > 0
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_permission_is_one_more_condition(capsys: pytest.CaptureFixture[str]) -> None:
     found = {}
     for permission in workloads.PERMISSIONS:

@@ -126,7 +126,7 @@ def rounds(*rates, busy=1.0):
     return [Round(rate, us, 9.0, 50) for rate, us in zip(rates, times, strict=True)]
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_results_table_and_plot(tmp_path):
     measured = {"1-1-1-1": rounds(90, 100, 500), "4-4-4-4": rounds(180, 250, 1500), "w1": rounds(45, 50, 250)}
     measured["1-1-1-2"] = rounds(90, 100, 500, busy=0.5)
@@ -173,7 +173,7 @@ def test_slowed_time_stretches_timeouts_and_the_work_of_other_threads(tmp_path):
     assert float(took_s) > 0.28  # a lower bound, which a busy machine cannot break
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @needs_linux
 def test_a_baseline_runs_its_own_broker_and_both_deliver_what_the_oracle_expects(capsys, tmp_path):
     (tmp_path / "actors").mkdir()

@@ -53,6 +53,7 @@ def test_importing_it_imports_no_part_of_the_broker() -> None:
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.full
 @pytest.mark.parametrize(
     ("command", "missing"),

@@ -34,7 +34,7 @@ async def kittiwake(platform, *arguments):
     return await asyncio.create_subprocess_exec(sys.executable, "-c", program, *arguments, cwd=ROOT, **pipes)
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @conversation
 async def test_a_reading_travels_from_windows_through_macos_to_windows(tmp_path):
     config = tmp_path / "edge.yaml"

@@ -110,7 +110,7 @@ def started(installation: Path, home: Path) -> subprocess.Popen[bytes]:
     return subprocess.Popen([sys.executable, "-c", WARM], cwd=installation, env=environment)
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_processes_that_start_at_once_share_the_cache_of_a_read_only_installation(installation: Path) -> None:
     processes = [started(installation, installation / "home") for _ in range(3)]
     assert [process.wait() for process in processes] == [0, 0, 0]
@@ -124,7 +124,7 @@ def test_it_works_where_nothing_can_be_written(installation: Path) -> None:
     assert started(installation, installation / "home").wait() == 0
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("triple", "processor", "kind"),
     [("aarch64-unknown-linux-gnu", "", 183), ("x86_64-unknown-linux-gnu", "x86-64", 62)],

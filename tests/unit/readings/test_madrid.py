@@ -224,7 +224,7 @@ def test_a_file_alone_finds_its_stations(folder: Path) -> None:
     assert len(list(MadridYear(folder / "feb.csv"))) == 24
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @needs_madrid
 def test_the_year_2017() -> None:
     readings = MadridYear(MADRID_2017)

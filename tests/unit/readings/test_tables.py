@@ -290,7 +290,7 @@ def test_bytes_that_may_be_anything_stay_utf8(data: bytes) -> None:
 # Further on in a file ------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_column_that_changes_further_on_is_reported_with_its_line(tmp_path: Path) -> None:
     rows = SAMPLE_BYTES // 30
     lines = [f"{row % 900 + 100},{'x' * 26}\n" for row in range(rows)]

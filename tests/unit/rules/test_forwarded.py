@@ -145,6 +145,7 @@ def test_a_retired_key_releases_its_memory():
     assert (budget.size, list(running_rule.awaited)) == (size, [])
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.full
 @pytest.mark.parametrize(
     "rule",
@@ -250,7 +251,7 @@ def reports_behind_gateways(rule, seed, cut_share):
     return [(one.at_us, one.key, one.values) for one in results]
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize("options", ["per k", "within 30s"])
 def test_cuts_shorter_than_late_change_no_report(options):
     rule = f"show sum(x), count(), first(x), last(x) every 10s {options} late 1m"

@@ -187,6 +187,7 @@ def test_ten_thousand_users_fit(tmp_path: Path) -> None:
     assert len(document.users) == 10_000
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.full
 @pytest.mark.parametrize("seed", range(3))
 def test_damage_of_any_kind_ends_in_one_error(seed: int) -> None:

@@ -38,6 +38,7 @@ def allowed_filters(seed: int) -> list[Filter]:
     return [each for each in filters(seed, 60, 2) if len(each.normal_form) <= 16][:12]
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.full
 @pytest.mark.parametrize("seed", range(4))
 def test_a_subscription_gets_what_it_asks_for_and_the_permission_allows(seed: int) -> None:

@@ -63,6 +63,7 @@ async def test_a_site_is_served_although_every_file_in_its_directory_is_zeroed(t
     assert list(tmp_path.rglob("damaged-manifest-*")) or list(tmp_path.rglob("manifest-*.damaged-1"))
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.full
 @pytest.mark.parametrize("down", [{}, {"down": "exists on"}])
 @pytest.mark.parametrize("loss", ["restored", "damaged"])

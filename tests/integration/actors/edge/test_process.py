@@ -28,7 +28,7 @@ def only_the_extra(tmp_path):
     return os.pathsep.join([str(tmp_path / "blocked"), os.environ.get("PYTHONPATH", "")])
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize("commands", [("edge", "edge"), slow(("edge", "up", "edge"))], ids="-".join)
 @conversation
 async def test_a_site_keeps_its_data_and_outbox_from_start_to_start(

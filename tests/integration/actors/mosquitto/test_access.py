@@ -108,6 +108,7 @@ async def access_at(port: int, open_port: int, topics: list[str]) -> Access:
     return access
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.full
 @pytest.mark.skipif(MOSQUITTO is None, reason="mosquitto (Debian) is not installed")
 @pytest.mark.parametrize("seed", seeds(3, 60))

@@ -145,6 +145,7 @@ async def test_a_stranger_at_a_lane_port_disturbs_nobody() -> None:
         )
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.full
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
 @conversation

@@ -38,6 +38,7 @@ def quick(monkeypatch):
     monkeypatch.setattr(muting, "POLL_S", 0.02)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.full
 @pytest.mark.parametrize("filter", ["exists condition", "exists condition and exists truck", RULE, f"{RULE} shared"])
 def test_more_muted_alarms_than_the_window_outlast_a_restart(tmp_path, filter):
@@ -87,7 +88,7 @@ def test_a_sink_that_gets_only_starts_sends_only_the_active_ones(tmp_path):
     asyncio.run(scenario())
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_device_mute_covers_silence_in_the_sinks_own_rule_until_it_expires(tmp_path):
     async def scenario():
         async with (

@@ -111,7 +111,7 @@ def test_a_dead_letter_shows_its_payload(payload, shown):
     assert json.loads(_readable(line)) == {"attributes": {"topic": "t"}, **shown}
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_the_sink_process_and_its_commands(tmp_path, monkeypatch):
     path, log = tmp_path / "c.yaml", []
     monkeypatch.setattr("actors.commands.running.SIGNALS", ())  # the commands run in a thread

@@ -69,6 +69,7 @@ async def test_a_run_of_bad_notifications_beyond_the_window_ends_too(tmp_path, m
         assert (receiver.numbers, sink.progress.dead_letters) == ([30], 30)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")
 @pytest.mark.parametrize("kind", ["504", "timeout", "apprise"])
 @conversation

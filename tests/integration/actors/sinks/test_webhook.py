@@ -174,6 +174,7 @@ def test_410_pauses_the_sink_and_keeps_its_queue(tmp_path):
     asyncio.run(scenario())
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.full
 @pytest.mark.parametrize(
     ("output", "change"),

@@ -124,7 +124,7 @@ def test_unusable_upstream_settings_are_explained(settings, message):
         Dialer.to(BrokerSettings(**settings))
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @conversation
 async def test_a_timer_fires_for_a_quiet_gateway_and_waits_for_one_that_is_cut(tmp_path):
     async with (
@@ -149,7 +149,7 @@ async def test_a_timer_fires_for_a_quiet_gateway_and_waits_for_one_that_is_cut(t
         assert [(one.per, round(one.at - one.attributes["edge.time"], 3)) for one in found] == [("open", 1)]
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @conversation
 async def test_a_report_with_late_waits_for_the_backlog_of_a_gateway(tmp_path):
     async with (

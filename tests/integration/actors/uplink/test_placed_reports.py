@@ -17,6 +17,7 @@ AIR = "exists no2 then show sum(no2) every 1s per district late 1m"
 EDGE = {"publish": 'customer == "acme" and topic starts_with "{user}/"', "carry": True, "interest": "filter"}
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.full
 @pytest.mark.parametrize("change", [{}, {"set": {"district": 1}}, {"carry": False}, {"interest": "wanted"}], ids=str)
 @conversation

@@ -43,7 +43,7 @@ def test_a_process_started_at_low_priority_regains_normal_priority_or_reports_wh
     assert (nice == {"0"}) != ("RAY_worker_niceness=0" in logged), (nice, logged)
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_process_that_may_not_change_its_priority_reports_it() -> None:
     began, nice, logged = told(forbidden=True)
     assert nice == {began}

@@ -224,7 +224,7 @@ def comparable(parsed):
     return parsed._replace(error=parsed.error and (type(parsed.error), vars(parsed.error)))
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_the_process_gives_the_same_results_and_is_replaced_when_it_dies():
     office = Permission("pza", "office", Role(receive="district == 4", set={"by": "{user}"}))
     texts = [*costly_filters(), WIDE, f"{LONG} then when mean(x, 1m) > $limit and y in (1, 2) per cell(lat, lon, 100)"]
