@@ -80,4 +80,7 @@ def with_users(test):
         async with edge_broker(directory) as broker, endpoint() as hook, ngsi_api(broker.config) as api:
             await test(api, hook, directory)
 
-    return lambda tmp_path: asyncio.run(run(tmp_path))
+    def test_in_a_folder(tmp_path):  # not a lambda, which a pytest mark would take for its argument
+        asyncio.run(run(tmp_path))
+
+    return test_in_a_folder
