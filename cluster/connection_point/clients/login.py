@@ -375,8 +375,8 @@ class Login:
         waiting = list(dict.fromkeys(hello.client_id for _, hello in asked))
         self._out.append(Send(COORDINATOR_PEER, DurableHomes(self._resident_sessions.client_ids, waiting)))
         self._lookups.clear()  # the previous coordinator may never have replied
-        for waiting in self._retry_ms.values():
-            waiting.clear()
+        for retries in self._retry_ms.values():
+            retries.clear()
         for number, hello in asked:
             self._look_up_home(number, hello)
         for session in self._table.by_client_id.values():
