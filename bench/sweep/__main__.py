@@ -22,7 +22,7 @@ from bench.sweep.clients import FRAME, SweepError
 from bench.sweep.load import make_load
 from bench.sweep.plot import draw
 from bench.sweep.report import compare, summarise, table
-from bench.sweep.runner import ROOT, Runner
+from bench.sweep.runner import COUNTERS, ROOT, Runner
 from bench.sweep.size import Size, parse_size
 from bench.sweep.trial import MQTT, PERSISTENT, Round, Trial
 from bench.workloads import NAMES
@@ -65,9 +65,10 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
     add(
         "--seconds",
         type=float,
-        help=f"length of a round on the cluster's clock (default: 0.5, or 1.6 for {PERSISTENT})",
+        help=f"length of a round on the cluster's clock (default: 0.5, or 1.6 for {PERSISTENT} or --output)",
     )
     add("--output", action="store_true", help="write the matched output to disk")
+    add("--counts", action="store_true", help="count lane messages, rows, syncs and calls, in two further rounds")
     add("--check", action="store_true", help="check slowed time: measure each size in real time as well")
     add("--mosquitto", action="store_true", help="measure Mosquitto in the same run")
     add("--profile", metavar="PREFIX", help="write cProfile's statistics of slot 0 to PREFIX.SIZE.LAYER")
@@ -86,7 +87,7 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
     elif options.mosquitto:
         parser.error("--mosquitto needs an MQTT workload")
     if options.seconds is None:
-        options.seconds = 1.6 if options.workload == PERSISTENT else 0.5
+        options.seconds = 1.6 if options.workload == PERSISTENT or options.output else 0.5
     if not 0 < options.seconds < float("inf"):
         parser.error("--seconds must be positive")
     if max(options.subscriptions) > options.subscribers << SUBSCRIPTION_BITS:
@@ -131,21 +132,25 @@ def sweep(options: argparse.Namespace, subscriptions: int) -> dict[str, Any]:
         load = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "load"
         if options.workload in NAMES:
             load.write_bytes(msgspec.msgpack.encode(make_load(options.workload, subscriptions, options.frames * FRAME)))
-        runners: list[tuple[Runner, list[Round]]] = []
+        runners: dict[tuple[str, Size], Runner] = {}
         for group, sizes in groups.items():
             checkout = options.baseline.resolve() if sizes and group == "baseline" else ROOT
             for size in dict.fromkeys(sizes):
-                runner = stack.enter_context(closing(Runner(_trial(options, group, size), checkout, load)))
-                runners.append((runner, rounds[group].setdefault(size, [])))
+                runner = Runner(_trial(options, group, size), checkout, load)
+                runners[group, size] = stack.enter_context(closing(runner))
                 if len(runners) >= whole_cores():
-                    runners[-whole_cores()][0].wait()  # as many start at once as there are cores
-        for runner, _ in runners:
+                    list(runners.values())[-whole_cores()].wait()  # as many start at once as there are cores
+        for runner in runners.values():
             runner.wait()
-        for runner, _ in runners:
+        for runner in runners.values():
             runner.round()
-        for runner, measured in runners * options.rounds:
-            measured.append(runner.round())
-    results = {group: summarise(own) for group, own in rounds.items() if own}
+        for (group, size), runner in list(runners.items()) * options.rounds:
+            rounds[group].setdefault(size, []).append(runner.round())
+        results = {group: summarise(own) for group, own in rounds.items() if own}
+        for (group, size), runner in runners.items():
+            for counter in COUNTERS if options.counts and group != "mosquitto" else ():
+                result = results[group][size.name]
+                result["counts"] = runner.round(counter).counts | result["counts"]
     for group in results.keys() - {"sizes"}:
         compare(results["sizes"], results[group], group)
     return results

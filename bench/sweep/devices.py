@@ -41,6 +41,7 @@ class Devices:
         self.publishers = self.everyone[len(self.subscribers) :]
         self.sessions: set[int] = set()
         self.published = self.notifications = self._acknowledged = 0
+        self._waiting: set[int] = set()  # the devices without a PUBACK for their last reading
         self._random = random.Random(1)
         self._sent = [0] * len(self.everyone)
         self._rests = [b""] * len(self.everyone)
@@ -69,6 +70,11 @@ class Devices:
         return connect + mqtt_packet(SUBSCRIBE, b"\0\1" + mqtt_text(topics) + bytes([self._qos]))
 
     def publish(self, client: int) -> bytes:
+        """Return a device's next reading, or no bytes if it misses its turn because it waits for a PUBACK."""
+        if client in self._waiting:
+            return b""
+        if self._qos:
+            self._waiting.add(client)
         self.published += 1
         number = self._sent[client] = self._sent[client] + 1
         no2, flaps = int(self._random.random() * RANGE * self._ranges), self.has_alarms and not client % FLAPPING
@@ -98,6 +104,7 @@ class Devices:
                     replies.append(mqtt_packet(PUBACK, data[begin : begin + 2]))
             elif kind == PUBACK:
                 self._acknowledged += 1
+                self._waiting.discard(client)
             elif (kind, data[at - 1]) not in ((CONNACK, 0), (SUBACK, self._qos)):
                 raise SweepError(f"client {client} received the packet {kind:#x} with {data[begin:at]!r}")
             elif kind == SUBACK or client in self.publishers:

@@ -22,12 +22,10 @@ from bench.common.process import process_tree, started_at
 from bench.sweep.clients import Clients, SweepError
 from bench.sweep.devices import Devices
 from bench.sweep.processes import TIMEOUT_S, connect
-from bench.sweep.trial import Round, Trial
+from bench.sweep.trial import RAMP, Round, Trial
 from bench.throttle import processor_s
 from cluster.messages import Peer
 
-RAMP = 0.3
-"""The initial fraction of a round that is ignored, because the queues are still filling."""
 STEP_S = 0.0005
 SAMPLE_S = 0.005
 AT_ONCE = 400
@@ -74,13 +72,19 @@ class Generator:
             self._signal(signal.SIGSTOP)
             self._suspended_ns = time.monotonic_ns()
 
-    def round(self) -> Round:
-        """Measure the throughput once, and check the deliveries. Call `suspend` between rounds."""
-        clients, trial = self._clients, self._trial
-        published, notifications = clients.published, clients.notifications
-        if trial.factor > 1:
-            self._set_clock(self._suspended_ns, trial.factor)
+    def resume(self) -> None:
+        if self._trial.factor > 1:
+            self._set_clock(self._suspended_ns, self._trial.factor)
             self._signal(signal.SIGCONT)
+
+    @property
+    def published(self) -> int:
+        return self._clients.published
+
+    def round(self) -> Round:
+        """Measure the throughput once, and check the deliveries."""
+        clients = self._clients
+        published, notifications = clients.published, clients.notifications
         samples = np.array(self._saturate())
         self._receive_until(lambda: clients.is_settled)
         clients.check()
@@ -129,7 +133,8 @@ class Generator:
 
     def _publish(self) -> None:
         self._turns.rotate(-1)
-        self._sockets[self._turns[0]].sendall(self._clients.publish(self._turns[0]))
+        if data := self._clients.publish(self._turns[0]):
+            self._sockets[self._turns[0]].sendall(data)
 
     def _receive(self, timeout_s: float) -> bool:
         ready = self._selector.select(timeout_s)

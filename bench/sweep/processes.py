@@ -83,8 +83,7 @@ async def _serve(
             peer, incarnation, config, secret, host=HOST, coordinator=address, failed=leave, handover=handover
         )
     while True:
-        (await _next_command(pipe))(roles)
-        pipe.send(None)
+        pipe.send((await _next_command(pipe))(roles))
 
 
 def _answer(pipe: Connection) -> Any:
@@ -129,13 +128,12 @@ class Processes:
         self.call(len, hosts)  # fails at once if a slice cannot start
         _answer(self._coordinator)
 
-    def call(self, function: Callable[[dict[str, Any]], object], hosts: Iterable[Peer]) -> None:
-        """Run a function in these processes. It receives a process's slices by layer."""
+    def call(self, function: Callable[[dict[str, Any]], object], hosts: Iterable[Peer]) -> list[Any]:
+        """Run a function in these processes, and return its results. It receives a process's slices by layer."""
         pipes = [self._pipes[host] for host in hosts]
         for pipe in pipes:
             pipe.send(function)
-        for pipe in pipes:
-            _answer(pipe)
+        return list(map(_answer, pipes))
 
     def _fork(self, work: Callable[[Connection], Coroutine[Any, Any, None]]) -> tuple[int, Connection]:
         ours, theirs = multiprocessing.Pipe()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from statistics import median
+from statistics import fmean, median
 from typing import Any
 
 from autoscaler.model.speedup import karp_flatt
@@ -50,6 +50,7 @@ def summarise(rounds: Mapping[Size, Sequence[Round]]) -> Results:
             "utilisation": round(utilisation, 3),
             "saturated": utilisation >= SATURATED,
             "notifications_per_publication": round(median(one.notifications_per_publication for one in own), 2),
+            "counts": {name: fmean(one.counts.get(name, 0) for one in own) for name in _names(own)},
             "slices": size.slices,
             "partitions": size.partitions,
             "copies": size.copies,
@@ -57,6 +58,10 @@ def summarise(rounds: Mapping[Size, Sequence[Round]]) -> Results:
     for result in results.values() if "w1" in results else ():
         result["per_core_against_w1"] = round(result["speedup"] / results["w1"]["speedup"] / result["cores"], 3)
     return results
+
+
+def _names(rounds: Sequence[Round]) -> list[str]:
+    return sorted({name for one in rounds for name in one.counts})
 
 
 def compare(results: Results, baseline: Results, group: str = "baseline") -> None:
@@ -71,15 +76,21 @@ def table(document: Mapping[str, Any]) -> str:
     head = ["size", "publications/s", "range", "speed-up", "per core", "of w1", "Karp-Flatt", "limit", "CPU µs"]
     lines = []
     for count, sweep in document["by_subscriptions"].items():
-        rows = [
-            _row(f"{group} {name}".removeprefix("sizes "), result)
+        named = {
+            f"{group} {name}".removeprefix("sizes "): result
             for group, results in sweep.items()
             for name, result in results.items()
-        ]
+        }
         lines += [f"{document['workload']}, {int(count):,} subscriptions; {document['result']}", ""]
-        lines += [f"| {' | '.join(row)} |" for row in [head, ["---"] * len(head), *rows]]
-        lines.append("")
+        lines += _markdown(head, [_row(name, result) for name, result in named.items()])
+        if counted := sorted({key for result in named.values() for key in result["counts"]}):
+            rows = [[key, *(f"{one['counts'].get(key, 0):.3g}" for one in named.values())] for key in counted]
+            lines += _markdown(["per publication", *named], rows)
     return "\n".join(lines)
+
+
+def _markdown(head: list[str], rows: list[list[str]]) -> list[str]:
+    return [*(f"| {' | '.join(row)} |" for row in [head, ["---"] * len(head), *rows]), ""]
 
 
 def _row(name: str, result: Mapping[str, Any]) -> list[str]:

@@ -1,7 +1,7 @@
 """Runs the benchmark for one cluster size in a subprocess.
 
 The subprocess imports `bench` from this checkout, and the broker from the checkout being measured. It reads its trial
-and then one empty line for each round. It answers each line with a line of JSON.
+and then one line for each round, which is empty or a key of COUNTERS. It answers each line with a line of JSON.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from functools import partial
 from pathlib import Path
 
@@ -24,6 +25,7 @@ import msgspec
 
 from actors.supervision.processes import prepare_process
 from bench.common.servers import find_program, serving, unused_port
+from bench.sweep import counting
 from bench.sweep.clients import Clients, Load, SweepError
 from bench.sweep.devices import USERS, Devices
 from bench.sweep.generator import Generator
@@ -46,6 +48,8 @@ set_tcp_nodelay true
 max_inflight_messages 100
 max_queued_messages 0
 """
+COUNTERS = {"batches": counting.count_batches, "calls": counting.count_calls}
+"""What a round can count. The counters cost time, so these rounds follow the measured ones."""
 _profile = cProfile.Profile()
 
 
@@ -77,8 +81,8 @@ class Runner:
             self._reply()
             self._is_ready = True
 
-    def round(self) -> Round:
-        self._request(b"")
+    def round(self, counter: str = "") -> Round:
+        self._request(counter.encode())
         result = self._reply()
         assert result is not None, "a round has a result"
         return result
@@ -105,9 +109,12 @@ def _pace(_roles: object) -> None:
     ctypes.CDLL(None).pace()
 
 
+def _start_profile(_roles: object) -> None:
+    _profile.enable()
+
+
 def _save_profile(path: str, _roles: object) -> None:
     _profile.dump_stats(path)
-    _profile.enable()
 
 
 def _start_mosquitto(trial: Trial, directory: str, stack: contextlib.ExitStack) -> Generator:
@@ -155,6 +162,22 @@ def _connect_clients(trial: Trial, cluster: Processes, load_path: str) -> Genera
     return generator
 
 
+def _cluster_round(trial: Trial, cluster: Processes, generator: Generator, counter: str) -> Round:
+    def totals() -> Counter[str]:
+        return sum(cluster.call(counting.totals, cluster.pids), Counter())
+
+    published, before = generator.published, totals()
+    profiled = [host for host in cluster.pids if trial.profile and not host.slot and not counter]
+    cluster.call(_start_profile, profiled)
+    if counter:
+        cluster.call(COUNTERS[counter], cluster.pids)
+    result = generator.round()
+    for host in profiled:
+        cluster.call(partial(_save_profile, f"{trial.profile}.{trial.size.name}.{host.layer}"), [host])
+    result.counts = {name: count / (generator.published - published) for name, count in (totals() - before).items()}
+    return result
+
+
 def serve(load_path: str) -> None:
     """Run the runner's main loop until standard input is closed."""
 
@@ -175,11 +198,12 @@ def serve(load_path: str) -> None:
             generator.prime()
             generator.suspend()
             reply(None)
-            while sys.stdin.readline():
-                result = generator.round()
-                if trial.profile:
-                    for host in (host for host in cluster.pids if not host.slot):
-                        cluster.call(partial(_save_profile, f"{trial.profile}.{trial.size.name}.{host.layer}"), [host])
+            while line := sys.stdin.readline():
+                generator.resume()
+                if trial.is_mosquitto:
+                    result = generator.round()
+                else:
+                    result = _cluster_round(trial, cluster, generator, line.strip())
                 generator.suspend()
                 reply(result)
     except (SweepError, OSError) as error:

@@ -31,6 +31,7 @@ static volatile struct { struct { long real, world, factor; } eras[2]; long curr
 static _Atomic long offset; /* A paced process's time minus its CPU time. */
 static _Atomic long waiting; /* The number of threads in `keep_pace`. */
 static long is_paced, unix_offset;
+_Atomic long syncs; /* The number of this process's syncs, for counting.py. */
 
 static long ns(const struct timespec *t) { return t->tv_sec * SECOND + t->tv_nsec; }
 static long real_ns(clockid_t id) { struct timespec t; REAL(clock_gettime)(id, &t); return ns(&t); }
@@ -99,9 +100,11 @@ ssize_t writev(int file, const struct iovec *parts, int count) { keep_pace(); re
 
 /* A sync takes as long in world time as it really took. The disk would otherwise seem `factor` times faster. */
 static int slow_sync(int (*sync)(int), int file) {
-    long began = MAX(own(), world()), real = real_ns(CLOCK_MONOTONIC);
+    long era = ERA.real, began = MAX(own(), world()), real = real_ns(CLOCK_MONOTONIC);
     int result = sync(file);
-    if (!result) await_world(began + real_ns(CLOCK_MONOTONIC) - real);
+    syncs++;
+    /* After a suspension between two rounds, the elapsed time is not the sync's. */
+    if (!result && era == ERA.real) await_world(began + real_ns(CLOCK_MONOTONIC) - real);
     return result;
 }
 

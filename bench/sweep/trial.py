@@ -14,6 +14,8 @@ from cluster.config import Config, config_from
 from cluster.messages import MATCHER, SUBSCRIPTION_BITS, client_key
 
 MQTT, PERSISTENT = "mqtt", "mqtt-persistent"
+RAMP = 0.3
+"""The initial fraction of a round that is ignored, because the queues are still filling."""
 _NEVER_MS = 3_600_000
 
 
@@ -50,10 +52,14 @@ class Round(msgspec.Struct):
     """The CPU time of each process per publication that enters the cluster, by layer or under "worker"."""
     notifications_per_publication: float
     latency_ms: float
+    counts: dict[str, float] = {}
+    """The work per publication, in all processes together (`counting.py`)."""
 
 
 def configure(trial: Trial, directory: str) -> Config:
     size = trial.size
+    # With the default age, most rounds would end before a segment is sealed. Now each measured interval seals one.
+    output = {"path": f"{directory}/output", "segment_age_s": (1 - RAMP) * trial.round_s}
     document = {
         "data_directory": directory,
         "layers": {
@@ -67,7 +73,7 @@ def configure(trial: Trial, directory: str) -> Config:
         "mqtt": {"port": 0} if trial.is_mqtt else {"enabled": False},
         "metrics": {"enabled": False},
         "flow": {} if trial.is_mqtt else {"publish_window": WINDOW, "publish_first_window": WINDOW},
-        "output": {"path": f"{directory}/output"} if trial.has_output else {},
+        "output": output if trial.has_output else {},
         "conditions": CONDITIONS if trial.workload == PERSISTENT else {},
         "folding": {"divide_keys": min(trial.publishers, 1000)},
         # Avoid timeouts: clients are idle while other sizes are measured, and filling an index takes seconds.
