@@ -16,9 +16,10 @@ from cluster.connection_point.journal import (
     Recovered,
     SaveDeliveries,
     SaveListening,
-    SaveMark,
+    SaveMarks,
     SaveRule,
     SaveSession,
+    SaveWatermarks,
     Write,
 )
 from cluster.connection_point.notes import is_note
@@ -59,11 +60,11 @@ def _writes(saved: Recovered) -> Iterator[Write]:
         yield SaveSession(one.session, one.state)
         yield SaveDeliveries(one.session, one.deliveries)
         yield from one.subscriptions
-        yield from (SaveMark(one.session, *mark) for mark in one.marks)
+        yield from (SaveMarks(one.session, {mark[:2]: mark[2]}) for mark in one.marks)
         yield from (Append(one.session, *segment) for segment in one.segments)
         for number, records in one.rule_states.items():
             yield from (SaveRule(one.session, number, [], [record]) for record in records)
-    yield from saved.took
+    yield from (SaveWatermarks({watermark[:2]: watermark[2]}) for watermark in saved.took)
     yield from saved.retained
     yield from saved.withdrawals
     yield from saved.births

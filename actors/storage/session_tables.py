@@ -8,7 +8,7 @@ The writes and their fields are described in `cluster/connection_point/journal.p
 
     segments       runs of a session's queued notifications (Append)
     fold_records   rule state (SaveRule)
-    took           each publisher's last sequence number (SaveWatermark)
+    took           each publisher's last sequence number (SaveWatermarks)
     valid          retained messages (SaveRetained); `replacing` has their replacing keys
 """
 
@@ -37,12 +37,12 @@ from cluster.connection_point.journal import (
     SaveDeliveries,
     SavedSession,
     SaveListening,
-    SaveMark,
+    SaveMarks,
     SaveRetained,
     SaveRule,
     SaveSession,
     SaveSubscription,
-    SaveWatermark,
+    SaveWatermarks,
     SaveWithdrawal,
     Write,
 )
@@ -125,8 +125,9 @@ class TableChanges:
 
     def _add(self, write: Write) -> None:
         # These four come with every message, and a class pattern is slower than this test.
-        if type(write) is SaveWatermark:
-            self._put(TOOK, (write.publisher, _blob(write.instance)), write.sequence)
+        if type(write) is SaveWatermarks:
+            for (publisher, instance), sequence in reversed(write.sequences.items()):
+                self._put(TOOK, (publisher, _blob(instance)), sequence)
         elif type(write) is SaveSession:
             self._put(SESSIONS, (write.session,), write.state)
         elif type(write) is Append:
@@ -173,8 +174,9 @@ class TableChanges:
                 self._put(BIRTHS, (write.key,), write.record)
             case SaveBirth():
                 self._delete(BIRTHS, (write.key,))
-            case SaveMark():
-                self._put(MARKS, (write.session, write.publisher, _blob(write.instance)), write.sequence)
+            case SaveMarks():
+                for (publisher, instance), sequence in write.sequences.items():
+                    self._put(MARKS, (write.session, publisher, _blob(instance)), sequence)
             case ForgetMarks():
                 self._delete(MARKS, tuple(write))
             case SaveSubscription():
@@ -229,7 +231,7 @@ def recover(read: Callable[[Table], Iterable[Row]]) -> Recovered:
     retained.sort(key=lambda one: (one.version, one.publisher, one.instance, one.sequence))
     return Recovered(
         list(sessions.values()),
-        [SaveWatermark(publisher, _instance(blob), sequence) for publisher, blob, sequence, _ in took],
+        [(publisher, _instance(blob), sequence) for publisher, blob, sequence, _ in took],
         retained,
         [SaveWithdrawal(publisher, _instance(blob), sequence) for publisher, blob, sequence, _ in withdrawals],
         max((until_us for _, until_us in read(LISTENING)), default=0),

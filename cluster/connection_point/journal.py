@@ -47,13 +47,12 @@ class SaveDeliveries(NamedTuple):
     deliveries: bytes
 
 
-class SaveMark(NamedTuple):
-    """Save the last sequence number that a migrated session has received from one publisher."""
+class SaveMarks(NamedTuple):
+    """Save the last sequence number that a migrated session has received from each of these publishers."""
 
     session: int
-    publisher: str
-    instance: int
-    sequence: int
+    sequences: dict[tuple[str, int], int]
+    """By (publisher, instance). The disk thread reads the dictionary, so it must not change afterwards."""
 
 
 class ForgetMarks(NamedTuple):
@@ -132,16 +131,15 @@ class DiscardAside(NamedTuple):
     upto: int
 
 
-class SaveWatermark(NamedTuple):
-    """Save a publisher's last sequence number whose notifications are on disk, for deduplication after a restart."""
+class SaveWatermarks(NamedTuple):
+    """Save each publisher's last sequence number whose notifications are on disk, to deduplicate after a restart."""
 
-    publisher: str
-    instance: int
-    sequence: int
+    sequences: dict[tuple[str, int], int]
+    """By (publisher, instance). The disk thread reads the dictionary, so it must not change afterwards."""
 
 
 class RemovePublisher(NamedTuple):
-    """Delete the sequence number that `SaveWatermark` has saved, because the publisher instance is finished."""
+    """Delete the sequence number that `SaveWatermarks` has saved, because the publisher instance is finished."""
 
     publisher: str
     instance: int
@@ -206,7 +204,7 @@ class DeadLetter(NamedTuple):
 OfSession = (
     SaveSession
     | SaveDeliveries
-    | SaveMark
+    | SaveMarks
     | ForgetMarks
     | EndSession
     | SaveSubscription
@@ -218,12 +216,12 @@ OfSession = (
     | DiscardAside
 )
 OfRetained = SaveRetained | RemoveRetained | SaveWithdrawal | RemoveWithdrawal
-Write = OfSession | OfRetained | SaveWatermark | RemovePublisher | SaveListening | SaveBirth | DeadLetter
+Write = OfSession | OfRetained | SaveWatermarks | RemovePublisher | SaveListening | SaveBirth | DeadLetter
 
 UNGATED: frozenset[type] = frozenset({
     # Queues, rule state and watermarks change with every delivery. The publication's acknowledgement and the
     # notification wait for them. A request that changes such state calls `close_gate`.
-    SaveSession, SaveDeliveries, Append, Discard, DiscardAside, SaveRule, SaveMark, SaveWatermark, DeadLetter,
+    SaveSession, SaveDeliveries, Append, Discard, DiscardAside, SaveRule, SaveMarks, SaveWatermarks, DeadLetter,
     # The publisher's acknowledgement waits for these. Live delivery does not, so that it continues on a full disk.
     SaveRetained, RemoveRetained, SaveWithdrawal,
     # Undoing these restores a record that is no longer needed, or delays a timer.
@@ -254,7 +252,8 @@ class Recovered(NamedTuple):
     """The state that a connection point reads back from its database file when it starts."""
 
     sessions: list[SavedSession]
-    took: list[SaveWatermark]  # the last sequence number that was received from each publisher
+    took: list[tuple[str, int, int]]
+    """The last sequence number that was received from each publisher, as (publisher, instance, sequence)."""
     retained: list[SaveRetained]
     withdrawals: list[SaveWithdrawal]
     """The records of withdrawn retained messages, from oldest to newest."""

@@ -29,12 +29,12 @@ from cluster.connection_point.journal import (
     SaveDeliveries,
     SavedSession,
     SaveListening,
-    SaveMark,
+    SaveMarks,
     SaveRetained,
     SaveRule,
     SaveSession,
     SaveSubscription,
-    SaveWatermark,
+    SaveWatermarks,
     SaveWithdrawal,
     Write,
 )
@@ -97,8 +97,8 @@ class SessionDisk:
         match write:
             case DeadLetter(line):
                 self.dead_letters.append(line)
-            case SaveWatermark(publisher, instance, sequence):
-                self._took[publisher, instance] = sequence
+            case SaveWatermarks(sequences):
+                self._took.update(sequences)
             case RemovePublisher(publisher, instance):
                 self._took.pop((publisher, instance), None)
             case SaveListening(until_us):
@@ -124,8 +124,8 @@ class SessionDisk:
                 rows.state = state
             case SaveDeliveries(_, deliveries):
                 rows.deliveries = deliveries
-            case SaveMark(_, publisher, instance, sequence):
-                rows.marks[publisher, instance] = sequence
+            case SaveMarks(_, sequences):
+                rows.marks.update(sequences)
             case ForgetMarks():
                 rows.marks.clear()
             case SaveSubscription(_, number):
@@ -168,7 +168,7 @@ class SessionDisk:
             )
             for session, rows in sorted(self._sessions.items())
         ]
-        watermarks = [SaveWatermark(*key, sequence) for key, sequence in self._took.items()]
+        watermarks = [(*key, sequence) for key, sequence in self._took.items()]
         births = sorted(one for one in self._births.values() if one.record)
         return Recovered(
             sessions, watermarks, list(self._retained.values()), list(self._withdrawals), self._listening_us, births

@@ -20,7 +20,7 @@ from cluster.client.core.inbox import Inbox
 from cluster.client.core.notification import Notification
 from cluster.client.core.protocol import ClientProtocol, Durable, Ended, Moving, Opened, Outcome, Restored
 from cluster.client.core.requests import Request
-from cluster.connection_point.journal import SaveWatermark
+from cluster.connection_point.journal import SaveWatermarks
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.wire.codec import FrameReader
 from tests.sim.client import NEVER, require
@@ -250,7 +250,8 @@ class Listeners:
     def _trouble_home(self, peer: Peer) -> None:
         """Randomly pause a connection point's disk or crash it. Always crash if an acknowledged reading is unsaved."""
         world = self.world
-        unsaved = {write for write in world.assembly.session_disks[peer].asked() if isinstance(write, SaveWatermark)}
+        writes = [write for write in world.assembly.session_disks[peer].asked() if isinstance(write, SaveWatermarks)]
+        unsaved = {(*origin, sequence) for write in writes for origin, sequence in write.sequences.items()}
         acknowledged = (one for one in world.publications if one.acknowledged != NEVER)
         names = {(one.publisher.client_id, one.publisher.instance, one.sequence) for one in acknowledged}
         if unsaved & names or self.rng.random() < 0.1:

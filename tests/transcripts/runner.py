@@ -42,7 +42,7 @@ from cluster.connection_point.journal import (
     DiscardAside,
     RemoveSubscription,
     SaveSubscription,
-    SaveWatermark,
+    SaveWatermarks,
     Write,
 )
 from cluster.language import Misfit, Seen
@@ -531,8 +531,9 @@ def show_write(write: Write) -> str:
     match write:
         case DeadLetter():
             return name
-        case SaveWatermark(publisher, instance, sequence):
-            return f"{name} {publisher}/{instance} up to {sequence}"
+        case SaveWatermarks(sequences):
+            shown = (f"{publisher}/{instance} up to {upto}" for (publisher, instance), upto in sequences.items())
+            return f"{name} {', '.join(shown)}"
         case Append(_, first, last):
             rest = f" aside {first - ASIDE}..{last - ASIDE}" if first >= ASIDE else f" {first}..{last}"
         case DiscardAside(_, upto):

@@ -21,7 +21,7 @@ from cluster.connection_point.delivery.run_tokens import RunTokens, tokens_of
 from cluster.connection_point.delivery.shared_groups import GroupDeliveries, shared_numbers
 from cluster.connection_point.delivery.split_messages import SplitMessages, is_mqtt_subscriber
 from cluster.connection_point.durable import deduplication
-from cluster.connection_point.journal import Journal, RemovePublisher, SaveWatermark
+from cluster.connection_point.journal import Journal, RemovePublisher, SaveWatermarks
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial import admitted
@@ -213,8 +213,8 @@ class NotificationIntake:
 
     def _save_watermarks(self, chunk: Chunk) -> None:
         """Persist the highest sequence number of each publisher in the chunk, to detect duplicates after a restart."""
-        for publisher, instance, _ in chunk.runs:
-            self._journal.write(SaveWatermark(publisher, instance, self._watermarks.upto((publisher, instance))))
+        if sequences := {run[:2]: self._watermarks.upto(run[:2]) for run in chunk.runs}:
+            self._journal.write(SaveWatermarks(sequences))
 
     def _enqueue(self, session: Session, chunk: Chunk, exit_point: int, message: Deliver, runs: list[int]) -> None:
         position = session.queue.push(chunk)

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.session import DurableSession
-from cluster.connection_point.journal import ForgetMarks, SaveMark
+from cluster.connection_point.journal import ForgetMarks, SaveMarks
 from cluster.wire import columns
 
 
@@ -24,8 +24,8 @@ def deduplicate(session: DurableSession, chunk: Chunk, shared: Collection[int] =
     """Remove the publications that this migrated session has already received, here or before it moved."""
     assert session.marks is not None, f"{session.client_id} has not moved"
     new = session.marks.deduplicate(chunk, shared)
-    for origin in dict.fromkeys(new.runs[run][:2] for run in set(columns.unpack(columns.UINT32, new.run))):
-        session.journal.write(SaveMark(session.number, *origin, session.marks.upto(origin)))
+    if origins := [new.runs[run][:2] for run in set(columns.unpack(columns.UINT32, new.run))]:
+        session.journal.write(SaveMarks(session.number, {origin: session.marks.upto(origin) for origin in origins}))
     return new
 
 
@@ -36,7 +36,7 @@ def mark(session: DurableSession, origin: tuple[str, int], sequence: int) -> boo
     """
     if session.marks is None or not session.marks.raise_to(origin, sequence):
         return False
-    session.journal.write(SaveMark(session.number, *origin, sequence))
+    session.journal.write(SaveMarks(session.number, {origin: sequence}))
     return True
 
 

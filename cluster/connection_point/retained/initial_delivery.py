@@ -17,7 +17,7 @@ from cluster.config import Config
 from cluster.connection_point.clients.sweep import Sweep
 from cluster.connection_point.delivery.split_messages import is_mqtt_subscriber
 from cluster.connection_point.durable import DurableSession, deduplication
-from cluster.connection_point.journal import Journal, SaveWatermark
+from cluster.connection_point.journal import Journal, SaveWatermarks
 from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial import Initial, frame_of
 from cluster.connection_point.retained.searches import PAGE_MESSAGES
@@ -151,7 +151,7 @@ class InitialDelivery:
                 break
             for key in self._raise_watermarks((*batch, *skipped)):
                 # Save the watermark, so that duplicates are detected after a restart.
-                self._journal.write(SaveWatermark(*key, self._watermarks.upto(key)))
+                self._journal.write(SaveWatermarks({key: self._watermarks.upto(key)}))
             deduplication.received_from(durable, (one.publisher for one in (*batch, *skipped) if not one.is_final))
             for one in (*batch, *skipped):
                 if one.settled and not one.is_final:

@@ -22,7 +22,7 @@ TYPICAL_WRITES = {
     "subscriber-role": (journal.SaveSubscription,),
     "wills": (journal.SaveSession,),
     "retained": (journal.SaveRetained,),
-    "move": (journal.SaveMark, journal.EndSession),
+    "move": (journal.SaveMarks, journal.EndSession),
 }
 """The writes that a fault causes. Its ambush usually waits for these, and otherwise for any four kinds."""
 DELAYING = ("scale", "move", "moves", "ageing", "one-process", "workers", "conditions", "cut", "stalled-lane")

@@ -26,12 +26,12 @@ from cluster.connection_point.journal import (
     RemoveWithdrawal,
     SaveDeliveries,
     SavedSession,
-    SaveMark,
+    SaveMarks,
     SaveRetained,
     SaveRule,
     SaveSession,
     SaveSubscription,
-    SaveWatermark,
+    SaveWatermarks,
     SaveWithdrawal,
     Write,
 )
@@ -59,9 +59,9 @@ def test_a_session_is_read_as_it_was_written(tmp_path: Path) -> None:
             SaveDeliveries(7, b"counts"),
             Append(7, 1, 3, b"abc"),
             Append(7, 4, 4, b"d"),
-            SaveWatermark("p", (1 << 64) - 1, 9),
-            SaveMark(7, "q", (1 << 64) - 1, 3),
-            SaveMark(7, "q", (1 << 64) - 1, 4),
+            SaveWatermarks({("p", (1 << 64) - 1): 9}),
+            SaveMarks(7, {("q", (1 << 64) - 1): 3}),
+            SaveMarks(7, {("q", (1 << 64) - 1): 4}),
         ]
     )
     store.write([SaveSession(7, b"two")])
@@ -69,14 +69,14 @@ def test_a_session_is_read_as_it_was_written(tmp_path: Path) -> None:
     store = opened(tmp_path)
     assert store.read() == Recovered(
         [SavedSession(7, b"two", b"counts", [subscription], [(1, 3, b"abc"), (4, 4, b"d")], [("q", 2**64 - 1, 4)])],
-        [SaveWatermark("p", (1 << 64) - 1, 9)],
+        [("p", (1 << 64) - 1, 9)],
         [],
         [],
     )
-    store.write([Discard(7, 3), RemoveSubscription(7, 0), SaveWatermark("p", (1 << 64) - 1, 12)])
+    store.write([Discard(7, 3), RemoveSubscription(7, 0), SaveWatermarks({("p", (1 << 64) - 1): 12})])
     assert store.read() == Recovered(
         [SavedSession(7, b"two", b"counts", [], [(4, 4, b"d")], [("q", 2**64 - 1, 4)])],
-        [SaveWatermark("p", 2**64 - 1, 12)],
+        [("p", 2**64 - 1, 12)],
         [],
         [],
     )
@@ -107,7 +107,7 @@ def test_it_holds_what_the_disk_of_the_simulator_holds(tmp_path: Path) -> None:
                 case 5:
                     writes.append(SaveDeliveries(session, rng.randbytes(2)))
                 case 7:
-                    writes.append(SaveMark(session, rng.choice("pq"), rng.randint(1, 2), number))
+                    writes.append(SaveMarks(session, {(rng.choice("pq"), rng.randint(1, 2)): number}))
                 case 8:
                     writes.append(ForgetMarks(session))
                 case 6 if rng.random() < 0.2:

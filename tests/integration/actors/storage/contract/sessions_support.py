@@ -14,7 +14,7 @@ from cluster.connection_point.journal import (
     SaveRule,
     SaveSession,
     SaveSubscription,
-    SaveWatermark,
+    SaveWatermarks,
 )
 
 LONG_KEY = random.Random(0).randbytes(10_000)
@@ -45,7 +45,7 @@ def random_write(rng, session):
         [
             SaveSession(session, data),
             journal.SaveDeliveries(session, data),
-            journal.SaveMark(session, *origin, last),
+            journal.SaveMarks(session, {origin: last, ("q", small): small}),
             journal.ForgetMarks(session),
             SaveSubscription(session, small, text, text, data),
             journal.RemoveSubscription(session, small),
@@ -56,7 +56,7 @@ def random_write(rng, session):
             *[Append(session, last - rng.randrange(2) * (last != ASIDE), last, data)] * 3,  # none spans both ranges
             Discard(session, last % ASIDE),
             journal.DiscardAside(session, last),
-            SaveWatermark(*origin, last),
+            SaveWatermarks({origin: last, ("q", small): small}),
             journal.RemovePublisher(*origin),
             SaveRetained(*origin, small, *kept),
             journal.RemoveRetained(*origin, small),

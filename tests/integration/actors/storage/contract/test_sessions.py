@@ -23,7 +23,7 @@ from cluster.connection_point.journal import (
     Recovered,
     SaveSession,
     SaveSubscription,
-    SaveWatermark,
+    SaveWatermarks,
 )
 from cluster.messages import Store
 from cluster.testing.session_disk import SessionDisk
@@ -71,25 +71,25 @@ def test_the_least_recently_active_publishers_are_evicted(config, monkeypatch):
     for module in (session_store, postgres_sessions):
         monkeypatch.setattr(module, "TOOK_KEPT", 200)
     with opened(config) as store:
-        store.write([SaveWatermark(f"p{n}", 1, 1) for n in range(300)])
-        store.write([SaveWatermark("p0", 1, 2)])
-    assert saved(config).took == [*(SaveWatermark(f"p{n}", 1, 1) for n in range(101, 300)), SaveWatermark("p0", 1, 2)]
+        store.write([SaveWatermarks({(f"p{n}", 1): 1 for n in range(300)})])
+        store.write([SaveWatermarks({("p0", 1): 2})])
+    assert saved(config).took == [*((f"p{n}", 1, 1) for n in range(101, 300)), ("p0", 1, 2)]
 
 
 def test_a_running_connection_point_does_not_collect_publishers_without_end(proxied, monkeypatch):
     monkeypatch.setattr(postgres_sessions, "TOOK_KEPT", 20)
     with opened(proxied) as store, closing(Postgres(proxied)) as postgres:
         for batch in range(15):
-            store.write([SaveWatermark("p", 7 * batch + n, 1) for n in range(7)])
+            store.write([SaveWatermarks({("p", 7 * batch + n): 1 for n in range(7)})])
         assert 20 <= postgres.run(("SELECT count(*) FROM took", ()))[0][0] <= 40
-    assert saved(proxied).took == [SaveWatermark("p", n, 1) for n in range(85, 105)]
+    assert saved(proxied).took == [("p", n, 1) for n in range(85, 105)]
 
 
 def test_an_open_file_does_not_collect_publishers_without_end(tmp_path, monkeypatch):
     monkeypatch.setattr(session_store, "TOOK_KEPT", 20)
     with closing(session_store.SessionFiles(tmp_path, 0, 1024)) as store:
         for batch in range(15):
-            store.write([SaveWatermark("p", 7 * batch + n, 1) for n in range(7)])
+            store.write([SaveWatermarks({("p", 7 * batch + n): 1 for n in range(7)})])
         assert 20 <= len(store.read().took) <= 40
 
 
@@ -97,7 +97,7 @@ def test_deleting_a_publisher_creates_no_database(tmp_path):
     with closing(session_store.SessionFiles(tmp_path, 0, 1024)) as store:
         store.write([journal.RemovePublisher("p", 1)])
         assert list(tmp_path.iterdir()) == []
-        store.write([SaveWatermark("p", 1, 1)])
+        store.write([SaveWatermarks({("p", 1): 1})])
         store.write([journal.RemovePublisher("p", 1)])
         assert store.read() == EMPTY
 
@@ -219,7 +219,7 @@ def test_the_number_of_statements_does_not_grow_with_the_batch(proxied, monkeypa
         monkeypatch.setattr(Ownership, "write", lambda _, *statements: counts.append(len(statements)))
         for size in (1, 500):
             kinds = [
-                (SaveSession(n, b""), Append(n, 2, 2, b""), Discard(n, 1), SaveWatermark("p", n, 1))
+                (SaveSession(n, b""), Append(n, 2, 2, b""), Discard(n, 1), SaveWatermarks({("p", n): 1}))
                 for n in range(size)
             ]
             store.write([write for writes in kinds for write in writes])
