@@ -49,6 +49,8 @@ class RunningBroker(NamedTuple):
     """Returns the current status of Kittiwake's slices; None for other brokers."""
     status: Callable[[], Awaitable[dict[str, Any]]] | None = None
     """Returns the document of `kittiwake status`; None for other brokers."""
+    helper_pids: tuple[int, ...] = ()
+    """The broker's processes that do not descend from `root_pid`."""
 
 
 def command_of(name: str, port: int = 0) -> list[str] | None:

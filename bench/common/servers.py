@@ -22,12 +22,14 @@ SEAWEEDFS = Path("~/.cache/kittiwake/seaweedfs").expanduser()
 """The conda environment in which `.ci/run` installs SeaweedFS."""
 KUBERNETES = SEAWEEDFS.with_name("kubernetes")
 """The one in which `.ci/release` installs Kubernetes and Docker Compose."""
+RABBITMQ = SEAWEEDFS.with_name("rabbitmq")
+"""The one in which `.ci/release` installs RabbitMQ."""
 
 
 def find_program(name: str) -> str:
     """Return the path of a server program, which is often not on PATH. Raises FileNotFoundError."""
     postgresql = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
-    folders = [*postgresql, *os.get_exec_path(), "/usr/sbin", SEAWEEDFS / "bin", KUBERNETES / "bin"]
+    folders = [*postgresql, *os.get_exec_path(), "/usr/sbin", SEAWEEDFS / "bin", KUBERNETES / "bin", RABBITMQ / "bin"]
     found = shutil.which(name, path=os.pathsep.join(map(str, folders)))
     if found is None:
         raise FileNotFoundError(f"{name} is not installed; see docs/internals/testing.md")

@@ -46,6 +46,10 @@ class DeviceClient(asyncio.Protocol, ABC):
         if payloads and self._take is not None:
             self._take(payloads)
 
+    def value(self, no2: int, values: int) -> int:
+        """Return the value that this device publishes, given one that is spread evenly over `range(values)`."""
+        return no2
+
     @abstractmethod
     def login(self) -> bytes:
         """Encode the login request."""
@@ -169,6 +173,28 @@ class PersistentClient(DeviceClient):
         if replies:
             self.transport.write(b"".join(replies))
         return payloads, data[at:]
+
+
+class PrefixClient(PersistentClient):
+    """A persistent session with one of PREFIXES topic prefixes. Device N publishes to subscriber N modulo PREFIXES.
+
+    A device publishes only values in its subscriber's range, so that a misrouted message is detected.
+    """
+
+    FILTERS = True
+    PREFIXES = 16
+
+    def login(self) -> bytes:
+        packet = super().login()
+        self._prefix = int(self.name.rpartition("-")[2]) % self.PREFIXES
+        self._topic = mqtt_text(f"{TOPIC}/{self._prefix}/{self.name}")
+        return packet
+
+    def value(self, no2: int, values: int) -> int:
+        return (self._prefix * values + no2) // self.PREFIXES
+
+    def subscription(self, condition: str) -> bytes:
+        return mqtt_packet(SUBSCRIBE, b"\0\1" + mqtt_text(f"{TOPIC}/{self._prefix}/#") + b"\1")
 
 
 class NatsClient(DeviceClient):

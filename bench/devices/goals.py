@@ -1,8 +1,9 @@
-"""Relates the results of `bench.devices --table` to Mosquitto's and the baseline's, and to the project's goals."""
+"""Relates the results of `bench.devices --table` to those of the other brokers, and to the project's goals."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import product
 from typing import Any, NamedTuple
 
 from bench.devices.measuring import BrokerResults
@@ -25,6 +26,7 @@ GOALS = [
     Goal("busy", CPU, "mosquitto", 3.4),
     Goal("quiet", CPU, "mosquitto", 4.5),
     Goal("persistent", CPU, "baseline", 0.55),
+    Goal("persistent-prefixes", P50, "rabbitmq", 3),
     Goal("fleet", CPU, "baseline", 0.65),
     Goal("lone", P50, "baseline", 0.4),
     Goal("idle", ("memory_mb",), "baseline", 0.7),
@@ -40,6 +42,14 @@ def ratio(found: dict[str, BrokerResults], broker: str, peer: str, path: tuple[s
     for key in path:
         own, theirs = own.get(key, {}), theirs.get(key, {})
     return round(own / theirs, 2) if own and theirs else None
+
+
+def ratio_rows(results: Results) -> Iterator[dict[str, Any]]:
+    """Yield Kittiwake's CPU time and latency as multiples of those of each peer that ran the same scenario."""
+    for (scenario, found), broker, peer in product(results.items(), OWN, ("baseline", "rabbitmq", "mosquitto")):
+        ratios = {".".join(path): ratio(found, broker, peer, path) for path in (CPU, P50, P99)}
+        if any(ratios.values()):
+            yield {"scenario": scenario, "broker": broker, "times": peer, **ratios}
 
 
 def goal_rows(results: Results) -> Iterator[dict[str, Any]]:

@@ -68,7 +68,8 @@ async def _devices(kind: type[DeviceClient], port: int, count: int, qos: int, ba
                 client.transport.write(client.publication(b"[%b]" % b",".join(readings), 0))
                 sent = end
             while batch == 1 and sent < due:
-                client, no2 = clients[sent % count], sent * STRIDE % VALUES
+                client = clients[sent % count]
+                no2 = client.value(sent * STRIDE % VALUES, VALUES)
                 client.transport.write(client.publication(reading(begun_s + sent / rate, no2), no2))
                 sent += 1
             await asyncio.sleep(TURN_S)

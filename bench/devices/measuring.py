@@ -64,7 +64,7 @@ async def measured(
     """Run a phase of load, and return its results."""
     unknown = SliceStatus(broker.pids, 0)
     before = await broker.slices() if broker.slices else unknown
-    async with cpu_time(lambda: [subscriber_pid, *process_tree(broker.root_pid)]) as used_s:
+    async with cpu_time(lambda: [subscriber_pid, *broker.helper_pids, *process_tree(broker.root_pid)]) as used_s:
         seen = await phase()
     after = await broker.slices() if broker.slices else unknown
     groups = {

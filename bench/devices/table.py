@@ -1,7 +1,8 @@
-"""Fixed MQTT scenarios that compare Kittiwake with Mosquitto and with another checkout: `bench.devices --table`.
+"""Fixed MQTT scenarios that compare Kittiwake with other brokers and another checkout: `bench.devices --table`.
 
 Each scenario starts each broker afresh, warms it up and measures it, so no sessions are left from an earlier scenario.
 `mosquitto` has its default settings, and writes nothing to disk; `mosquitto-saving` saves after every change.
+`rabbitmq` has quorum queues, which sync a message to disk before its PUBACK, as Kittiwake does.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from bench.common import rabbitmq
 from bench.common.brokers import THIS_CHECKOUT, RunningBroker, command_of, other_broker, own_broker
 from bench.common.environment import environment
 from bench.common.process import process_tree
@@ -29,15 +31,16 @@ from bench.devices.clients import (
     LoginClient,
     MosquittoClient,
     PersistentClient,
+    PrefixClient,
     RangeTopicClient,
 )
 from bench.devices.closed_loop import closed_loop
-from bench.devices.goals import OWN, Results, goal_rows, ratio
+from bench.devices.goals import OWN, Results, goal_rows, ratio, ratio_rows
 from bench.devices.load import devices, subscribers
 from bench.devices.measuring import BrokerResults, at_rate, one_at_a_time
 from bench.edge import footprint
 
-BROKERS = ("mosquitto", "mosquitto-saving", "baseline", *OWN)
+BROKERS = ("mosquitto", "mosquitto-saving", "rabbitmq", "baseline", *OWN)
 
 
 class DeviceScenario(NamedTuple):
@@ -53,7 +56,7 @@ class DeviceScenario(NamedTuple):
     pause_s: float = 0
     """With one message at a time, the pause after each."""
     filters: int = 0
-    """The number of subscribers, each with a content filter; 0 for one that receives everything."""
+    """The number of subscribers, each with a content filter or a topic prefix; 0 for one that receives everything."""
 
 
 SCENARIOS = {
@@ -62,6 +65,9 @@ SCENARIOS = {
     "fan-out": DeviceScenario("one message to 1,000 subscribers", MosquittoClient, 1000),
     "persistent": DeviceScenario("QoS 1, persistent sessions, one message at a time", PersistentClient, 1),
     "persistent-busy": DeviceScenario("QoS 1, 500 persistent sessions, 2,000 a second", PersistentClient, 500, 2000),
+    "persistent-prefixes": DeviceScenario(
+        "QoS 1, 500 persistent sessions to 16, 2,000 a second", PrefixClient, 500, 2000, filters=PrefixClient.PREFIXES
+    ),
     "lone": DeviceScenario("a lone message every 10 ms", MosquittoClient, 1, pause_s=0.01),
     "filters": DeviceScenario("1,000 content filters, 2,000 a second", KittiwakeClient, 5000, 2000, filters=1000),
     "fleet": DeviceScenario("logins, a condition, a sink and the output, 1,000 a second", LoginClient, 1000, 1000),
@@ -106,7 +112,7 @@ async def run_scenario(
 
 
 def _takes_part(broker: str, name: str) -> bool:
-    if broker == "mosquitto-saving":
+    if broker in ("mosquitto-saving", "rabbitmq"):
         return name.startswith("persistent")
     if broker == "mosquitto":
         return name not in ("fleet", IDLE)
@@ -122,6 +128,8 @@ def _start(
 ) -> contextlib.AbstractAsyncContextManager[RunningBroker]:
     if broker.startswith("mosquitto"):
         return other_broker("mosquitto", directory, saves=broker == "mosquitto-saving")
+    if broker == "rabbitmq":
+        return rabbitmq.rabbitmq_broker(directory)
     command, checkout = _command(broker, options)
     return own_broker(command, directory, options.gather_ms, checkout, **sections)
 
@@ -135,7 +143,7 @@ async def _measure(name: str, broker: str, options: argparse.Namespace, director
     scenario, warm_up_s = SCENARIOS[name], options.warm_up or options.seconds / 2
     if name == "fleet":
         return await run_fleet(broker, scenario, options, directory, options.warm_up or max(warm_up_s, fleet.WARM_UP_S))
-    if scenario.filters and broker == "mosquitto":
+    if scenario.kind is KittiwakeClient and broker == "mosquitto":
         scenario = scenario._replace(kind=RangeTopicClient)
     async with _start(broker, options, directory) as running:
         return await run_scenario(running, scenario, options.seconds, warm_up_s)
@@ -200,7 +208,7 @@ def table_row(title: str, broker: str, results: BrokerResults) -> str:
     return _row([title, broker, *cpu, *latencies, *counts, results["split"] if broker == "kittiwake" else None])
 
 
-def _print_tables(results: Results, goals: list[dict[str, Any]]) -> None:
+def _print_tables(results: Results, ratios: list[dict[str, Any]], goals: list[dict[str, Any]]) -> None:
     if loaded := {name: found for name, found in results.items() if name != IDLE}:
         print(_head(COLUMNS, 2))
         for name, found in loaded.items():
@@ -210,8 +218,8 @@ def _print_tables(results: Results, goals: list[dict[str, Any]]) -> None:
         columns = "ready_s", "memory_mb", "idle_cpu", "processes"
         rows = (_row([broker, *map(found.get, columns)]) for broker, found in results[IDLE].items())
         print("", _head([IDLE, *columns], 1), *rows, sep="\n")
-    if goals:
-        print("", _head(list(goals[0]), 3), *(_row(goal.values()) for goal in goals), sep="\n")
+    for table in filter(None, (ratios, goals)):
+        print("", _head(list(table[0]), 3), *(_row(row.values()) for row in table), sep="\n")
     print(f"\n{environment()}")
 
 
@@ -220,8 +228,15 @@ def run_table(options: argparse.Namespace) -> int:
     brokers = options.brokers or [one for one in BROKERS if one != "baseline" or options.baseline]
     if command_of("mosquitto") is None and any(one.startswith("mosquitto") for one in brokers):
         raise SystemExit("bench.devices: --table compares with mosquitto, which is not installed")
+    names = options.table or SCENARIO_NAMES
+    if "rabbitmq" in brokers and any(_takes_part("rabbitmq", name) for name in names) and not rabbitmq.is_installed():
+        note = f"bench.devices: rabbitmq is not installed; `{rabbitmq.INSTALL}` installs it"
+        if options.brokers:
+            raise SystemExit(note)
+        print(f"{note}. Skipping it.", file=sys.stderr)
+        brokers.remove("rabbitmq")
     results: Results = {}
-    for name in options.table or SCENARIO_NAMES:
+    for name in names:
         found = results[name] = {}
         for broker in (one for one in brokers if _takes_part(one, name)):
             with tempfile.TemporaryDirectory(prefix="kittiwake-devices-") as directory:
@@ -231,10 +246,10 @@ def run_table(options: argparse.Namespace) -> int:
             own["times_mosquitto"] = {
                 key: ratio(found, broker, "mosquitto", ("cpu_us", key)) for key in ("broker", "all")
             }
-    goals = list(goal_rows(results))
+    ratios, goals = list(ratio_rows(results)), list(goal_rows(results))
     if options.json:
-        print(json.dumps(results | {"goals": goals, "environment": environment()}))
+        print(json.dumps(results | {"ratios": ratios, "goals": goals, "environment": environment()}))
     else:
-        _print_tables(results, goals)
+        _print_tables(results, ratios, goals)
     own_results = [found[broker] for found in results.values() for broker in OWN if broker in found]
     return int(any(own["missing"] or own["wrong"] for own in own_results))

@@ -8,15 +8,20 @@ import json
 import os
 import subprocess
 import sys
+import time
 
 import pytest
 
+from bench.common import rabbitmq
 from bench.common.brokers import command_of, other_broker
-from bench.common.process import process_tree
+from bench.common.process import process_tree, started_at
 from bench.devices import closed_loop, command, fleet, measuring
-from bench.devices.clients import MosquittoClient, PersistentClient
-from bench.devices.goals import goal_rows
-from bench.devices.table import COLUMNS, DeviceScenario, run_scenario, table_row
+from bench.devices.clients import MosquittoClient, PersistentClient, PrefixClient
+from bench.devices.goals import goal_rows, ratio_rows
+from bench.devices.load import VALUES
+from bench.devices.table import COLUMNS, SCENARIOS, DeviceScenario, run_scenario, table_row
+
+needs_rabbitmq = pytest.mark.skipif(not rabbitmq.is_installed(), reason=f"rabbitmq: run {rabbitmq.INSTALL}")
 
 
 class Reflector:
@@ -62,6 +67,57 @@ def test_persistent_sessions_on_mosquitto(tmp_path, rate):
     assert results["publications"] >= max(rate // 10, 1)
     row = table_row("small", "mosquitto", results | {"times_mosquitto": {"broker": 1.0, "all": 1.0}})
     assert row.count("|") == len(COLUMNS) + 1
+
+
+def test_a_device_publishes_values_only_in_the_range_of_its_prefix():
+    device = PrefixClient("device-19")
+    device.login()
+    assert b"devices/3/device-19" in device.publication(b"", 0)
+    assert [device.value(no2, VALUES) for no2 in (0, VALUES - 1)] == [VALUES * 3 // 16, VALUES * 4 // 16 - 1]
+
+
+@pytest.mark.slow
+@needs_rabbitmq
+def test_rabbitmq_delivers_by_prefix_and_leaves_no_process(tmp_path):
+    async def measure():
+        async with rabbitmq.rabbitmq_broker(str(tmp_path)) as broker:
+            small = SCENARIOS["persistent-prefixes"]._replace(clients=32, rate=200)
+            return await run_scenario(broker, small, 0.5, 0.2), [*broker.helper_pids, *process_tree(broker.root_pid)]
+
+    results, pids = asyncio.run(measure())
+    assert (results["publications"], results["missing"], results["wrong"]) == (100, 0, 0)
+    assert results["cpu_us"]["all"] >= results["cpu_us"]["broker"] > 0
+    deadline = time.monotonic() + 10  # the node's children exit when their pipes close
+    while any(map(started_at, pids)):
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+@pytest.mark.slow
+@needs_rabbitmq
+def test_rabbitmq_with_classic_queues_is_an_error(tmp_path, monkeypatch):
+    async def measure():
+        async with rabbitmq.rabbitmq_broker(str(tmp_path)) as broker:
+            await run_scenario(broker, DeviceScenario("small", PersistentClient, 1), 0.05, 0.05)
+
+    monkeypatch.setattr(rabbitmq, "SETTINGS", rabbitmq.SETTINGS.replace("quorum", "classic"))
+    with pytest.raises(RuntimeError, match="only quorum queues, but lists 'classic"):
+        asyncio.run(measure())
+
+
+def test_selecting_a_missing_rabbitmq_is_an_error(monkeypatch):
+    monkeypatch.setattr(rabbitmq, "is_installed", lambda: False)
+    with pytest.raises(SystemExit, match="rabbitmq is not installed"):
+        command.main(["--table", "persistent", "--brokers", "rabbitmq"])
+
+
+def test_ratios_cover_each_peer_that_ran():
+    found = {
+        "rabbitmq": {"cpu_us": {"all": 700}, "delay_ms": {"p50": 4, "p99": 20}},
+        "kittiwake": {"cpu_us": {"all": 350}, "delay_ms": {"p50": 12, "p99": 30}},
+    }
+    rows = ratio_rows({"persistent": found, "idle": {"kittiwake": {"memory_mb": 1}, "baseline": {"memory_mb": 1}}})
+    assert [list(row.values()) for row in rows] == [["persistent", "kittiwake", "rabbitmq", 0.5, 3, 1.5]]
 
 
 def test_a_process_that_starts_during_a_phase_is_counted_once():
