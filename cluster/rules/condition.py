@@ -38,6 +38,7 @@ from cluster.rules.rows import (
 from cluster.rules.windows import NEVER, Accumulator
 
 OFF, PENDING, ON, ENDING = range(4)
+_NO_MEMORY: list[Accumulator] = []
 
 
 class ConditionRow(SavedRow, array_like=True, tag=10):
@@ -62,6 +63,7 @@ class ConditionRule(ExpressionRule):
         self._until = None if parsed.until is None else self._memory.compile(parsed.until)
         self._lasting_us = parsed.lasting or 0
         self._ended_for_us = parsed.ended_for or 0
+        self.has_quiet_readings = not self._memory.is_stateful
 
     def new(self, at_us: int) -> ConditionRow:
         return ConditionRow(time_us=at_us, memory=self._memory.new())
@@ -72,6 +74,23 @@ class ConditionRule(ExpressionRule):
             self._memory.expire(row.memory, at_us)
             self._memory.add(row.memory, attributes, at_us)
         return self._evaluate(row, attributes, at_us)
+
+    def take_quiet(
+        self, row: ConditionRow | None, arrival: RuleInput, attributes: dict[str, Any], at_us: int
+    ) -> int | None:
+        if row is None:  # an unknown result would count as a skipped reading
+            return 0 if self._when(attributes, _NO_MEMORY) is False else None
+        former = row.newest
+        if former is None:
+            return None
+        if row.state == OFF:
+            is_unchanged = self._when(attributes, _NO_MEMORY) is not True
+        else:
+            is_unchanged = row.state == ON and self._has_ended(attributes, _NO_MEMORY) is False
+        if not is_unchanged:
+            return None
+        row.newest = arrival
+        return len(arrival.payload) - len(former.payload)
 
     def fire(self, row: ConditionRow, at_us: int) -> list[RuleResult]:
         """Report the condition's start or end if its delay is over, then expire window values and re-evaluate."""

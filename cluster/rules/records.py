@@ -119,6 +119,9 @@ class RuleRecorder:
 
     def _collect_rows(self, removed: list[bytes], records: list[RuleRecord]) -> None:
         rows, changes = self._running_rule.rows, self._changes
+        if changes.has_new_outage:
+            changes.has_new_outage = False
+            self.drop_steps()
         for key, steps in changes.rows.items():
             log = self._logs.pop(key, None)
             if log is not None and steps is not None:

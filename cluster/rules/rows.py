@@ -201,6 +201,7 @@ class RuleType:
 
     by_clock = False
     """If set, only the rule's clock fires timers, never a reading's timestamp, and late readings keep their time."""
+    has_quiet_readings = False  # whether `take_quiet` can succeed
     outages = Outages()  # the periods in which readings could not arrive, which silence and alarm timers do not count
     is_sign_of_life: Callable[[Mapping[str, Any]], bool] = staticmethod(lambda _: True)
     """Returns whether a message ends silence; see `side_messages.py`."""
@@ -263,6 +264,14 @@ class RuleType:
     def take(self, row: Any, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
         """Update the key's state with a reading, and return the results. Earlier timers have already fired."""
         raise NotImplementedError
+
+    def take_quiet(self, row: Any, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> int | None:
+        """Like `take`, if the reading causes no result and makes no timer due sooner. Return the row's growth in bytes.
+
+        Returns None, having changed nothing, for any other reading. `row` is None if the key has no state. The reading
+        is a sign of life, and is later than the last outage.
+        """
+        return None
 
     def fire(self, row: Any, at_us: int) -> list[RuleResult]:
         """Handle the key's timer, which is due at `at_us`. Set the next `row.due_us`, and return the results."""

@@ -21,7 +21,7 @@ is set forward by an hour, the skew grows by an hour, so no timer fires early.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from heapq import heapify, heappop, heappush
 from itertools import chain
 from operator import attrgetter, itemgetter
@@ -47,7 +47,7 @@ from cluster.rules.side_messages import SideMessages
 from cluster.rules.silence import WatchedRow, eviction_of
 from cluster.rules.skips import REASONS, clears_retained, value_text
 from cluster.rules.spans import Months, ReadingCount
-from cluster.rules.table import RowStep, RowTable
+from cluster.rules.table import SUMMARY_FILL, RowStep, RowTable
 from cluster.rules.windows import NEVER
 from cluster.wire.content import CONTENT, PLAIN_HEADS
 
@@ -58,6 +58,7 @@ TIMER_SLACK = 64
 EVICTION_PAUSE_US = 60_000_000
 """The longest time between two batches of silent keys that are evicted."""
 ONE_KEY = key_of_values(())  # the key of all readings if the rule does not group them
+_PLAIN_CONTENT = f"{next(iter(PLAIN_HEADS))}{{}}"  # stands in for the content of a publication that is not from MQTT
 _BUFFERED_ORDER, _BUFFERED_KEY = itemgetter(slice(4)), itemgetter(5)  # parts of an entry of `_reorder_buffer`
 
 
@@ -79,6 +80,7 @@ class RunningRule:
         context: Context = NO_CONTEXT,
     ) -> None:
         self.parsed = parsed
+        self._text = parsed.text  # every commit needs it, and it takes long to build
         self.limits = limits or RuleLimits()
         self.emitted = 0
         """Number of results emitted so far, which is also the latest result's sequence number."""
@@ -119,7 +121,7 @@ class RunningRule:
 
     def _reset(self) -> None:
         self.close()
-        self.table.charge(RULE_SIZE + CHARACTER_SIZE * len(self.parsed.text))
+        self.table.charge(RULE_SIZE + CHARACTER_SIZE * len(self._text))
 
     def close(self) -> None:
         """Discard the state, and release its share of the memory budget."""
@@ -157,7 +159,7 @@ class RunningRule:
             RefusedError: A state limit was exceeded, so later results would be wrong.
         """
         self.skips.latest = None
-        key = self.last_key = self._key_of(arrival, attributes)
+        key = self.last_key = self._key_of(attributes, arrival.publisher)
         if key is not None and self.buckets is not None and not self.buckets & bucket_bit(key):
             return []  # it was matched before the key was given to another part, which has it too
         if self._is_alarm and CONTENT in attributes and self._skip_non_reading(key, attributes, arrival.time_us):
@@ -181,6 +183,54 @@ class RunningRule:
             self.skips.add("no_value", f"{value_text(unusable, attributes)}, so the rule has no value to use")
         return self._numbered(results) if results else results
 
+    def takes_quiet(self, size: int) -> bool:
+        """Return whether `take_quiet` may be called for readings with `size` bytes of payload."""
+        if not self._rule.has_quiet_readings or self.parsed.ordered or self._event_time is not None:
+            return False
+        is_busy = self.gateways is not None or self.timelines or self._long_silent
+        return not is_busy and self.table.budget.fill_with(size) < SUMMARY_FILL  # so that rows may grow unchecked
+
+    def take_quiet(
+        self, readings: Iterable[tuple[RuleInput, dict[str, Any]]], now_us: int
+    ) -> tuple[list[Key], tuple[RuleInput, dict[str, Any]] | None]:
+        """Process readings like `take` while they are *quiet*, which most readings of an alarm are.
+
+        A quiet reading only becomes its key's newest one, and postpones the key's silence.
+
+        Returns the keys of the quiet readings, and the first other reading, which the caller must pass to `take`.
+        """
+        rows, take, buckets = self.rows, self._rule.take_quiet, self.buckets
+        key_of = self._key_of if self._per is None else self._per.key
+        skew_us, has_stepped = self._skew_us, self._stall_us is not None or self._former_skew_us != self._skew_us
+        since_us, now_us = self._outages.end_us, now_us - skew_us
+        keys: list[Key] = []
+        grown, other = 0, None
+        for arrival, attributes in readings:
+            key = key_of(attributes, arrival.publisher)
+            at_us = self._rule_time(arrival, now_us) if has_stepped else arrival.time_us - skew_us
+            content = attributes.get(CONTENT, _PLAIN_CONTENT)
+            if (
+                key is None
+                or not since_us <= at_us <= now_us
+                or not (type(content) is str and len(content) > 2 and content[:2] in PLAIN_HEADS)
+                or EDGE_TIME in attributes
+                or ORIGIN_TIME in attributes
+                or (buckets is not None and not buckets & bucket_bit(key))
+                or ((row := rows.get(key)) is not None and not row.time_us <= at_us < row.due_us)
+                or (growth := take(row, arrival, attributes, at_us)) is None
+            ):
+                other = arrival, attributes
+                break
+            if row is not None:
+                row.time_us = at_us
+                row.size += growth
+                grown += growth
+            keys.append(key)
+        if keys:
+            self.skips.latest, self.last_key = None, keys[-1]
+            self.table.record_quiet(keys, grown)
+        return keys, other
+
     def _skip_non_reading(self, key: Key | None, attributes: dict[str, Any], now_us: int) -> bool:
         """Return whether an alarm skips an MQTT message because it is not a reading, and count it if so."""
         content = attributes[CONTENT]
@@ -198,12 +248,10 @@ class RunningRule:
             self.skips.add("no_reading", REASONS["no_reading"])
         return not is_used
 
-    def _key_of(self, arrival: RuleInput, attributes: dict[str, Any]) -> Key | None:
-        return ONE_KEY if self._per is None else self._per.key(attributes, arrival.publisher)
+    def _key_of(self, attributes: Mapping[str, Any], publisher: str) -> Key | None:
+        return ONE_KEY if self._per is None else self._per.key(attributes, publisher)
 
-    def _take_by_arrival(
-        self, key: Key, arrival: RuleInput, attributes: dict[str, Any], now_us: int
-    ) -> list[RuleResult]:
+    def _rule_time(self, arrival: RuleInput, now_us: int) -> int:
         own_us = arrival.time_us - self._skew_us
         if self._stall_us is not None:
             # Readings that were accepted during the stall get the time of its start, which keeps them in order.
@@ -212,6 +260,12 @@ class RunningRule:
             # The reading may have been accepted before the step, or on a machine whose clock was not set.
             former_us = arrival.time_us - self._former_skew_us
             own_us = former_us if abs(now_us - former_us) < abs(now_us - own_us) else own_us
+        return own_us
+
+    def _take_by_arrival(
+        self, key: Key, arrival: RuleInput, attributes: dict[str, Any], now_us: int
+    ) -> list[RuleResult]:
+        own_us = self._rule_time(arrival, now_us)
         if self._stops_in_outages:
             own_us += self._outages.since(own_us)  # the skew includes outages that came after the reading
         own_us = min(own_us, now_us)
@@ -353,6 +407,8 @@ class RunningRule:
                     self._schedule(key)
             return
         self._set_outages(self._outages.plus(begin_us - self._skew_us, end_us - self._skew_us))
+        if self.table.changes is not None:
+            self.table.changes.has_new_outage = True
         if self._stops_in_outages:
             self._outages = self._outages.shifted(-length_us)
             self._skew_us = self._former_skew_us = self._skew_us + length_us
@@ -603,7 +659,7 @@ class RunningRule:
         *earlier, latest = self._outages.spans or [(0, 0)]
         return SavedRuleState(
             format=FORMAT,
-            query=self.parsed.text,
+            query=self._text,
             told=self.emitted,
             clock_us=self.clock_us,
             is_full=self.table.is_full,
@@ -641,7 +697,9 @@ class RunningRule:
         state.clocks = {key: clocks[key] for key in gone if key in clocks}
         state.timelines = {key: self.timelines[key] for key in gone if key in self.timelines}
         state.waiting = [
-            (own_us, one) for own_us, one in self.waiting() if self._key_of(one, decode_attributes(one.payload)) in gone
+            (own_us, one)
+            for own_us, one in self.waiting()
+            if self._key_of(decode_attributes(one.payload), one.publisher) in gone
         ]
         encoded = msgspec.msgpack.encode(state)
         for key in gone:
@@ -683,7 +741,7 @@ class RunningRule:
             self._forwarded.set_timeline(key, state.timelines[key])
         for own_us, arrival in state.waiting:
             attributes = decode_attributes(arrival.payload)
-            own_key = self._key_of(arrival, attributes)
+            own_key = self._key_of(attributes, arrival.publisher)
             if own_key is None:  # format 1 buffered readings without a key too
                 if self.table.changes is not None:
                     self.table.changes.waiting[arrival] = None

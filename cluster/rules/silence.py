@@ -37,12 +37,14 @@ def eviction_of(silent: RuleResult, at_us: int) -> RuleResult:
 class SilenceRule(RuleType):
     """Emits "silent" when a key has sent no reading for the timeout, and "back" on its next reading."""
 
+    has_quiet_readings = True
+
     def __init__(self, parsed: ParsedRule, limits: RuleLimits, context: Context) -> None:
         assert parsed.silent is not None
-        self._silent_us = parsed.silent
+        self.silent_us = parsed.silent
 
     def new(self, at_us: int) -> SilenceRow:
-        return SilenceRow(time_us=at_us, heard_us=at_us, due_us=at_us + self._silent_us)
+        return SilenceRow(time_us=at_us, heard_us=at_us, due_us=at_us + self.silent_us)
 
     def expect(self, row: SilenceRow) -> None:
         row.is_expected = True
@@ -55,10 +57,19 @@ class SilenceRule(RuleType):
         self.restart_silence(row, at_us)
         return results
 
+    def take_quiet(
+        self, row: SilenceRow | None, arrival: RuleInput, attributes: dict[str, Any], at_us: int
+    ) -> int | None:
+        due_us = at_us + self.silent_us
+        if row is None or (former := row.newest) is None or due_us < row.due_us or at_us < row.heard_us:
+            return None  # a silent key's `due_us` is NEVER
+        row.newest, row.heard_us, row.due_us = arrival, at_us, due_us
+        return len(arrival.payload) - len(former.payload)
+
     def restart_silence(self, row: SilenceRow, at_us: int) -> bool:
         if row.due_us == NEVER:
             return False
-        due_us = self.deadline(at_us, self._silent_us)
+        due_us = self.deadline(at_us, self.silent_us)
         # An outage has extended the deadline. Only a new reading from after the outage may shorten it again.
         is_newest = at_us > row.heard_us and at_us >= self.outages.end_us
         row.heard_us = max(row.heard_us, at_us)
@@ -116,6 +127,7 @@ class WatchedConditionRule(RuleType):
     def __init__(self, parsed: ParsedRule, limits: RuleLimits, context: Context) -> None:
         self.condition = ConditionRule(parsed, limits, context)
         self.silence = SilenceRule(parsed, limits, context)
+        self.has_quiet_readings = self.condition.has_quiet_readings
 
     def new(self, at_us: int) -> WatchedRow:
         row = WatchedRow(time_us=at_us, condition=self.condition.new(at_us), silence=self.silence.new(at_us))
@@ -134,6 +146,18 @@ class WatchedConditionRule(RuleType):
         results += self.condition.take(row.condition, arrival, attributes, at_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return results
+
+    def take_quiet(
+        self, row: WatchedRow | None, arrival: RuleInput, attributes: dict[str, Any], at_us: int
+    ) -> int | None:
+        due_us = at_us + self.silence.silent_us
+        if row is None or due_us < (silence := row.silence).due_us or at_us < silence.heard_us:
+            return None
+        growth = self.condition.take_quiet(row.condition, arrival, attributes, at_us)
+        if growth is not None:  # the condition has no timer
+            silence.newest, silence.heard_us = arrival, at_us
+            row.due_us = silence.due_us = due_us
+        return growth
 
     def fire(self, row: WatchedRow, at_us: int) -> list[RuleResult]:
         results: list[RuleResult] = []

@@ -64,6 +64,8 @@ class RuleChanges:
     """The keys whose event-time clock has changed or was deleted."""
     timelines: dict[Key, None] = field(default_factory=dict)
     """The same for the timelines of forwarded keys."""
+    has_new_outage: bool = False
+    """Whether there was an outage, which would wrongly extend the timers in a replay of the inputs before it."""
 
     def log_input(self, key: Key, at_us: int, arrival: RuleInput | None) -> None:
         """Record that a reading, or a timer if `arrival` is None, was applied to a key's state."""
@@ -256,6 +258,13 @@ class RowTable:
         """Mark a row to be persisted in full, after a change that a replay of its inputs would not reproduce."""
         if self.changes is not None:
             self.changes.rows[key] = None
+
+    def record_quiet(self, keys: list[Key], growth: int) -> None:
+        """Account for quiet readings (`RuleType.take_quiet`), by which these keys' rows have grown in total."""
+        if self.changes is not None:
+            self.changes.rows.update(dict.fromkeys(filter(self.rows.__contains__, keys)))
+        if growth:
+            self.charge(growth)
 
     def record_edit(self, key: Key) -> None:
         """Account for a row that was changed by something other than a reading or a timer."""

@@ -200,6 +200,15 @@ class RuleSubscription(Generic[SessionT]):
             self.seen.add(outcome)
         self.has_used = self.has_used or type(outcome) is not Skip
 
+    def note_all(self, arrivals: list[RuleInput], keys: list[Key]) -> None:
+        """Like `note`, for readings that the rule has used."""
+        client, number = self.session.key, self.number
+        pairs = zip(arrivals, keys, strict=True)
+        self.taken.extend([(client, number, one.publisher, one.sequence, one.time_us, key) for one, key in pairs])
+        if self.seen is not None:
+            self.seen.update(keys)
+        self.has_used = True
+
     def explain(self, publisher: str, sequence: int, now_us: int) -> tuple[int, Skip | str] | None:
         """Explain what the rule did with a recent reading, for the `kittiwake why` command.
 

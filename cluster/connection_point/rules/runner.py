@@ -51,6 +51,7 @@ from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import RefusedError
+from cluster.helpers import fast_paths
 from cluster.language.evaluate import evaluate
 from cluster.messages import RetainedPublication
 from cluster.messages.ids import SESSION_MASK
@@ -369,6 +370,11 @@ class RuleRunner:
         """
         rule_subscriptions = session.rule_subscriptions
         self._follow_wall_clock()
+        if fast_paths.ENABLED and chunk.numbers == chunk.numbers[:4] * len(chunk):  # all match the same subscription
+            subscription = rule_subscriptions.get(int.from_bytes(chunk.numbers[:4], "little"))
+            if subscription is not None and self._takes_quiet(subscription, chunk):
+                emitted = self._apply_batch(subscription, chunk)
+                return NOTHING, result_chunk(self._counters, subscription.number, emitted) if emitted else None
         numbers = columns.unpack(UINT32, chunk.numbers)
         has_no_rule = [number not in rule_subscriptions for number in numbers]
         if all(has_no_rule):
@@ -399,6 +405,53 @@ class RuleRunner:
             first_match, offset = end_match, end
         rest = chunk.with_hits(np.array(has_no_rule)) if any(has_no_rule) else NOTHING
         return rest, joined(results) if results else None
+
+    def _takes_quiet(self, subscription: RuleSubscription[Session], chunk: Chunk) -> bool:
+        """Return whether `_apply` and `feed` would pass each reading straight to a rule that can take quiet ones."""
+        rules, rule = subscription.session.rules, subscription.running_rule
+        if rule is None or rules.are_stopped or rules.taken_before or rules.retained or self.away_since_us:
+            return False
+        if subscription.awaits_retained or subscription.awaits_state:
+            return False
+        if self._private and publisher_of(subscription.session.client_id) in self._private:
+            return False
+        recheck_until_us = subscription.edits.recheck_until_us
+        if recheck_until_us and any(time_us < recheck_until_us for _, _, time_us in chunk.runs):
+            return False
+        return rule.takes_quiet(len(chunk.payload))
+
+    def _apply_batch(self, subscription: RuleSubscription[Session], chunk: Chunk) -> list[RuleResult]:
+        runs, payloads = chunk.runs, columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths))
+        arrivals = [
+            RuleInput(runs[run][0], runs[run][1], sequence, runs[run][2], payload)
+            for run, sequence, payload in zip(
+                columns.unpack(UINT32, chunk.run), columns.unpack(UINT64, chunk.sequence), payloads, strict=True
+            )
+        ]
+        readings = zip(arrivals, map(decode_attributes, payloads), strict=True)
+        self.store.changed(subscription)
+        results: list[RuleResult] = []
+        done = 0
+        while done < len(arrivals):
+            rule = subscription.running_rule
+            if done and not self._takes_quiet(subscription, chunk):  # the last reading has changed that
+                return results + self._apply_all(subscription, arrivals[done:])
+            assert rule is not None, "it takes quiet readings"
+            keys, other = rule.take_quiet(readings, self._clock.time_us + CLOCKS_US)
+            if keys:
+                subscription.note_all(arrivals[done : done + len(keys)], keys)
+                self._count_readings(subscription, len(keys))
+            if other is not None:
+                results += self._apply(subscription, *other)
+            done += len(keys) + 1
+        self.schedule(subscription)
+        return results
+
+    def _count_readings(self, subscription: RuleSubscription[Session], count: int) -> None:
+        self._counters["folded"] += count
+        subscription.session.traffic.rule_inputs += count
+        if subscription.is_part:
+            self._counters["folded_divided"] += count
 
     def take_retained(
         self, session: Session, number: int, publications: list[RetainedPublication], *, last: bool
@@ -489,10 +542,7 @@ class RuleRunner:
             return []  # it was matched before the condition's filter was edited
         if self.away_since_us:
             self._end_outage()
-        self._counters["folded"] += 1
-        subscription.session.traffic.rule_inputs += 1
-        if subscription.is_part:
-            self._counters["folded_divided"] += 1
+        self._count_readings(subscription, 1)
         now_us = self._clock.time_us
         if running_rule.parsed.at is None:  # the rule uses acceptance times, not event time
             now_us += CLOCKS_US
