@@ -112,27 +112,23 @@ class _Publications:
     def lengths(self, places: Column) -> Column:
         return u32(self._lengths)[self._source[places]]
 
+    def each_payload(self, places: Column) -> list[bytes]:
+        return pick(self._payload, self._lengths, self._source[places])
+
     def payloads(self, places: Column, bounds: Sequence[int]) -> list[bytes]:
         """Return the concatenated payloads of each message. `bounds` cuts `places` by message."""
         whole = len(self._lengths) // 4 if self._is_one_answer else 0
         if all(end - begin == whole for begin, end in pairwise(bounds)):
             return [self._payload] * (len(bounds) - 1)  # every message needs the only result's whole payload
-        pieces = pick(self._payload, self._lengths, self._source[places])
+        pieces = self.each_payload(places)
         return [b"".join(pieces[begin:end]) for begin, end in pairwise(bounds)]
 
 
 def _with_one_member(rows: _Rows, members: dict[int, GroupMember], runs: list[Run], batch: _Publications) -> _Rows:
     """Return one row per match, keeping only the chosen member of each shared subscription group."""
     place, client = rows.place.repeat(rows.matches), rows.client.repeat(rows.matches)
-    kept = chosen_hits(
-        client << SUBSCRIPTION_BITS | rows.numbers,
-        place,
-        members,
-        runs,
-        batch.run,
-        batch.sequence,
-        lambda places: batch.payloads(places, range(len(places) + 1)),
-    )
+    subscription = client << SUBSCRIPTION_BITS | rows.numbers
+    kept = chosen_hits(subscription, place, members, runs, batch.run, batch.sequence, batch.each_payload)
     numbers = rows.numbers[kept]
     return _Rows(place[kept], client[kept], np.ones(len(numbers), U32), numbers)
 

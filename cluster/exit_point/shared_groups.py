@@ -193,18 +193,16 @@ def _keys_of_hits(
     convert: Callable[[Key | None], int],
 ) -> Column:
     """Return the converted key of each hit, or 0 if its member has no `per`. A key is computed once per publication."""
-    keys = np.zeros(len(place), U64)
     per_codes = {"": 0}
     per = np.array([per_codes.setdefault(one.per, len(per_codes)) for one in listed])[row]
-    hits = np.flatnonzero(per)
-    if len(hits):
-        # One pass for all keys, because clients choose how many different ones there are.
-        pairs = place[hits].astype(np.int64) * len(per_codes) + per[hits]  # (place, per) as one integer, for `unique`
-        _, first, index = np.unique(pairs, return_index=True, return_inverse=True)
-        places, rows = place[hits[first]], row[hits[first]].tolist()
-        cases = zip(rows, payloads(places), run_of[places].tolist(), strict=True)
-        values = [convert(_key(listed[one].per, payload, runs[run].publisher)) for one, payload, run in cases]
-        keys[hits] = np.array(values, U64)[index]
+    parsed = list(map(parse_key, per_codes))
+    # One pass for all keys, because clients choose how many different ones there are.
+    pairs = place.astype(np.int64) * len(per_codes) + per  # (place, per) as one integer
+    distinct = np.array(sorted(set(pairs[per != 0].tolist())), np.int64)
+    places, codes = np.divmod(distinct, len(per_codes))
+    cases = zip(map(parsed.__getitem__, codes.tolist()), payloads(places), run_of[places].tolist(), strict=True)
+    values = [convert(one and one.key(_attributes(payload), runs[run].publisher)) for one, payload, run in cases]
+    keys: Column = np.array([*values, 0], U64)[np.where(per, distinct.searchsorted(pairs), -1)]
     return keys
 
 

@@ -3,24 +3,26 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import numpy as np
 
 VECTOR = 32
 """The batch size from which adding values to a histogram is faster with numpy than with a Python loop."""
+AGES_MAX = 2000
 
 
 class Histogram:
     """`counts[i]` covers (bounds[i - 1], bounds[i]], and the last count covers all larger values."""
 
-    __slots__ = ("_array", "bounds", "counts", "sum")
+    __slots__ = ("_ages", "_array", "bounds", "counts", "sum")
 
     def __init__(self, bounds: Sequence[int]) -> None:
         self.bounds = tuple(bounds)
         assert list(self.bounds) == sorted(set(self.bounds)), "bounds ascend"
         self.counts = [0] * (len(self.bounds) + 1)
         self.sum = 0.0
+        self._ages: list[int] = []  # those that `counts` and `sum` do not include yet
         self._array = np.array(self.bounds, np.int64)
 
     def add(self, value: float, count: int = 1) -> None:
@@ -39,20 +41,23 @@ class Histogram:
             self.counts[place] += int(count)
         self.sum += float(some @ weights)
 
-    def add_ages(self, times: list[int], now: int) -> None:
-        """Record the age `now - t`, at least 0, of each timestamp in the sorted list. Takes one search per bucket."""
-        uncounted = bisect_left(times, now)
-        self.add(0, len(times) - uncounted)
-        self.sum += now * uncounted - sum(times[:uncounted])
-        while uncounted:  # each pass fills the bucket of the youngest timestamp in `times[:uncounted]`
-            bucket = bisect_left(self.bounds, now - times[uncounted - 1])
-            older = bisect_left(times, now - self.bounds[bucket]) if bucket < len(self.bounds) else 0
-            self.counts[bucket] += uncounted - older
-            uncounted = older
+    def add_ages(self, times: Iterable[int], now: int) -> None:
+        """Record the age `now - t`, at least 0, of each timestamp. Small batches are counted later, together."""
+        self._ages += [now - time for time in times]
+        if len(self._ages) >= AGES_MAX:
+            self._count_ages()
+
+    def _count_ages(self) -> None:
+        ages, self._ages = np.maximum(np.array(self._ages, np.int64), 0), []
+        for place, count in enumerate(np.bincount(np.searchsorted(self._array, ages)).tolist()):
+            self.counts[place] += count
+        self.sum += float(ages.sum(dtype=np.float64))
 
     @property
     def state(self) -> list[int]:
         """The bucket counts followed by the rounded sum of all values, as sent in a metric report."""
+        if self._ages:
+            self._count_ages()
         return [*self.counts, round(self.sum)]
 
 

@@ -29,6 +29,9 @@ AGE = BY_NAME["kittiwake_publication_age_seconds"]
 MATCH = BY_NAME["kittiwake_match_seconds"]
 SUBSCRIBE_ACK = BY_NAME["kittiwake_subscribe_ack_seconds"]
 
+FEW_PER_RUN = 4
+"""Up to this many notifications per run, their latencies are recorded without numpy."""
+
 
 class Measures:
     """Collects the load and latency metrics of one broker process, which reports them every `interval_ms`."""
@@ -124,8 +127,10 @@ class Measures:
         if len(runs) == 1:
             self._delay.add(max(now_us - runs[0][2], 0), len(message.publication) // 4)
             return
-        if 4 * len(runs) == len(message.publication):  # one notification per run, typical for devices
-            self._delay.add_ages(sorted(map(itemgetter(2), runs)), now_us)
+        if len(message.publication) // 4 <= FEW_PER_RUN * len(runs):  # typical for devices
+            run_of = memoryview(message.run).cast("I")
+            times_us = [runs[run_of[index]][2] for index in memoryview(message.publication).cast("I")]
+            self._delay.add_ages(times_us, now_us)
             return
         # Count the notifications of each run.
         counts = np.bincount(columns.u32(message.run)[columns.u32(message.publication)], minlength=len(runs))

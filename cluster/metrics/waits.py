@@ -28,7 +28,7 @@ class Waits:
 
     def flushed(self, now_us: int) -> None:
         """Record the latency of the acknowledgements that have just been written to the sockets."""
-        self.histograms["publish_ack"].add_ages(sorted(self.acknowledged), now_us)
+        self.histograms["publish_ack"].add_ages(self.acknowledged, now_us)
         self.acknowledged.clear()
 
     def storing(self, number: int, now_us: int) -> None:
