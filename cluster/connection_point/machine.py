@@ -45,6 +45,7 @@ from cluster.messages import (
     ClientFull,
     ClientPassable,
     ClientReads,
+    Deliver,
     Event,
     FilterParsed,
     Flush,
@@ -69,6 +70,11 @@ from cluster.users.permission import Permission
 
 HOUSEKEEPING_MS = 1000
 MQTT = "mqtt"
+
+
+def _may_overtake_deliveries(event: Event) -> bool:
+    """Return whether an event may be handled before the gathered Deliver messages, which came in the same round."""
+    return type(event.message) is Deliver if type(event) is Received else type(event) in (ClientBytes, Stored)
 
 
 class ConnectionPoint:
@@ -159,6 +165,8 @@ class ConnectionPoint:
     def handle(self, event: Event) -> list[Instruction]:
         """Handle one event, and return the resulting instructions in order."""
         parts = self.parts
+        if parts.notification_intake.gathered and not _may_overtake_deliveries(event):
+            parts.notification_intake.deliver_gathered()
         match event:
             case RoundEnded():  # the first five are hot, and patterns with arguments are slow
                 self._end_round(is_rested=event.rested)
@@ -501,7 +509,7 @@ class ConnectionPoint:
             **WritesWait(parts.journal.waits_for).gauges(),
             "in_flight": parts.publication_intake.outcomes.in_flight,
             "unacknowledged_bytes": parts.publication_intake.credit.pool_bytes,
-            "held_runs": len(parts.run_tokens.held),
+            "held_runs": parts.run_tokens.withheld,
             "changes_underway": len(parts.changes.in_flight),
             "held_wills": len(parts.held_wills.held),
             "fixed_clients": parts.client_moves.count_fixed(),

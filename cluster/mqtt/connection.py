@@ -16,7 +16,7 @@ So MQTT and SDK clients share the same limits, permissions, scheduling, queues a
 is a durable session: unacknowledged messages are redelivered under the same packet identifiers.
 
 `received` and `handle_frame` handle everything, and buffer their output in `link` until `take`. The other `take_*`
-methods, `encode_*` and `acknowledge_directly` are fast paths that return it at once. `login.is_in` means logged in.
+methods, `encode_*` and `puback` are fast paths that return it at once. `login.is_in` means logged in.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ from cluster.mqtt.packets import (
 )
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.plain_delivery import DirectEncoder, plain_packets
-from cluster.mqtt.plain_reading import PlainReader, plain_pubacks
+from cluster.mqtt.plain_reading import PlainReader, puback_ids
 from cluster.mqtt.publishing import MqttPublishing, Reading
 from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
@@ -219,7 +219,7 @@ class MqttConnection:
         if plain and self._publishing.publish(plain[0], plain[1]):  # the packet and its publication
             return False
         self._backlog_bytes += len(data)
-        for packet in (is_fast and plain_pubacks(data)) or self._reader.feed(data):
+        for packet in (is_fast and list(map(PubackPacket, puback_ids(data)))) or self._reader.feed(data):
             if isinstance(packet, PingreqPacket) and self.login.is_in:
                 self.link.write(PingrespPacket())
             else:
@@ -241,12 +241,12 @@ class MqttConnection:
         self._silent_since = next_tick
         return self._publishing.take_reading(self._plain, data)
 
-    def take_puback(self, packet_id: int, next_tick: TickTime) -> int:
-        """Handle a persistent session's read that is one successful PUBACK; see `Exchanges.end_single`."""
+    def take_pubacks(self, data: bytes, next_tick: TickTime) -> dict[int, int]:
+        """Handle a persistent session's read that has only successful PUBACKs; see `Exchanges.end_batch`."""
         if not self._is_idle or self.link.is_over or self.link.to_broker:
-            return 0
+            return {}
         self._silent_since = next_tick
-        return self._exchanges.end_single(packet_id)
+        return self._exchanges.end_batch(puback_ids(data))
 
     def _handle_waiting(self) -> None:
         """Handle the received packets in order, until one has to wait for the login or for flow control."""
@@ -351,33 +351,27 @@ class MqttConnection:
             self._direct_encoder = DirectEncoder(numbers, self._subscribing, link)
         return plain_packets(payload, matches, numbers, self._subscribing, link).joined
 
-    def encode_single(self, position: int, payload: bytes, numbers: bytes) -> tuple[bytes, int, SentMessage] | None:
-        """Begin the first delivery of a persistent session's notification that matches one subscription.
+    def encode_batch(
+        self, positions: list[int], payload: bytes, numbers: bytes
+    ) -> tuple[bytes, dict[int, SentMessage]] | None:
+        """Begin the first delivery of a persistent session's notifications, if each matches one subscription.
 
-        Returns the QoS 1 packet to write, and its identifier and state to store; None if it needs `handle_frame`.
+        Returns the QoS 1 packets to write, and the states to store by identifier; None if they need `handle_frame`.
         """
         link = self.link
-        if not self._is_idle or link.is_over or link.to_client or link.to_broker or len(numbers) != 4:
+        if not self._is_idle or link.is_over or link.to_client or link.to_broker or len(numbers) != 4 * len(positions):
             return None
-        # The literal is the column `matches`: a single uint32 with the value 1.
-        (packet,) = plain_packets(payload, b"\1\0\0\0", numbers, self._subscribing, link).packets
-        if type(packet) is not PlainQos1 or not (begun := self._exchanges.begin_single(position, packet.copy)):
+        matches = b"\1\0\0\0" * len(positions)
+        packets = plain_packets(payload, matches, numbers, self._subscribing, link).packets
+        if bytes in map(type, packets):
             return None
-        packet_id, sent = begun
-        return packet.head + packet_id.to_bytes(2) + packet.tail, packet_id, sent
+        return self._exchanges.begin_batch(positions, cast("list[PlainQos1]", packets))
 
-    def acknowledge_directly(self, frame: Acknowledged) -> bytes | None:
-        """Handle an Acknowledged frame, and return the replies for the caller to write directly to the socket.
-
-        Returns None, having done nothing, if `handle_frame` must handle the frame.
-        """
+    def puback(self, sequence: int) -> bytes:
+        """Acknowledge the only publication in flight, and return its PUBACK; no bytes if that needs `handle_frame`."""
         link = self.link
         is_fast = self._is_idle and fast_paths.ENABLED
-        if not is_fast or link.is_over or frame.rejected or frame.not_kept or self._publishing.has_qos_2:
-            return None
-        self._publishing.acknowledged(frame)
-        data, link.to_client = b"".join(link.to_client), []
-        return data
+        return self._publishing.puback(sequence) if is_fast and not (link.is_over or link.to_client) else b""
 
     def handle_frame(self, frame: ServerFrame) -> None:
         """Handle a frame from the connection point."""

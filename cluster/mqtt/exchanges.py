@@ -50,7 +50,7 @@ _QOS_2_ANSWERS = PacketType.PUBREC, PacketType.PUBCOMP
 _FIRST_ANSWER = {1: PacketType.PUBACK, 2: PacketType.PUBREC}
 
 
-class _OpenNotification(msgspec.Struct):
+class _OpenNotification(msgspec.Struct, gc=False):
     """A notification whose delivery to the MQTT client is not yet complete."""
 
     position: int
@@ -190,29 +190,46 @@ class Exchanges:
         self._record(packet_id, SentMessage(position, packet.copy, _PUBACK))
         self._write_in_order(packet.head + packet_id.to_bytes(2) + packet.tail)
 
-    def begin_single(self, position: int, copy: int) -> tuple[int, SentMessage] | None:
-        """Begin a QoS 1 exchange that the caller writes and stores itself. Return None if it would overtake others."""
-        if self._awaiting_disk or self._unstored or not self.takes_plain or not self.has_capacity:
-            return None
-        packet_id = self._new_identifier(position)
-        self._add_in_flight(packet_id, _OpenNotification(position))
-        self._sent = self._sent or {}
-        sent = self._sent[packet_id] = SentMessage(position, copy, _PUBACK)
-        return packet_id, sent
+    def begin_batch(
+        self, positions: list[int], packets: list[PlainQos1]
+    ) -> tuple[bytes, dict[int, SentMessage]] | None:
+        """Begin QoS 1 exchanges that the caller writes and stores itself.
 
-    def end_single(self, packet_id: int) -> int:
-        """Handle the PUBACK of a notification's only packet, and return its position for the caller to settle.
-
-        Returns 0, having done nothing, if `answered` must handle the PUBACK.
+        Returns the packets, and the exchanges by identifier. Returns None if they would overtake others or do not fit.
         """
-        one = self._in_flight.get(packet_id)
-        if one is None or one.unfinished > 1 or one.packet_ids or self._sent[packet_id].due != _PUBACK:
-            return 0
-        if self._queued or self._unstored or self.is_socket_full or not one.position or one.position in self.continued:
-            return 0
-        del self._in_flight[packet_id], self._sent[packet_id]
-        self._in_flight, self._sent = self._in_flight or NO_DICT, self._sent or NO_DICT
-        return one.position
+        if self._awaiting_disk or self._unstored or self._queued or not self.takes_plain:
+            return None
+        if len(positions) > min(self.in_flight_max - len(self._in_flight), IDENTIFIERS - len(self._sent)):
+            return None
+        in_flight, sent = self._in_flight, self._sent = self._in_flight or {}, self._sent or {}
+        begun: dict[int, SentMessage] = {}
+        parts: list[bytes] = []
+        for position, packet in zip(positions, packets, strict=True):
+            packet_id = self._new_identifier(position)
+            in_flight[packet_id] = _OpenNotification(position)
+            sent[packet_id] = begun[packet_id] = SentMessage(position, packet.copy, _PUBACK)
+            parts += packet.head, packet_id.to_bytes(2), packet.tail
+        return b"".join(parts), begun
+
+    def end_batch(self, packet_ids: Iterable[int]) -> dict[int, int]:
+        """Handle PUBACKs that each complete a notification, and return the positions to settle by identifier.
+
+        Stops before the first PUBACK that `answered` must handle.
+        """
+        positions: dict[int, int] = {}
+        if self._queued or self._unstored or self.is_socket_full:
+            return positions
+        in_flight, sent = self._in_flight, self._sent
+        for packet_id in packet_ids:
+            one = in_flight.get(packet_id)
+            if one is None or one.unfinished > 1 or one.packet_ids or sent[packet_id].due != _PUBACK:
+                break
+            if not one.position or one.position in self.continued:
+                break
+            del in_flight[packet_id], sent[packet_id]
+            positions[packet_id] = one.position
+        self._in_flight, self._sent = in_flight or NO_DICT, sent or NO_DICT
+        return positions
 
     def _add_in_flight(self, packet_id: int, notification: _OpenNotification) -> None:
         self._in_flight = self._in_flight or {}

@@ -12,7 +12,7 @@ import struct
 import msgspec
 
 from cluster.mqtt.link import MqttSettings
-from cluster.mqtt.packets import PubackPacket, PublishPacket
+from cluster.mqtt.packets import PublishPacket
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import KnownTopics
 from cluster.wire.content import CONTENT, PLAIN_HEADS, payload_attributes
@@ -21,6 +21,7 @@ PLAIN_PACKET_BYTES = 2048
 """Maximum size of a PUBLISH that the fast decoder handles."""
 PUBACK_HEAD = b"\x40\2"
 """The start of a PUBACK without a reason code. Only its packet identifier follows."""
+PUBACK_BYTES = 4
 
 _HEADS = {0x30 | qos << 1 | retain: (head, qos, retain) for head, (qos, retain) in PLAIN_HEADS.items() if qos < 2}
 """For each first byte of a PUBLISH that the fast decoder accepts: (prefix of the stored payload, QoS, retain flag)."""
@@ -28,13 +29,13 @@ _HEADS = {0x30 | qos << 1 | retain: (head, qos, retain) for head, (qos, retain) 
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def plain_pubacks(data: bytes) -> list[PubackPacket]:
-    """Return the packets if `data` consists of whole PUBACKs without a reason code. Otherwise return none."""
-    count, rest = divmod(len(data), 4)
+def puback_ids(data: bytes) -> tuple[int, ...]:
+    """Return the packet identifiers if `data` consists of whole PUBACKs without a reason code, and otherwise none."""
+    count, rest = divmod(len(data), PUBACK_BYTES)
     if rest or data[::4] != b"\x40" * count or data[1::4] != b"\x02" * count:
-        return []
+        return ()
     packet_ids = struct.unpack(f">{2 * count}H", data)[1::2]
-    return list(map(PubackPacket, packet_ids)) if all(packet_ids) else []
+    return packet_ids if all(packet_ids) else ()
 
 
 class PlainReader:

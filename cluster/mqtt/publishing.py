@@ -148,11 +148,6 @@ class MqttPublishing:
         self._will: tuple[PublishPacket, bytes] | None = None  # with its encoded publication
 
     @property
-    def has_qos_2(self) -> bool:
-        """Whether a QoS 2 message awaits its PUBREC or PUBREL."""
-        return bool(self._awaiting_pubrel)
-
-    @property
     def awaits_broker(self) -> bool:
         """Whether a reply to the client waits for the connection point."""
         is_releasing = self.receipts is not None and self.receipts.awaits_broker
@@ -357,6 +352,17 @@ class MqttPublishing:
         if self._errors:  # QoS 0 messages get no reply, so discard their errors
             listed = {one.sequence for one in self._unanswered}
             self._errors = {sequence: outcome for sequence, outcome in self._errors.items() if sequence in listed}
+
+    def puback(self, sequence: int) -> bytes:
+        """Like `acknowledged`, for a QoS 1 message that is the only one in flight. Otherwise return no bytes."""
+        if len(self._unanswered) != 1 or sequence + 1 != self._next_sequence or self._errors or self._empty_retained:
+            return b""
+        message = self._unanswered[0]
+        if message.sequence != sequence or message.qos != 1 or message.unpublish or message.refusal:
+            return b""
+        self._acknowledged, self._in_flight_bytes = sequence, 0
+        del self._unanswered[:], self._sizes[:], self._topics[:]
+        return encode_plain_puback(message.packet_id)
 
     def _record_failures(self, frame: Acknowledged) -> None:
         """Log the publications that were rejected or not retained, and keep the errors for their replies."""

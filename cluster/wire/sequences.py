@@ -11,10 +11,25 @@ from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import ItemsView, Iterable, Sequence
 from itertools import islice
+from operator import itemgetter
 from typing import Any
 
 Key = tuple[str, int]
 """A publisher's client id and instance number."""
+
+_origin = itemgetter(0, 1)
+
+
+def consecutive(numbers: Sequence[int]) -> list[tuple[int, int]]:
+    """Return the (first, last) of each stretch in which the numbers rise by one. There must be at least one number."""
+    ranges = []
+    first = last = numbers[0]
+    for number in numbers[1:]:
+        if number != last + 1:
+            ranges.append((first, last))
+            first = number
+        last = number
+    return [*ranges, (first, last)]
 
 
 class Ranges:
@@ -124,6 +139,11 @@ class Watermarks:
     def upto(self, key: Key) -> int:
         """Return the highest sequence number seen from the publisher, or 0."""
         return self._upto.get(key, 0)
+
+    def of(self, runs: Iterable[tuple[Any, ...]]) -> dict[Key, int]:
+        """Return the watermarks of the publishers of `runs`, which are tuples that start with (publisher, instance)."""
+        upto = self._upto.get
+        return {key: upto(key, 0) for key in map(_origin, runs)}
 
     def raise_to(self, key: Key, sequence: int) -> bool:
         """Record a publication, and return whether it is new rather than a duplicate."""

@@ -10,8 +10,10 @@ from typing import Any
 from unittest.mock import patch
 
 from cluster.client.core.delivery import Delivery
+from cluster.connection_point.delivery import notification_intake
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.delivery.run_tokens import RunTokens
+from cluster.connection_point.journal import SaveWatermarks
 from cluster.connection_point.rules.rule_resumption import RuleResumption
 from cluster.connection_point.rules.rule_subscription import Backlog
 from cluster.connection_point.rules.runner import RuleRunner
@@ -132,7 +134,7 @@ def steps_not_repeated(replace: Replace) -> None:
 
 @mutant("how far publishers were taken is not written for what folds take", seeds=40, scenario="folds_homes")
 def folded_without_took(replace: Replace) -> None:
-    replace(NotificationIntake, "_save_watermarks", lambda *_: None)
+    replace(notification_intake, "SaveWatermarks", lambda _: SaveWatermarks({}))
 
 
 @mutant("a reading is Delivered before its rows are on disk", seeds=40, scenario="folds_homes")

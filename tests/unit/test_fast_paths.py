@@ -20,13 +20,14 @@ from cluster.exit_point.marks import WrittenMarks
 from cluster.exit_point.matched import merge
 from cluster.helpers import fast_paths
 from cluster.language.queue_policy import Policy
-from cluster.messages import Matched, MatchedRun, MatcherHits
+from cluster.messages import Deliver, Matched, MatchedRun, MatcherHits
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.payloads import PayloadReader
 from cluster.users.document import Role
 from cluster.users.permission import Permission
 from cluster.wire.columns import UINT32, UINT64, pack
+from tests.support.cluster.connection_point import Edge
 from tests.support.mqtt.many_devices import Fleet
 from tests.support.mqtt.steps import acknowledge, publish, with_persistent_subscriber
 
@@ -39,8 +40,8 @@ PATHS = {
     "SDK attributes": ("cluster/client/core/attributes.py", "packed = self._encode(attributes)"),
     "PUBLISH decoder": ("cluster/mqtt/plain_reading.py", "return PublishPacket("),
     "PUBLISH without a frame": (f"{POINT}/publishing/publication_intake.py", "state.unacknowledged.append(taken)"),
-    "several PUBACKs": ("cluster/mqtt/plain_reading.py", "return list(map(PubackPacket"),
-    "PUBACK without a frame": ("cluster/mqtt/exchanges.py", "return one.position"),
+    "several PUBACKs": ("cluster/mqtt/plain_reading.py", "packet_ids = struct.unpack("),
+    "PUBACK without a frame": ("cluster/mqtt/exchanges.py", "positions[packet_id] = one.position"),
     "flat payload": ("cluster/payloads/reader.py", "values = self._read_flat(payload, capacity)"),
     "nested payload": ("cluster/payloads/reader.py", "values = self._read_nested("),
     "one-word payload": ("cluster/payloads/reader.py", "values = _read_word("),
@@ -59,6 +60,7 @@ PATHS = {
     "stored mark of a reading": ("cluster/exit_point/marks.py", "# fast path for a device's matched reading"),
     # Queueing
     "watermarks of long runs": (f"{DELIVERY}/notification_intake.py", "self._watermarks.take_runs("),
+    "merged deliveries": (f"{DELIVERY}/notification_intake.py", "self.gathered.append(message)"),
     "equal shares": (f"{DELIVERY}/notification_shares.py", "return _split_broadcast("),
     "large shares": (f"{DELIVERY}/notification_shares.py", "return _split_with_numpy("),
     "share of one": (f"{DELIVERY}/notification_shares.py", "index = chosen[0]"),
@@ -69,16 +71,15 @@ PATHS = {
     "whole queue in a frame": (f"{DELIVERY}/queue/outbox.py", "chunk = joined([entry.chunk for entry in self._fresh])"),
     "few live matches": (f"{DELIVERY}/queue/chunk.py", "return self  # all are live"),
     "few drops": (f"{DELIVERY}/queue/drops.py", "drops.counts.get(number, 0) + 1"),
-    "one durable notification": (f"{POINT}/durable/session.py", "return ((0, int.from_bytes("),
-    "one appended notification": (f"{POINT}/durable/queue.py", "(one,) = fresh"),
+    "quiet readings of an alarm": ("cluster/rules/running.py", "keys.append(key)"),
     "one database row": ("actors/storage/checksums.py", "database.execute(table.insert_one"),
     # Writing
     "QoS 0 without the queue": (f"{DELIVERY}/notification_writer.py", "outbox.flight.bypass(count)"),
     "QoS 0 direct encoder": ("cluster/mqtt/connection.py", "return direct.encode(payload)"),
-    "QoS 1 without a frame": (f"{POINT}/mqtt/mqtt_clients.py", "durable.mqtt.sent[packet_id] = sent"),
+    "QoS 1 without a frame": (f"{POINT}/mqtt/mqtt_clients.py", "durable.mqtt.sent |= sent"),
     "PUBLISH encoder": ("cluster/mqtt/delivering.py", "plain = plain_packets("),
     "retained encoder": ("cluster/mqtt/plain_delivery.py", "return [_RETAINED_QOS_0 +"),
-    "direct PUBACK": ("cluster/mqtt/connection.py", "return data"),
+    "direct PUBACK": ("cluster/mqtt/publishing.py", "return encode_plain_puback("),
 }
 """For each fast path, a file and the text of its one line that runs only on that path."""
 
@@ -94,6 +95,8 @@ def devices_and_clean_subscribers():
     fleet.send({1: PublishPacket("list", b'[{"a": 1}, {"a": 2}]')})
     fleet.send({2: SubscribePacket(1, (TopicRequest("t", 1), TopicRequest("where/* then when a > 1 per all/r", 0)))})
     fleet.wait(100)
+    fleet.send({1: PublishPacket("r", b'{"a": 0}')})
+    fleet.settle()
     for count in (1, 130):  # the two subscribers get different shares
         fleet.send({1: encode(PublishPacket("t", b"1"), 5) + count * encode(PublishPacket("u", b"1"), 5)})
         fleet.settle()
@@ -105,9 +108,17 @@ def devices_and_clean_subscribers():
 
 def persistent_subscriber():
     fleet, _ = with_persistent_subscriber(2)
+    publish(fleet, [1])
+    fleet.written.clear()
     for devices in ([1], [1, 2]):
         publish(fleet, devices, 1)
         assert acknowledge(fleet) == len(devices)
+
+
+def several_exit_points():
+    edge = Edge()
+    for slot in range(2):
+        edge.machine.parts.notification_intake.deliver(slot, Deliver([], *[b""] * 9))
 
 
 def slow_consumer():
@@ -140,7 +151,14 @@ def sdk_publication():
     payloads.describe("t", b'{"a": 1}')
 
 
-WORKLOADS = (devices_and_clean_subscribers, persistent_subscriber, slow_consumer, stored_data, sdk_publication)
+WORKLOADS = (
+    devices_and_clean_subscribers,
+    persistent_subscriber,
+    several_exit_points,
+    slow_consumer,
+    stored_data,
+    sdk_publication,
+)
 
 
 @cache

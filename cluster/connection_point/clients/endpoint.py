@@ -44,8 +44,12 @@ class ClientEndpoint(ABC):
         """
         return False
 
-    def send_single(self, position: int, payload: bytes, numbers: bytes) -> bool:
-        """Try to send a durable session's notification without a frame. It must have no flag and be no rule result."""
+    def send_batch(self, positions: list[int], payload: bytes, numbers: bytes) -> bool:
+        """Try to send a durable session's notifications without a frame. None may have a flag or be a rule's result."""
+        return False
+
+    def send_puback(self, sequence: int) -> bool:
+        """Try to acknowledge the client's only publication in flight, without a frame and without new credit."""
         return False
 
     @abstractmethod

@@ -14,10 +14,10 @@ from operator import itemgetter
 
 import numpy as np
 
-from cluster.connection_point.delivery.notification_shares import shares
+from cluster.connection_point.delivery.notification_shares import can_merge, merged, shares
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
 from cluster.connection_point.delivery.queue.outbox import Chunk
-from cluster.connection_point.delivery.run_tokens import RunTokens, tokens_of
+from cluster.connection_point.delivery.run_tokens import RunTokens, Token, tokens_of
 from cluster.connection_point.delivery.shared_groups import GroupDeliveries, shared_numbers
 from cluster.connection_point.delivery.split_messages import SplitMessages, is_mqtt_subscriber
 from cluster.connection_point.durable import deduplication
@@ -44,6 +44,7 @@ from cluster.wire.sequences import Key, Watermarks
 
 LONG_RUN = 32
 """The average batch size from which deduplication works on whole batches of publications."""
+GATHERED_RUNS_MAX = 512
 
 _publisher = itemgetter(0)
 _without_token = itemgetter(0, 1, 2)
@@ -76,12 +77,35 @@ class NotificationIntake:
         self._replays = replays
         self._writer = writer
         self._groups = GroupDeliveries()
+        self._exit_points: set[int] = set()  # those that have ever sent a message
+        self.gathered: list[Deliver] = []
+        self._gathered_tokens: list[Token] = []  # one for each run in `gathered`
 
     def deliver(self, exit_point: int, message: Deliver) -> None:
         """Add the notifications from an exit point to the sessions' queues.
 
         They are acknowledged to the exit point, except those that must wait for queue space or for the disk.
+
+        With several exit points, each message has only a few notifications for a session. Such messages are gathered,
+        and `deliver_gathered` handles them as one. To the cluster, they have merely arrived a little later.
         """
+        self._exit_points.add(exit_point)
+        if fast_paths.ENABLED and len(self._exit_points) > 1 and can_merge(message):
+            self.gathered.append(message)
+            self._gathered_tokens += tokens_of(exit_point, message)
+            if len(self._gathered_tokens) >= GATHERED_RUNS_MAX:
+                self.deliver_gathered()
+        else:
+            self.deliver_gathered()
+            self._deliver(message, tokens_of(exit_point, message))
+
+    def deliver_gathered(self) -> None:
+        """Handle the gathered messages. Call this before any other message from a peer, and when a round ends."""
+        if self.gathered:
+            messages, tokens, self.gathered, self._gathered_tokens = self.gathered, self._gathered_tokens, [], []
+            self._deliver(merged(messages), tokens)
+
+    def _deliver(self, message: Deliver, tokens: list[Token]) -> None:
         run_of, sequence_of = memoryview(message.run).cast("I"), memoryview(message.sequence).cast("Q")
         names = list(map(_without_token, message.runs))  # (publisher, instance, time) of each run
         is_addressed = needs_addressing(names)  # whether some runs are only for certain subscribers (`audience.py`)
@@ -102,7 +126,7 @@ class NotificationIntake:
                 # A crash would restore the ended session, without these. They wait for no later batch than its end,
                 # because a departing connection point may exit after that one.
                 if batch := self._journal.gated.get(number):
-                    self._tokens.hold_until_stored(tokens_of(exit_point, message, runs), batch)
+                    self._tokens.hold_until_batch(batch, [tokens[run] for run in runs])
                 continue
             if session.durable is not None:
                 # This includes runs of duplicates, whose first copies may not be on disk yet.
@@ -120,7 +144,7 @@ class NotificationIntake:
                 chunk = new
                 if duplicate_runs and not session.is_within_limit:
                     self._tokens.hold_until_admitted(
-                        session, session.queue.last, tokens_of(exit_point, message, duplicate_runs)
+                        session, session.queue.last, [tokens[one] for one in duplicate_runs]
                     )
             if summaries is not None:
                 chunk = summaries.addressed(session, chunk)
@@ -130,7 +154,7 @@ class NotificationIntake:
                 if results is not None:
                     # A durable session gets only what is on disk, so its subscriber now waits for this batch.
                     can_wait &= session.durable is None
-                    self._enqueue(session, results, exit_point, message, runs)
+                    self._enqueue(session, results, tokens, runs)
             if splits is not None and chunk.run and is_mqtt_subscriber(self._table, session):
                 chunk = splits.restored(session, chunk, repeated_splits)
             if session.overlap is not None and chunk.run:  # during a move, two connection points get its matches
@@ -139,12 +163,12 @@ class NotificationIntake:
                 if is_addressed and session.durable is None and has_results(chunk.runs):
                     session.outbox.allow_published_burst(chunk, self.rule_keys)
                 can_wait &= session.durable is None
-                self._enqueue(session, chunk, exit_point, message, runs)
+                self._enqueue(session, chunk, tokens, runs)
         if unstored:
-            self._tokens.hold_until_stored(tokens_of(exit_point, message, unstored))
+            self._tokens.hold_until_stored(list(map(tokens.__getitem__, sorted(set(unstored)))))
         if can_wait:
             self._journal.postpone()
-        self._tokens.received(exit_point, message)
+        self._tokens.received(tokens, can_wait=message.can_wait)
 
     def discard_publishers(self, finished: list[Key]) -> None:
         """Delete the watermarks of publisher instances that will never retransmit."""
@@ -196,7 +220,8 @@ class NotificationIntake:
         if session.guard is not None and len(chunk):
             chunk = session.guard.admitted(chunk)
         if session.durable is not None and chunk.run:
-            self._save_watermarks(chunk)  # even if nothing is queued: a rule often consumes a reading silently
+            # Save them even if nothing is queued, because a rule often consumes a reading silently.
+            self._journal.write(SaveWatermarks(self._watermarks.of(chunk.runs)))
             deduplication.received_from(session.durable, map(_publisher, chunk.runs))
         elif session.rule_subscriptions:
             session.rules.note(chunk.runs, self._watermarks, self._clock.now_ms)
@@ -211,14 +236,9 @@ class NotificationIntake:
             chunk = admitted(chunk, subscriptions.initials)
         return chunk
 
-    def _save_watermarks(self, chunk: Chunk) -> None:
-        """Persist the highest sequence number of each publisher in the chunk, to detect duplicates after a restart."""
-        if sequences := {run[:2]: self._watermarks.upto(run[:2]) for run in chunk.runs}:
-            self._journal.write(SaveWatermarks(sequences))
-
-    def _enqueue(self, session: Session, chunk: Chunk, exit_point: int, message: Deliver, runs: list[int]) -> None:
+    def _enqueue(self, session: Session, chunk: Chunk, tokens: list[Token], runs: list[int]) -> None:
         position = session.queue.push(chunk)
         if session.durable is None:  # a durable session is flushed once the notifications are on disk
             self._table.touched[session.key & SESSION_MASK] = session
         if not session.queue.admits(position):
-            self._tokens.hold_until_admitted(session, position, tokens_of(exit_point, message, runs))
+            self._tokens.hold_until_admitted(session, position, [tokens[run] for run in runs])

@@ -15,8 +15,10 @@ publication. In this example, session 7 gets publications 0 and 2, and session 9
 
 from __future__ import annotations
 
+from array import array
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import accumulate, repeat
+from itertools import accumulate, chain, repeat
 
 import numpy as np
 
@@ -45,6 +47,47 @@ def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:
     if fast_paths.ENABLED and notifications >= max(MANY, MANY_EACH * sessions):
         return _split_with_numpy(message, names)
     return _split_in_python(message, names)
+
+
+def can_merge(message: Deliver) -> bool:
+    """Return whether a message is small, and has nothing but notifications."""
+    return len(message.publication) < 4 * MANY and not (message.written or message.splits or message.summaries)
+
+
+def merged(messages: list[Deliver]) -> Deliver:
+    """Concatenate messages for which `can_merge` is true. Each session keeps the order of its notifications."""
+    if len(messages) == 1:
+        return messages[0]
+    runs: list[tuple[str, int, int, int]] = []
+    run_of: list[int] = []
+    publications: defaultdict[int, list[int]] = defaultdict(list)  # these three are by session
+    all_matches: defaultdict[int, bytes] = defaultdict(bytes)
+    all_numbers: defaultdict[int, bytes] = defaultdict(bytes)
+    for one in messages:
+        publication = list(map(len(run_of).__add__, array(UINT32, one.publication)))
+        run_of += map(len(runs).__add__, array(UINT32, one.run))
+        runs += one.runs
+        matches, begin, first = array(UINT32, one.matches), 0, 0
+        for session, count in zip(array(UINT32, one.sessions), array(UINT32, one.notifications), strict=True):
+            end = begin + count
+            last = first + 4 * sum(matches[begin:end])
+            publications[session] += publication[begin:end]
+            all_matches[session] += one.matches[4 * begin : 4 * end]
+            all_numbers[session] += one.numbers[first:last]
+            begin, first = end, last
+    return Deliver(
+        runs,
+        pack(UINT32, run_of),
+        b"".join([one.sequence for one in messages]),
+        b"".join([one.lengths for one in messages]),
+        b"".join([one.payload for one in messages]),
+        pack(UINT32, publications),
+        pack(UINT32, map(len, publications.values())),
+        pack(UINT32, chain.from_iterable(publications.values())),
+        b"".join(all_matches.values()),
+        b"".join(all_numbers.values()),
+        all(one.can_wait for one in messages),
+    )
 
 
 def _split_broadcast(message: Deliver, names: Names) -> Iterator[SessionShare]:

@@ -173,13 +173,11 @@ class NotificationWriter:
         is_welcomed = session.greeting is None
         if connection is not None and is_welcomed and connection.full_ms is None and connection.suspended_ms is None:
             for batch in durable.take(session.guard):
-                count, first = len(batch.entries), batch.entries[0]
+                count = len(batch.entries)
                 self._counters["notifications"] += count
                 self._counters["mqtt_messages"] += count * connection.is_mqtt
                 session.traffic.durable_sent += count
-                # One notification needs no frame, unless it is a redelivery, a retained message or a rule's result.
-                is_single = count == 1 and not (batch.again[0] or first.given or first.facts)
-                if not (is_single and connection.endpoint.send_single(first.position, first.payload, first.numbers)):
+                if not (connection.is_mqtt and batch.is_ordinary and connection.endpoint.send_batch(*batch.columns())):
                     self._counters["redelivered"] += sum(batch.again)
                     self._out.write(session, batch.frame())
             for drops in durable.take_drops():

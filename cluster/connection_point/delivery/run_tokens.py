@@ -7,8 +7,9 @@ disk.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from functools import partial
-from operator import itemgetter
+from itertools import filterfalse
 
 from cluster.connection_point.delivery.queue.interface import Position
 from cluster.connection_point.journal import Journal
@@ -20,12 +21,10 @@ from cluster.messages import EXIT_POINT, Deliver, Delivered, Peer, Send
 Token = tuple[int, int]
 """Identifies a delivery to acknowledge, as (exit point's slot, delivery id)."""
 
-_token = itemgetter(3)
 
-
-def tokens_of(exit_point: int, message: Deliver, runs: list[int]) -> list[Token]:
-    """Return the acknowledgement tokens of the message's publication batches (runs) with these indexes."""
-    return [(exit_point, _token(message.runs[run])) for run in runs]
+def tokens_of(exit_point: int, message: Deliver) -> list[Token]:
+    """Return the acknowledgement token of each of the message's publication batches (runs)."""
+    return [(exit_point, run[3]) for run in message.runs]
 
 
 class RunTokens:
@@ -35,9 +34,10 @@ class RunTokens:
         self._table = table
         self._out = out
         self._journal = journal
-        self.held: dict[Token, int] = {}
-        """The withheld acknowledgements, each with the number of queues and disk writes that it waits for."""
-        self._ready: dict[int, list[int]] = {}  # by exit point
+        self._held: dict[Token, int] = {}
+        """The acknowledgements that wait for queues or for `hold_until_batch`, each with the number of these."""
+        self._unstored: set[Token] = set()  # those of `hold_until_stored`
+        self._ready: defaultdict[int, list[int]] = defaultdict(list)  # by exit point
         self._is_due = False  # whether the ready tokens are sent in this round rather than after the next tick
         self._recoveries = 0  # a recovery invalidates all earlier tokens
 
@@ -52,19 +52,27 @@ class RunTokens:
         if session.connection is not None:
             self._table.holding.add(session.connection)
 
-    def hold_until_stored(self, tokens: list[Token], batch: int = 0) -> None:
-        """Withhold these acknowledgements until a pending batch of the journal is on disk, by default the current."""
+    def hold_until_batch(self, batch: int, tokens: list[Token]) -> None:
+        """Withhold these acknowledgements until a pending batch of the journal is on disk."""
         self._hold(tokens)
-        self._journal.when(batch or self._journal.present, partial(self._stored, self._recoveries, tokens))
+        self._journal.when(batch, partial(self._release_unless_reset, self._recoveries, tokens))
 
-    def received(self, exit_point: int, message: Deliver) -> None:
+    def hold_until_stored(self, tokens: list[Token]) -> None:
+        """Withhold these acknowledgements until the journal's current batch is on disk.
+
+        Call this only once for a token. Most readings come here, so these waits are not counted.
+        """
+        self._unstored.update(tokens)
+        self._journal.then(partial(self._stored, self._recoveries, tokens))
+
+    def received(self, tokens: list[Token], *, can_wait: bool) -> None:
         """Queue the acknowledgements for a processed Deliver message, except those that are withheld."""
-        runs = (
-            [run for run in message.runs if (exit_point, _token(run)) not in self.held] if self.held else message.runs
-        )
-        if runs:
-            self._ready.setdefault(exit_point, []).extend(map(_token, runs))
-            self._is_due = self._is_due or not message.can_wait
+        if self._make_ready(tokens) and not can_wait:
+            self._is_due = True
+
+    @property
+    def withheld(self) -> int:
+        return len(self._held.keys() | self._unstored)
 
     def release(self, session: Session, *, everything: bool = False) -> None:
         """Release the acknowledgements whose notifications are now within the limit of the session's queue."""
@@ -91,31 +99,42 @@ class RunTokens:
             self._is_due = False
             for exit_point, tokens in self._ready.items():
                 self._out.append(Send(Peer(EXIT_POINT, exit_point), Delivered(tokens)))
-            self._ready = {}
+            self._ready.clear()
 
     def reset(self) -> None:
         """Discard all pending acknowledgements when a recovery starts, since it retransmits their publications."""
         self._recoveries += 1
-        self.held = {}
-        self._ready = {}
+        self._held, self._unstored = {}, set()
+        self._ready.clear()
         for session in self._table.sessions.values():
             session.holds.clear()
             session.stalled_ms = None
 
     def _hold(self, tokens: list[Token]) -> None:
         for token in tokens:
-            self.held[token] = self.held.get(token, 0) + 1
+            self._held[token] = self._held.get(token, 0) + 1
 
     def _stored(self, recoveries: int, tokens: list[Token]) -> None:
+        if recoveries == self._recoveries:
+            self._unstored.difference_update(tokens)
+            self._is_due |= self._make_ready(tokens)
+
+    def _release_unless_reset(self, recoveries: int, tokens: list[Token]) -> None:
         if recoveries == self._recoveries:
             self._release(tokens)
 
     def _release(self, tokens: list[Token]) -> None:
         for token in tokens:
-            left = self.held[token] - 1
-            if left:
-                self.held[token] = left
+            if left := self._held.pop(token) - 1:
+                self._held[token] = left
             else:
-                del self.held[token]
-                self._ready.setdefault(token[0], []).append(token[1])
-                self._is_due = True
+                self._is_due |= self._make_ready([token])
+
+    def _make_ready(self, tokens: list[Token]) -> bool:
+        """Queue those of the tokens that wait for nothing, and return whether there are any."""
+        if self._unstored or self._held:
+            tokens = list(filterfalse(self._held.__contains__, filterfalse(self._unstored.__contains__, tokens)))
+        ready = self._ready
+        for exit_point, number in tokens:
+            ready[exit_point].append(number)
+        return bool(tokens)

@@ -8,7 +8,6 @@ from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import ForgetMarks, SaveMarks
-from cluster.wire import columns
 
 
 def keep_marks(session: DurableSession, marks: Iterable[tuple[str, int, int]]) -> None:
@@ -24,8 +23,8 @@ def deduplicate(session: DurableSession, chunk: Chunk, shared: Collection[int] =
     """Remove the publications that this migrated session has already received, here or before it moved."""
     assert session.marks is not None, f"{session.client_id} has not moved"
     new = session.marks.deduplicate(chunk, shared)
-    if origins := [new.runs[run][:2] for run in set(columns.unpack(columns.UINT32, new.run))]:
-        session.journal.write(SaveMarks(session.number, {origin: session.marks.upto(origin) for origin in origins}))
+    if new.run:
+        session.journal.write(SaveMarks(session.number, session.marks.of(new.runs)))
     return new
 
 

@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import replace
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.config import Durable, Flow
 from cluster.connection_point.delivery.guard import Guard, fingerprint
@@ -144,35 +144,31 @@ class DeliveryProgress:
         size = 0
         if not self.is_open:
             return out
-        queue = self._queue
+        queue, ready, flight = self._queue, self.ready, self.flight or {}
         end = min(queue.stored, end)
         # Every gap in the acknowledgements is stored. At the limit only redeliveries go out, since they close gaps.
-        has_too_many_gaps = queue.settled.below(self.sent) >= self._config.unsettled_ranges
-        while self.ready and self._used < self.window:
-            position = self.ready[0]
+        if len(queue.settled) and queue.settled.below(self.sent) >= self._config.unsettled_ranges:
+            end = min(end, self.sent)
+        while ready and self._used < self.window:
+            position = ready[0]
             entry = queue.entries.get(position)
             if entry is None:  # acknowledged or removed since it was queued for sending
-                self.ready.popleft()
+                ready.popleft()
                 continue
-            is_first_send = position > self.sent
             # Only what is on disk is sent. Stop instead of skipping, to keep the order.
-            if position > end or position in queue.unstored or (is_first_send and has_too_many_gaps):
+            if position > end or position in queue.unstored or (flight and self._used_bytes >= self.flow.flight_bytes):
                 break
-            if self.flight and self._used_bytes >= self.flow.flight_bytes:
-                break
-            self.ready.popleft()
+            ready.popleft()
             # The role may have changed since this was queued. Of a split message, some readings may still be allowed.
             if guard is not None and not _admits(guard, entry):
                 if not (part := guard.permitted_part(entry.payload)):
                     withheld.append(entry)
                     continue
                 entry = replace(entry, payload=part)
-            cost = entry.size
+            flight[position] = cost = entry.size
             self._used += 1
             self._used_bytes += cost
-            self.flight = self.flight or {}
-            self.flight[position] = cost
-            if is_first_send:
+            if position > self.sent:
                 self.sent = position
             # A rule's results and publications need different kinds of frame.
             if entries and (size + cost > self._frame_bytes or (entry.facts is None) != (entries[0].facts is None)):
@@ -182,7 +178,7 @@ class DeliveryProgress:
             size += cost
         if entries:
             out.append(self._batch(entries))
-        self.ready = self.ready or NO_DEQUE
+        self.ready, self.flight = ready or NO_DEQUE, flight or NO_DICT
         return out
 
     def _batch(self, entries: list[OwedNotification]) -> NotifyBatch:
@@ -220,25 +216,25 @@ class DeliveryProgress:
             self.delayed[position] = now_ms + min(backoff_ms, RETRY_MS_MAX)
 
     def retry(self, position: int) -> None:
-        self._free(position)
+        self._free([position])
         self._refused = self._refused or []
         self._refused.append(position)
 
-    def release(self, position: int) -> None:
-        """Stop tracking an acknowledged or removed notification. Its window slot is freed once that is on disk."""
-        was_sent = self.deliveries.pop(position, None) is not None
-        if position in self.flight:
-            self._free(position)
-        elif was_sent and self.is_connected:
-            # It was sent on an earlier connection. It takes a slot until its removal is on disk, because after a crash
-            # only the first window of the stored queue is flagged as redelivered.
-            self._used += 1
-            self._freed += 1
+    def release(self, positions: list[int]) -> None:
+        """Stop tracking acknowledged or removed notifications. Their window slots are freed once that is on disk."""
+        for position in positions if self.deliveries else ():
+            if self.deliveries.pop(position, None) is not None and position not in self.flight and self.is_connected:
+                # It was sent on an earlier connection. It takes a slot until its removal is on disk, because after a
+                # crash only the first window of the stored queue is flagged as redelivered.
+                self._used += 1
+                self._freed += 1
+        self._free(list(filter(self.flight.__contains__, positions)))
 
-    def _free(self, position: int) -> None:
-        self.delayed.pop(position, None)
-        self._freed += 1
-        self._freed_bytes += self.flight.pop(position)
+    def _free(self, positions: list[int]) -> None:
+        for position in positions if self.delayed else ():
+            self.delayed.pop(position, None)
+        self._freed += len(positions)
+        self._freed_bytes += sum(map(self.flight.pop, positions))
         self.flight = self.flight or NO_DICT
 
     # Persistence ------------------------------------------------------------------------------------------------------

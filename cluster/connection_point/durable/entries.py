@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from operator import attrgetter
 
 import msgspec
 
@@ -30,11 +30,11 @@ class StoredNotification(msgspec.Struct, frozen=True, array_like=True):
     told_under: bytes = b""
 
 
+_position, _payload, _numbers, _is_given = map(attrgetter, ("position", "payload", "numbers", "given"))
 decode_entries = msgspec.msgpack.Decoder(list[StoredNotification]).decode
 
 
-@dataclass(slots=True)
-class OwedNotification:
+class OwedNotification(msgspec.Struct, gc=False):
     """An unacknowledged notification in a durable session's queue."""
 
     position: int  # in the session's queue; 0 until it is pushed
@@ -83,19 +83,30 @@ class NotifyBatch(msgspec.Struct, frozen=True):
     def __len__(self) -> int:
         return len(self.entries)
 
+    @property
+    def is_ordinary(self) -> bool:
+        """Whether there is no redelivery, retained message or rule's result among the notifications."""
+        return self.entries[0].facts is None and not any(self.again) and not any(map(_is_given, self.entries))
+
+    def columns(self) -> tuple[list[int], bytes, bytes]:
+        """Return the positions, the joined payloads, and the joined subscription numbers."""
+        entries = self.entries
+        return list(map(_position, entries)), b"".join(map(_payload, entries)), b"".join(map(_numbers, entries))
+
     def frame(self) -> Notify:
         runs: dict[RunKey, int] = {}
         run = [runs.setdefault(entry.run, len(runs)) for entry in self.entries]
         flags = [REDELIVERED * again | GIVEN * one.given for again, one in zip(self.again, self.entries, strict=True)]
+        positions, payload, numbers = self.columns()
         return Notify(
             list(runs),
             columns.pack(columns.UINT32, run),
             columns.pack(columns.UINT64, [entry.sequence for entry in self.entries]),
             columns.pack(columns.UINT32, [len(entry.payload) for entry in self.entries]),
             columns.pack(columns.UINT32, [len(entry.numbers) // 4 for entry in self.entries]),
-            b"".join([entry.numbers for entry in self.entries]),
-            b"".join([entry.payload for entry in self.entries]),
-            columns.pack(columns.UINT64, [entry.position for entry in self.entries]),
+            numbers,
+            payload,
+            columns.pack(columns.UINT64, positions),
             bytes(flags),
             [entry.facts for entry in self.entries if entry.facts is not None],
         )

@@ -83,7 +83,7 @@ def _queue_again(session: Session, letter: Letter) -> str:
     run, packed = (letter.publisher, letter.instance, letter.time_us), columns.pack(columns.UINT32, numbers)
     entry = OwedNotification(0, run, letter.sequence, packed, payload, False, facts=letter.rule_facts)
     entry.told_under = fingerprint(durable.receives or "") if entry.facts else b""
-    durable.progress.writable_ready().append(durable.queue.push(entry).position)
+    durable.progress.writable_ready().extend(durable.queue.push([entry]))
     durable.save()
     return "resent"
 

@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from dataclasses import replace
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.config import Durable
 from cluster.connection_point.durable.entries import OwedNotification, StoredNotification

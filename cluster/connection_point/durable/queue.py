@@ -8,19 +8,19 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Iterable
-from operator import attrgetter
 
 import msgspec
 
 from cluster.config import Durable
 from cluster.connection_point.durable.entries import OwedNotification, StoredNotification
 from cluster.connection_point.journal import Append, Discard, Write
-from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_LIST, NO_SET
 from cluster.helpers.quota import may_take
 from cluster.users.names import sharer_of
 from cluster.wire.results import PUBLISHER_PREFIX
-from cluster.wire.sequences import Ranges
+from cluster.wire.sequences import Ranges, consecutive
+
+_encode = msgspec.msgpack.Encoder().encode
 
 
 class SharedUsage:
@@ -121,11 +121,14 @@ class UnsettledQueue:
 
     # Adding and removing ----------------------------------------------------------------------------------------------
 
-    def push(self, entry: OwedNotification) -> OwedNotification:
-        entry.position = self.next
-        self.next += 1
-        self.add(entry)
-        return entry
+    def push(self, entries: list[OwedNotification]) -> range:
+        """Append notifications, schedule them for writing, and return the positions that they were given."""
+        positions = range(self.next, self.next + len(entries))
+        for position, entry in enumerate(entries, self.next):
+            entry.position = position
+        self.next = positions.stop
+        self.add(entries)
+        return positions
 
     def reserve(self, count: int) -> int:
         """Reserve `count` positions, to be filled later; return the first."""
@@ -133,41 +136,44 @@ class UnsettledQueue:
         self.next += count
         return first
 
-    def add(self, entry: OwedNotification, *, stored: bool = False) -> None:
-        """Add a notification at its own position, and schedule it for writing unless it is already `stored`."""
-        size = entry.size
-        self._append(entry, size)
+    def add(self, entries: list[OwedNotification], *, stored: bool = False) -> None:
+        """Add notifications at their own positions, and schedule them for writing unless they are already `stored`."""
+        size = self._append(entries)
         self.bytes += size
         self._usage.add(size)
         if not stored:
             self._fresh = self._fresh or []
-            self._fresh.append(entry)
+            self._fresh += entries
 
     def add_unstored(self, positions: Iterable[int]) -> None:
         unstored = self.unstored or set()
         unstored.update(positions)
         self.unstored = unstored or NO_SET
 
-    def _append(self, entry: OwedNotification, size: int) -> None:
-        self._count += 1
-        self._end += size
-        entry.count, entry.end = self._count, self._end
-        self.entries[entry.position] = entry
+    def _append(self, entries: Iterable[OwedNotification]) -> int:
+        """Put notifications at the end of `entries`, and return their size."""
+        queued, count, begin = self.entries, self._count, self._end
+        end = begin
+        for entry in entries:
+            entry.count = count = count + 1
+            entry.end = end = end + entry.size
+            queued[entry.position] = entry
+        self._count, self._end = count, end
+        return end - begin
 
     def sort(self) -> None:
         """Restore position order after out-of-order additions. Takes a few milliseconds for thousands of entries."""
-        for position in sorted(self.entries):
-            entry = self.entries.pop(position)
-            self._append(entry, entry.size)
+        self._append(list(map(self.entries.pop, sorted(self.entries))))
 
-    def remove(self, position: int) -> None:
-        """Remove a notification and mark its position as done (settled)."""
-        size = self.entries.pop(position).size
+    def remove(self, positions: list[int]) -> None:
+        """Remove one or more notifications, and mark their positions as settled."""
+        size = sum([entry.size for entry in map(self.entries.pop, positions)])
         if not self.entries:
             self.entries.clear()  # frees the hash table
         self.bytes -= size
         self._usage.add(-size)
-        self.settled.add(position)
+        for first, last in consecutive(positions):
+            self.settled.add_range(first, last)
 
     def narrow(self, entry: OwedNotification, numbers: bytes) -> None:
         """Reduce a notification's matches to these subscription numbers."""
@@ -236,22 +242,13 @@ class UnsettledQueue:
 
     def appends(self) -> list[Write]:
         """Return the writes that save the new notifications, with one segment per range of consecutive positions."""
-        writes: list[Write] = []
         if not self._fresh:
-            return writes
-        fresh, self._fresh = self._fresh, NO_LIST
-        if fast_paths.ENABLED and len(fresh) == 1:
-            (one,) = fresh
-            return [Append(self._number, one.position, one.position, msgspec.msgpack.encode([one.to_store()]))]
-        fresh.sort(key=attrgetter("position"))
-        begin = 0
-        for end in range(1, len(fresh) + 1):
-            if end < len(fresh) and fresh[end].position == fresh[end - 1].position + 1:
-                continue
-            encoded = msgspec.msgpack.encode([entry.to_store() for entry in fresh[begin:end]])
-            writes.append(Append(self._number, fresh[begin].position, fresh[end - 1].position, encoded))
-            begin = end
-        return writes
+            return []
+        fresh, self._fresh = {entry.position: entry.to_store() for entry in self._fresh}, NO_LIST
+        return [
+            Append(self._number, first, last, _encode(list(map(fresh.__getitem__, range(first, last + 1)))))
+            for first, last in consecutive(sorted(fresh))
+        ]
 
     def discard(self, upto: int) -> list[Write]:
         """Return the write that deletes the settled notifications up to `upto`, unless they are deleted already."""
@@ -286,16 +283,14 @@ class UnsettledQueue:
         self.discarded = upto
         self.settled.forget(upto)
         self.entries.clear()
-        for position, one in entries:
-            self.add(OwedNotification.stored(position, one))
+        self.add([OwedNotification.stored(position, one) for position, one in entries])
         settled_here, self.settled = self.settled.pairs(), Ranges()
         # The unused positions between the two connection points' ranges count as settled.
         for low, high in (*settled, (former_next, first_used_here - 1), *settled_here):
             if low <= high and high > upto:
                 self.settled.add_all(max(low, upto + 1), high)
         self.add_unstored(entry.position for entry in self._fresh if entry.position < first_used_here)
-        for entry in queued_here:
-            self._append(entry, entry.size)
+        self._append(queued_here)
         return queued_here
 
     def check(self) -> None:

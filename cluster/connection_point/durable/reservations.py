@@ -116,7 +116,7 @@ class Reservations:
             assert reserved.next <= reserved.last, f"subscription {number} is given more than {RESERVED}"
             run = (one.publisher, one.instance, one.time_us)
             self._queue.add(
-                OwedNotification(reserved.next, run, one.sequence, numbers, one.payload, blocks, given=True)
+                [OwedNotification(reserved.next, run, one.sequence, numbers, one.payload, blocks, given=True)]
             )
             positions.append(reserved.next)
             reserved.next += 1

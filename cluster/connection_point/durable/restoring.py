@@ -57,7 +57,7 @@ def _restore_queues(session: DurableSession, saved: SavedSession, state: SavedSt
             break
         for position, one in enumerate(decode_entries(encoded), first):
             if position > state.upto and position not in queue.settled:
-                queue.add(OwedNotification.stored(position, one), stored=True)
+                queue.add([OwedNotification.stored(position, one)], stored=True)
     if session.unread is not None:
         session.unread.remove_duplicates()
 

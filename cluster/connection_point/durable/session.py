@@ -6,6 +6,7 @@ use a part directly for anything else, as in `session.settlement.reject(...)`.
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Collection, Iterable
 from itertools import repeat
 from typing import Any
@@ -35,14 +36,13 @@ from cluster.connection_point.journal import (
     SaveSubscription,
     Write,
 )
-from cluster.helpers import fast_paths
 from cluster.helpers.empty import NO_SET
 from cluster.language.tree import Scalar
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
 from cluster.wire import columns
 from cluster.wire.columns import Column
-from cluster.wire.frames import Dropped, Facts
+from cluster.wire.frames import Dropped
 from cluster.wire.mqtt_state import MqttState
 
 CARRIED = 0
@@ -63,20 +63,6 @@ class _Receipt(msgspec.Struct, frozen=True):
     """The queue positions in these writes that were filled out of order."""
     closed: list[int]
     """The reservations for retained messages that these writes end, each given by its last queue position."""
-
-
-def _rows(chunk: Chunk) -> Iterable[tuple[int, int, bytes, bytes, Facts | None]]:
-    """Return the run, sequence, subscription numbers, payload and rule result of each notification."""
-    if fast_paths.ENABLED and len(chunk.run) == 4 and len(chunk.runs) == 1 and not chunk.facts:  # one notification
-        return ((0, int.from_bytes(chunk.sequence, "little"), chunk.numbers, chunk.payload, None),)
-    return zip(
-        columns.unpack(columns.UINT32, chunk.run),
-        columns.unpack(columns.UINT64, chunk.sequence),
-        columns.cut(chunk.numbers, [4 * count for count in columns.unpack(columns.UINT32, chunk.matches)]),
-        columns.cut(chunk.payload, columns.unpack(columns.UINT32, chunk.lengths)),
-        chunk.facts or repeat(None, len(chunk)),
-        strict=True,
-    )
 
 
 class DurableSession(SessionQueue):
@@ -189,30 +175,44 @@ class DurableSession(SessionQueue):
         Returns the position of the last one that can block its publisher, or 0 if none can. `given` flags the
         notifications as older than their subscription.
         """
-        blocked = Position(0)
-        told_under = fingerprint(self.receives or "") if chunk.facts else b""
-        blocks: dict[bytes, bool] = {}
-        queue, ready, paused = self.queue, self.progress.writable_ready(), self.paused
-        for run, sequence, numbers, payload, facts in _rows(chunk):
-            if numbers not in blocks:
-                blocks[numbers] = self.settlement.blocks(numbers)
-            entry = OwedNotification(
-                0, chunk.runs[run], sequence, numbers, payload, blocks[numbers], given, facts, told_under
-            )
-            if paused.numbers:
-                entry.numbers, aside = paused.split(numbers)
-                entry.blocks = self.settlement.blocks(entry.numbers)
-                if aside:
-                    paused.put(entry, aside)
-                if not entry.numbers:
-                    continue
-            queue.push(entry)
-            ready.append(entry.position)
-            if entry.blocks:
-                blocked = Position(entry.position)
+        entries = self._entries_of(chunk, given)
+        if self.paused.numbers:
+            entries = list(filter(self._split_off_paused, entries))
+        self.progress.writable_ready().extend(self.queue.push(entries))
         self.save()
         self._trim()
-        return blocked
+        for entry in reversed(entries):
+            if entry.blocks:
+                return Position(entry.position)
+        return Position(0)
+
+    def _entries_of(self, chunk: Chunk, given: bool) -> list[OwedNotification]:
+        told_under = fingerprint(self.receives or "") if chunk.facts else b""
+        entries, runs, all_numbers, payloads = [], chunk.runs, chunk.numbers, chunk.payload
+        former, blocks = b"", False
+        numbers_end = payload_end = 0
+        for run, sequence, length, matches, facts in zip(
+            array(columns.UINT32, chunk.run),
+            array(columns.UINT64, chunk.sequence),
+            array(columns.UINT32, chunk.lengths),
+            array(columns.UINT32, chunk.matches),
+            chunk.facts or repeat(None),
+            strict=False,
+        ):
+            numbers = all_numbers[numbers_end : (numbers_end := numbers_end + 4 * matches)]
+            payload = payloads[payload_end : (payload_end := payload_end + length)]
+            if numbers != former:
+                former, blocks = numbers, self.settlement.blocks(numbers)
+            entries.append(OwedNotification(0, runs[run], sequence, former, payload, blocks, given, facts, told_under))
+        return entries
+
+    def _split_off_paused(self, entry: OwedNotification) -> bool:
+        """Move a new notification's matches of paused subscriptions to their queue. Return whether others remain."""
+        entry.numbers, aside = self.paused.split(entry.numbers)
+        entry.blocks = self.settlement.blocks(entry.numbers)
+        if aside:
+            self.paused.put(entry, aside)
+        return bool(entry.numbers)
 
     def space(self, number: int) -> int:
         """Return how many notifications a subscription can add without evicting any or delaying a publisher."""
@@ -439,7 +439,7 @@ class DurableSession(SessionQueue):
         """Acknowledge all notifications up to position `upto`. Return False if that position was never sent."""
         return self.settlement.consume(upto)
 
-    def acknowledge(self, positions: Iterable[int], *, can_wait: bool = False) -> bool:
+    def acknowledge(self, positions: Collection[int], *, can_wait: bool = False) -> bool:
         """Remove the notifications that the client acknowledges. Return False if one of them was never sent.
 
         Args:

@@ -20,7 +20,7 @@ remove the notification if none is left. That does not count as a loss.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
 
 from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
@@ -71,8 +71,8 @@ class Settlement:
         self.changed = lambda: None
 
     def _settle(self, position: int) -> None:
-        self._queue.remove(position)
-        self._progress.release(position)
+        self._queue.remove([position])
+        self._progress.release([position])
         self.changed()
 
     # Client frames ----------------------------------------------------------------------------------------------------
@@ -89,18 +89,16 @@ class Settlement:
             self._settle(first)
         return True
 
-    def acknowledge(self, positions: Iterable[int]) -> bool:
+    def acknowledge(self, positions: Collection[int]) -> bool:
         """Remove the notifications that the client acknowledges. Return False if one of them was never sent.
 
         The caller must save the session.
         """
-        queue, progress = self._queue, self._progress
-        for position in positions:
-            if not progress.may_have_sent(position):
-                return False
-            if position in queue.entries:
-                queue.remove(position)
-                progress.release(position)
+        if positions and not self._progress.may_have_sent(max(positions)):
+            return False
+        if queued := list(filter(self._queue.entries.__contains__, dict.fromkeys(positions))):
+            self._queue.remove(queued)
+            self._progress.release(queued)
         return True
 
     def count_handed(self, positions: Iterable[int]) -> bool:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import OwedNotification
@@ -65,8 +66,8 @@ class UnreadSubscriptions:
             return 0
         resumed = self._paused.take_out(numbers)
         for paused, matching, again in resumed:
-            entry = self._queue.push(replace(paused, numbers=matching, blocks=self._settlement.blocks(matching)))
-            self._progress.writable_ready().append(entry.position)
+            entry = replace(paused, numbers=matching, blocks=self._settlement.blocks(matching))
+            self._progress.writable_ready().extend(self._queue.push([entry]))
             if again:
                 self._progress.flag_redelivery(entry.position)
         return len(resumed)

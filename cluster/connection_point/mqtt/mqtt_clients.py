@@ -5,7 +5,7 @@ resulting bytes, and any frames it triggers, are buffered until `MqttClients.flu
 client gets one write per event, and the connection point is never re-entered.
 
 A device's single reading takes a shorter path: it is published without a frame, and its PUBACK is written at once.
-Likewise, a persistent session's single QoS 1 notification is sent and settled without frames.
+Likewise, a persistent session's QoS 1 notifications are sent and settled in batches, without frames.
 """
 
 from __future__ import annotations
@@ -47,10 +47,10 @@ from cluster.mqtt.connection import MqttConnection, TickTime
 from cluster.mqtt.link import CLOSED, MqttSettings
 from cluster.mqtt.moving import StateCodec
 from cluster.mqtt.payloads import PayloadReader
-from cluster.mqtt.plain_reading import PUBACK_HEAD
+from cluster.mqtt.plain_reading import PUBACK_BYTES, PUBACK_HEAD
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
-from cluster.wire.frames import Acknowledged, Bye, ClientFrame, HoldWill, Move, Relocate, ServerFrame, Welcome
+from cluster.wire.frames import Bye, ClientFrame, HoldWill, Move, Relocate, ServerFrame, Welcome
 
 
 class MovedConnection(NamedTuple):
@@ -192,12 +192,12 @@ class MqttEndpoint(SocketEndpoint):
         owner, connection = self._owner, self.connection
         owner.system_topics.bytes_received += len(data)
         now_us = owner.clock.time_us
-        # The two short paths: a single PUBACK (two header bytes and the packet id), and a single reading.
-        if len(data) == 4 and data[:2] == PUBACK_HEAD and (durable := unhindered_session(connection)):
-            packet_id = data[2] << 8 | data[3]
-            if position := self._protocol.take_puback(packet_id, owner.next_tick):
-                owner.sessions.settle_single(durable, packet_id, position)
-                return
+        # The two short paths: a persistent session's PUBACKs, and a single reading.
+        if data[:2] == PUBACK_HEAD and (durable := unhindered_session(connection)):
+            if ended := self._protocol.take_pubacks(data, owner.next_tick):
+                owner.sessions.settle(durable, ended)
+                if not (data := data[PUBACK_BYTES * len(ended) :]):
+                    return
         elif owner.intake.takes_reading(connection) and (
             reading := self._protocol.take_reading(data, now_us, owner.next_tick)
         ):
@@ -223,31 +223,32 @@ class MqttEndpoint(SocketEndpoint):
     # From the connection point ------------------------------------------------------------------------------------
 
     def send(self, frame: ServerFrame) -> None:
-        if type(frame) is Acknowledged and (data := self._protocol.acknowledge_directly(frame)) is not None:
-            if data and not self._is_disconnected:
-                self._owner.system_topics.bytes_sent += len(data)
-                self._owner.out.append(tuple.__new__(SendClient, (self._number, data)))
-        elif self.connection.home is None:  # otherwise this is the Bye that names the home, and `close` follows
+        if self.connection.home is None:  # otherwise this is the Bye that names the home, and `close` follows
             self._translate(frame)
 
     def send_unacknowledged(self, payload: bytes, matches: bytes, numbers: bytes) -> bool:
-        data = b"" if self._is_disconnected else self._protocol.encode_unacknowledged(payload, matches, numbers)
-        if data:
-            self._owner.system_topics.bytes_sent += len(data)
-            # The NamedTuple constructor takes twice as long as tuple.__new__.
-            self._owner.out.append(tuple.__new__(SendClient, (self._number, data)))
-        return bool(data)
+        return not self._is_disconnected and self._send(self._protocol.encode_unacknowledged(payload, matches, numbers))
 
-    def send_single(self, position: int, payload: bytes, numbers: bytes) -> bool:
+    def send_batch(self, positions: list[int], payload: bytes, numbers: bytes) -> bool:
         durable = None if self._is_disconnected else unhindered_session(self.connection)
-        if durable is None or (begun := self._protocol.encode_single(position, payload, numbers)) is None:
+        if durable is None or (begun := self._protocol.encode_batch(positions, payload, numbers)) is None:
             return False
-        owner, (data, packet_id, sent) = self._owner, begun
+        data, sent = begun
         assert durable.mqtt is not None, "not an MQTT session"
-        durable.mqtt.sent[packet_id] = sent
+        durable.mqtt.sent |= sent
         durable.journal.changed(durable, can_wait=True)  # an early PUBACK saves storing the identifier
-        owner.system_topics.bytes_sent += len(data)
-        owner.out.append(tuple.__new__(SendClient, (self._number, data)))
+        return self._send(data)
+
+    def send_puback(self, sequence: int) -> bool:
+        return not (self._is_disconnected or self.connection.traces) and self._send(self._protocol.puback(sequence))
+
+    def _send(self, data: bytes) -> bool:
+        """Write the result of a fast path to the socket. Return False if it has none."""
+        if not data:
+            return False
+        self._owner.system_topics.bytes_sent += len(data)
+        # The NamedTuple constructor takes twice as long as tuple.__new__.
+        self._owner.out.append(tuple.__new__(SendClient, (self._number, data)))
         return True
 
     def _relocate(self, slot: int, session: bytes = b"") -> None:

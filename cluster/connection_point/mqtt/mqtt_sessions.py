@@ -160,12 +160,13 @@ class MqttSessions:
         if frame.request:
             self._journal.then(partial(self._done, connection, frame.request))
 
-    def settle_single(self, durable: DurableSession, packet_id: int, position: int) -> None:
-        """Apply a PUBACK, as its Settle and KeepIdentifiers frames do."""
+    def settle(self, durable: DurableSession, positions: dict[int, int]) -> None:
+        """Apply PUBACKs, as their Settle and KeepIdentifiers frames do. `positions` is by packet identifier."""
         assert durable.mqtt is not None, "not an MQTT session"
-        was_sent = durable.settlement.acknowledge((position,))
-        assert was_sent, f"{durable.client_id} has an exchange for position {position}, which was never sent"
-        durable.mqtt.sent.pop(packet_id, None)
+        were_sent = durable.settlement.acknowledge(positions.values())
+        assert were_sent, f"{durable.client_id} has an exchange for a position that was never sent: {positions}"
+        for packet_id in positions:
+            durable.mqtt.sent.pop(packet_id, None)
         durable.mqtt.sent = durable.mqtt.sent or {}  # frees the hash table
         durable.journal.changed(durable, can_wait=durable.progress.is_half_free)
         session = self._table.sessions[durable.number]

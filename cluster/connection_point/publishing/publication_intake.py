@@ -14,7 +14,8 @@ No application waits for the acknowledgement of a publication with `ack="none"` 
 
 * to an SDK client on the next Tick (50 ms), or earlier if it is running out of credit. If the connection drops first,
   the client resends the publications and the cluster deduplicates them.
-* to an MQTT client after REPORT_EVERY publications, or when it has used half of its window.
+* to an MQTT client after REPORT_EVERY publications, or when it has used half of its window. A device's PUBACKs do not
+  renew its credit more often either.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ NO_CONNECTION = 1 << 62
 """A connection number that is never used, for requests whose reply is discarded."""
 _NOT_SPLIT = "the readings exceed the user's rate limit, and the cluster's payload rules do not split them; send fewer"
 REPORT_EVERY = 64
-"""The number of QoS 0 publications after which an MQTT client's credit is renewed.
+"""The number of publications after which an MQTT client's credit is renewed.
 
 Renewals are staggered between clients, so devices that started together are not all renewed at once.
 """
@@ -423,7 +424,7 @@ class PublicationIntake:
 
         The loop runs once for each device reading, so it avoids calls in the usual case.
         """
-        sessions, credit = self._table.sessions, self.credit
+        sessions, connections, credit = self._table.sessions, self._table.connections, self.credit
         total = accepted = matched = 0
         for (client, upto, rejected), outcome in entries:
             session = sessions.get(client & SESSION_MASK) or self._registered.get(client & SESSION_MASK)
@@ -471,17 +472,21 @@ class PublicationIntake:
             # returns credit, and is put off for as long as the module's docstring describes.
             if rejected or (publishing.not_kept and publishing.not_kept[0][0] <= upto) or publishing.refused.reasons:
                 self._report_failures(session, rejected)
-            elif publishing.awaited > publishing.reported:
-                self._report(session, [], [])
             elif publishing.is_mqtt:
                 if (
-                    # Adding the client's number staggers the reports of devices that publish in step.
+                    # Adding the client's number staggers the renewals of devices that publish in step.
                     not (upto + client) % REPORT_EVERY
-                    or 2 * (upto - publishing.reported) >= publishing.granted_window
+                    or 2 * (publishing.credit_upto - upto) <= publishing.granted_window
                     or 2 * (publishing.unreported_bytes + publishing.flight_bytes) >= publishing.granted_window_bytes
                 ):
                     self._report(session, [], [])
-            elif credit.can_delay_renewal(session):
+                elif publishing.awaited > publishing.reported:
+                    connection = connections.get(session.connection)  # type: ignore[arg-type]
+                    if connection is not None and connection.endpoint.send_puback(upto):
+                        publishing.reported = upto
+                    else:
+                        self._report(session, [], [])
+            elif publishing.awaited <= publishing.reported and credit.can_delay_renewal(session):
                 self._deferred[session.key] = session
             else:
                 self._report(session, [], [])

@@ -88,7 +88,7 @@ MUTANTS = {
     # Effects before their write, and duties that end too early
     "no-gate": returns(".journal.Journal.close_gate"),
     "matchers-change-early": around(".subscribing.changes.PendingChanges.create", _without_gate),
-    "ended-session-acknowledges": around(".delivery.notification_intake.NotificationIntake.deliver", _without_gate),
+    "ended-session-acknowledges": around(".delivery.notification_intake.NotificationIntake._deliver", _without_gate),
     "end-reported-early": passes(messages.DurableEnded),
     "users-in-force-early": _users_in_force_early,
     "rule-ends-early": changed(".journal.UNGATED", lambda old: old | {RemoveRule}),

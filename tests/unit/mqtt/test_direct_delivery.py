@@ -23,7 +23,7 @@ from cluster.messages import (
 from cluster.mqtt.exchanges import Exchanges
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import ConnectPacket, PacketType, Properties, PublishPacket, SubscribePacket, TopicRequest
-from cluster.mqtt.plain_reading import plain_pubacks
+from cluster.mqtt.plain_reading import puback_ids
 from cluster.mqtt.reader import PacketReader
 from cluster.wire.mqtt_state import SentMessage
 from tests.support.mqtt.many_devices import Fleet
@@ -103,6 +103,36 @@ def test_the_fast_encoder_changes_nothing_that_a_persistent_session_gets(monkeyp
     assert fast == received_by_a_persistent_session(1)
 
 
+def exchanges_of_a_persistent_session(seed):
+    """Return all bytes and disk writes while a subscriber acknowledges in batches, partly out of order or twice."""
+    rng, (fleet, _) = random.Random(seed), with_persistent_subscriber(6, receive_maximum=8)
+    seen, open_ids = 0, []
+    for _ in range(40):
+        devices = rng.sample(range(1, 7), rng.randint(1, 6))
+        payloads = rng.choices([b'{"n": 1}', b"\xff"], [20, 1], k=len(devices))
+        fleet.send({one: PublishPacket("t", data, 1, packet_id=1) for one, data in zip(devices, payloads, strict=True)})
+        fleet.wait(100)
+        open_ids += [packet.packet_id for packet in fleet.got(0)[seen:]]
+        seen = len(fleet.got(0))
+        if rng.random() < 0.2:
+            rng.shuffle(open_ids)
+        count = rng.randint(len(open_ids) // 2, len(open_ids))
+        answered, open_ids = open_ids[:count], open_ids[count:]
+        if rng.random() < 0.2:
+            answered.insert(rng.randint(0, count), rng.choice([9999, *answered]))
+        fleet.send({0: b"".join(b"\x40\2" + packet_id.to_bytes(2) for packet_id in answered)})
+        fleet.wait(100)
+    assert seen > 80
+    return fleet.written, fleet.assembly.session_disks[fleet.peer].read()
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_batches_of_exchanges_are_sent_and_stored_as_with_frames(seed, monkeypatch):
+    fast = exchanges_of_a_persistent_session(seed)
+    monkeypatch.setattr(fast_paths, "ENABLED", False)
+    assert fast == exchanges_of_a_persistent_session(seed)
+
+
 def test_a_single_notification_needs_no_frame_and_is_stored_as_with_frames(monkeypatch):
     def exchanges(*unused):
         fleet, stores = with_persistent_subscriber(1, receive_maximum=4)
@@ -148,12 +178,12 @@ def test_after_a_crash_a_message_keeps_its_packet_identifier_unless_its_segment_
 
 @pytest.mark.parametrize("data", [b"\x40\2\0\1", b"\x40\2\x40\2\x40\2\1\0"])
 def test_whole_pubacks_are_read_like_any_packet(data):
-    assert plain_pubacks(data) == PacketReader(100, version=4).feed(data)
+    assert list(puback_ids(data)) == [one.packet_id for one in PacketReader(100, version=4).feed(data)]
 
 
 @pytest.mark.parametrize("data", [b"\x40\2\0\0", b"\x40\2\0", b"\x40\2\0\1\x50\2\0\1", b"\x40\6\0\1\x40\2\0\1"])
 def test_other_reads_are_left_to_the_general_reader(data):
-    assert not plain_pubacks(data)
+    assert not puback_ids(data)
 
 
 def test_identifiers_from_queue_positions_wrap_and_avoid_those_of_an_earlier_connection():

@@ -1,13 +1,14 @@
 """However a Deliver is split, each session gets only its own notifications and their publishers' names."""
 
 import random
+from collections import defaultdict
 
 import pytest
 
 from cluster.connection_point.delivery import notification_shares
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.messages import Deliver
-from cluster.wire.columns import UINT32, UINT64, pack
+from cluster.wire.columns import UINT32, UINT64, cut, pack, unpack
 
 
 def random_case(rng):
@@ -59,3 +60,25 @@ def test_a_message_is_split_into_the_shares_that_it_was_made_of(monkeypatch, man
         message, names, expected = random_case(rng)
         found = notification_shares.shares(message, names)
         assert [(number, chunk, used, list(chosen)) for number, chunk, used, chosen in found] == expected
+
+
+def notifications(message):
+    """Return each session's notifications, as (run, sequence, subscription numbers, payload)."""
+    found = defaultdict(list)
+    for session, chunk, _, _ in notification_shares.shares(message, message.runs):
+        numbers = cut(chunk.numbers, [4 * count for count in unpack(UINT32, chunk.matches)])
+        payloads = cut(chunk.payload, unpack(UINT32, chunk.lengths))
+        runs = [chunk.runs[run] for run in unpack(UINT32, chunk.run)]
+        found[session] += zip(runs, unpack(UINT64, chunk.sequence), numbers, payloads, strict=True)
+    return found
+
+
+def test_merged_messages_give_each_session_its_notifications_in_their_order():
+    rng = random.Random(1)
+    for _ in range(200):
+        messages = [random_case(rng)[0] for _ in range(rng.randint(1, 9))]
+        expected = defaultdict(list)
+        for message in messages:
+            for session, own in notifications(message).items():
+                expected[session] += own
+        assert notifications(notification_shares.merged(messages)) == expected

@@ -512,11 +512,26 @@ def test_tokens_of_two_exit_points_are_distinguished() -> None:
             edge.feed(
                 Received(Peer(EXIT_POINT, exit_point), deliver((token, token + 10 * exit_point, [(session, [0])])))
             )
-    edge.drain()
-    assert {peer.slot: message for peer, message in edge.to_peers()} == {0: Delivered([1, 2, 3]), 1: Delivered([1, 2])}
+            edge.drain()
+    confirmed = [(peer.slot, token) for peer, message in edge.to_peers() for token in message.tokens]
+    assert confirmed == [(0, 1), (0, 2), (0, 3), (1, 1), (1, 2)]
     edge.say(connection, frames.Consumed(1))
     edge.drain()
     assert edge.to_peers() == [(Peer(EXIT_POINT, 1), Delivered([3]))]
+
+
+def test_the_messages_of_one_round_from_several_exit_points_are_delivered_together_and_confirmed_to_each() -> None:
+    edge = Edge()
+    connection, session = listening(edge, receive_window=10)
+    edge.deliver(*rows(session, 1))
+    edge.drain()
+    assert (sequences_of(edge, connection), tokens_of(edge)) == ([1], [1])
+    for exit_point, sequence in ((1, 2), (0, 3), (1, 4)):
+        edge.feed(Received(Peer(EXIT_POINT, exit_point), deliver((sequence, sequence, [(session, [0])]))))
+    assert edge.machine.gauges()["queued"] == 0
+    edge.drain()
+    assert sequences_of(edge, connection) == [2, 3, 4]
+    assert {peer.slot: message for peer, message in edge.to_peers()} == {0: Delivered([3]), 1: Delivered([2, 4])}
 
 
 def test_a_notify_frame_stays_below_the_frame_limit() -> None:
