@@ -9,6 +9,9 @@ A thread calls `watch`, which rebuilds the file if another program damages it. T
     nothing is lost                     transactions continue on the rebuilt file
     the disk is full (`_awaits_space`)  transactions fail as on a full disk, until a later attempt succeeds
     rows are lost, or the repair fails  `is_outdated` is set, and all further transactions fail
+
+A commit is confirmed only if its file is still the one at the path. If the whole directory was replaced, another
+process may already be using the new one, so the file is not rebuilt there, and all further transactions fail.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from actors.storage.damage import report_damage, set_aside, withdraw_reports
 from actors.storage.database import HEADER_BYTES, StoreError, connect, open_database, store_errors, transaction
 from actors.storage.full_disk import is_disk_full
 from cluster.health.verdict import RECOVERED
-from cluster.helpers.files import stamp_of, sync_folder
+from cluster.helpers.files import sync_folder
 
 WATCH_S, RETRY_S = 1.0, 30.0  # the interval of `watch`, and the longest delay after a failed repair
 RECORD_NS = 10_000_000
@@ -54,6 +57,8 @@ class CheckedDatabase:
         self.damage, self.is_outdated = "", False
         self._next_repair_s = 0.0  # the monotonic time before which `watch` does not repeat a failed repair
         self._awaits_space = False
+        self._is_directory_replaced = False
+        self._files = str(path), f"{path}-wal"
         self._closed = threading.Event()
         with store_errors(path):
             if self._rebuilt.exists():
@@ -130,14 +135,13 @@ class CheckedDatabase:
     def transaction(self) -> Iterator[sqlite3.Connection]:
         """Run the block in one durable transaction, and roll back if it raises. Raises sqlite3.Error."""
         with self.lock:
-            if self.is_outdated:
-                raise sqlite3.DatabaseError("it was damaged while in use, and a restart loads its sound rows")
+            self._check_usable()
             if self._awaits_space:
                 error = sqlite3.OperationalError("it is damaged, and its repair needs disk space")
                 error.sqlite_errorcode = sqlite3.SQLITE_FULL
                 raise error
             database, record = self.connection, self._record
-            changes = database.total_changes
+            changes, confirmed = database.total_changes, record
             try:
                 with transaction(database):
                     yield database
@@ -149,6 +153,41 @@ class CheckedDatabase:
                 # Also after a failure, because `watch` relies on the record's time.
                 if database.total_changes != changes and time.monotonic_ns() >= self._record_due_ns:
                     self._write_record()
+            if self._has_moved():  # only now, because it may have moved during the commit
+                if self._is_record_replaced():
+                    self._leave_directory(confirmed)
+                self.watch()
+                self._check_usable()
+
+    def _check_usable(self) -> None:
+        if self._is_directory_replaced:
+            raise sqlite3.DatabaseError("its directory was replaced while in use, and a restart loads the new one")
+        if self.is_outdated:
+            raise sqlite3.DatabaseError("it was damaged while in use, and a restart loads its sound rows")
+
+    def _has_moved(self) -> bool:
+        """Return whether the file or its write-ahead log is no longer the one at its path."""
+        for path, (_, _, inode) in zip(self._files, self._stamps, strict=True):
+            try:
+                found = os.stat(path)
+            except OSError:
+                return inode is not None
+            if (found.st_dev, found.st_ino) != inode:
+                return True
+        return False
+
+    def _leave_directory(self, confirmed: CommitRecord) -> None:
+        """Stop writing. If the new directory is a copy, report that, and make it show which commits it lacks."""
+        self._is_directory_replaced = True
+        found = read_record(self._path)
+        if found is None or found.identity != confirmed.identity:
+            return  # this path is another broker's now
+        if found.position < confirmed.position:
+            with contextlib.suppress(OSError), open(open_record(self._path), "wb", buffering=0) as file:
+                file.write(confirmed.encode())
+                os.fsync(file.fileno())
+        text = "was replaced by a copy of its directory while in use; changes since the copy was made may be lost"
+        report_damage(self._path.parent, self._path.name, text)
 
     def _rebuild(self, source: sqlite3.Connection | None, record: CommitRecord | None, reason: str) -> Findings:
         """Replace the file with one that has the sound rows of `source`."""
@@ -177,21 +216,22 @@ class CheckedDatabase:
         self._rebuilt.rename(self._path)
         sync_folder(self._path.parent)
 
-    def _current_stamps(self) -> list[tuple[int, int, int]]:
+    def _current_stamps(self) -> list[tuple[int, int, tuple[int, int] | None]]:
         """Return the time, size and inode of the file and its log. Any error but a missing file is raised."""
-        stats = (one.stat() if one.exists() else None for one in (self._path, Path(f"{self._path}-wal")))
-        return [(one.st_mtime_ns, one.st_size, one.st_ino) if one else (0, 0, 0) for one in stats]
+        stats = (one.stat() if one.exists() else None for one in map(Path, self._files))
+        # With the device, because a file system's snapshot has the same inode numbers.
+        return [(one.st_mtime_ns, one.st_size, (one.st_dev, one.st_ino)) if one else (0, 0, None) for one in stats]
 
     def watch(self) -> None:
         """Repair the file if another program has changed it, and sync the commit record."""
         reason, begun_s = "", time.monotonic()
         try:
             with self.lock:
-                if self._closed.is_set() or time.monotonic() < self._next_repair_s:
+                if self._closed.is_set() or self._is_directory_replaced or time.monotonic() < self._next_repair_s:
                     return
                 if not self._awaits_reopening and (reason := self._outside_change()):
                     if self._is_record_replaced():
-                        self.is_outdated = True  # the directory was moved, and this path is another broker's
+                        self._leave_directory(self._record)
                         return
                     # The open connection still reads a deleted file, and has recent pages in its cache.
                     self.is_outdated |= self._rebuild(self.connection, self._record, reason).has_loss
@@ -227,8 +267,10 @@ class CheckedDatabase:
         return self._record_file.closed
 
     def _is_record_replaced(self) -> bool:
-        _, _, inode = stamp_of(record_path(self._path)) or (None, None, None)
-        return inode not in (None, os.fstat(self._record_file.fileno()).st_ino)
+        try:
+            return not os.path.samestat(record_path(self._path).stat(), os.fstat(self._record_file.fileno()))
+        except OSError:
+            return False
 
     def _outside_change(self) -> str:
         """Return how another program has damaged the open file, or "" if none has."""

@@ -21,7 +21,7 @@ from actors.uplink.outbox_file import OutboxFile
 from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.state import SavedState, decode_state
 from cluster.connection_point.journal import Append, DeadLetter, SaveRetained, SaveSession, SaveSubscription
-from cluster.uplink.store import Waiting
+from cluster.uplink.store import DiskError, Waiting
 from tests.support.brokers.edge import edge_config
 from tests.support.disks import filled, tmpfs
 
@@ -172,7 +172,6 @@ def test_a_file_that_is_deleted_while_open_is_written_again(tmp_path, pattern):
         for path in tmp_path.glob(pattern):
             path.unlink()
         files.write([queued(0, 100)])
-        files._store._file.watch()
         assert "all its rows were recovered" in reports(tmp_path)
         files.write([queued(0, 101)])
     assert len(read(tmp_path).sessions[0].segments) == 101
@@ -221,6 +220,49 @@ def test_a_file_that_is_overwritten_while_open_takes_no_more_writes(tmp_path):
         assert "'bob' may be lost" in reports(tmp_path)
         with pytest.raises(StoreError, match="damaged while in use"):
             files.write([queued(0, 100)])
+
+
+def replace_by(copy, data):
+    data.rename(data.with_name("former"))
+    copy.rename(data)
+
+
+@pytest.mark.parametrize("is_behind", [False, True])
+@pytest.mark.parametrize("write", [queued(0, 101), DeadLetter(b"{}")], ids=["queued", "dead letter"])
+def test_no_write_is_confirmed_once_a_copy_has_replaced_the_directory(tmp_path, write, is_behind):
+    with opened(data := tmp_path / "data") as files:
+        fill(files)
+        shutil.copytree(data, tmp_path / "copy")
+        files.write([queued(0, 100)] * is_behind)
+        replace_by(tmp_path / "copy", data)
+        for _ in range(2):
+            with pytest.raises(StoreError, match="directory was replaced"):
+                files.write([write])
+    assert f"{FILE} was replaced by a copy" in reports(data)
+    assert list(map(has_gap, read(data).sessions)) == [is_behind] * 2
+
+
+def test_the_coordinator_and_an_outbox_confirm_nothing_in_a_replaced_directory(tmp_path):
+    data = tmp_path / "data"
+    with closing(store.CoordinatorStore(store.store_path(data))) as one, closing(OutboxFile(data / "outbox.db")) as box:
+        replace_by(shutil.copytree(data, tmp_path / "copy"), data)
+        for _ in range(2):
+            with pytest.raises(StoreError, match="directory was replaced"):
+                one.write(b"state", None)
+            with pytest.raises(DiskError, match="directory was replaced"), box.transaction():
+                box.append([Waiting(1, None, b"one")])
+    assert len(storage_faults(data)) == 2
+
+
+def test_another_brokers_directory_at_the_same_path_is_left_alone(tmp_path, whole):
+    with opened(tmp_path / "other") as files:
+        fill(files)
+    with opened(data := tmp_path / "data") as files:
+        fill(files)
+        replace_by(tmp_path / "other", data)
+        with pytest.raises(StoreError, match="directory was replaced"):
+            files.write([queued(0, 100)])
+    assert (read(data), reports(data)) == (whole, "")
 
 
 def test_altered_dead_letters_are_not_read_and_new_ones_are(tmp_path):
