@@ -58,7 +58,7 @@ class CheckedDatabase:
         self._next_repair_s = 0.0  # the monotonic time before which `watch` does not repeat a failed repair
         self._awaits_space = False
         self._is_directory_replaced = False
-        self._files = str(path), f"{path}-wal"
+        self._wal_path = f"{path}-wal"
         self._closed = threading.Event()
         with store_errors(path):
             if self._rebuilt.exists():
@@ -166,15 +166,16 @@ class CheckedDatabase:
             raise sqlite3.DatabaseError("it was damaged while in use, and a restart loads its sound rows")
 
     def _has_moved(self) -> bool:
-        """Return whether the file or its write-ahead log is no longer the one at its path."""
-        for path, (_, _, inode) in zip(self._files, self._stamps, strict=True):
-            try:
-                found = os.stat(path)
-            except OSError:
-                return inode is not None
-            if (found.st_dev, found.st_ino) != inode:
-                return True
-        return False
+        """Return whether the write-ahead log, which receives the commits, is no longer the file at its path.
+
+        The database's own file is left to `watch`. If only that is exchanged, the next start notices it.
+        """
+        _, _, inode = self._stamps[-1]
+        try:
+            found = os.stat(self._wal_path)
+        except OSError:
+            return inode is not None
+        return (found.st_dev, found.st_ino) != inode
 
     def _leave_directory(self, confirmed: CommitRecord) -> None:
         """Stop writing. If the new directory is a copy, report that, and make it show which commits it lacks."""
@@ -218,7 +219,7 @@ class CheckedDatabase:
 
     def _current_stamps(self) -> list[tuple[int, int, tuple[int, int] | None]]:
         """Return the time, size and inode of the file and its log. Any error but a missing file is raised."""
-        stats = (one.stat() if one.exists() else None for one in map(Path, self._files))
+        stats = (one.stat() if one.exists() else None for one in (self._path, Path(self._wal_path)))
         # With the device, because a file system's snapshot has the same inode numbers.
         return [(one.st_mtime_ns, one.st_size, (one.st_dev, one.st_ino)) if one else (0, 0, None) for one in stats]
 
