@@ -9,4 +9,5 @@ archive      the backup's file format: writes, verifies and extracts it
 making       `kittiwake backup`
 restoring    `kittiwake restore`
 rollback     `kittiwake store rollback`
+checkpoint   `kittiwake store checkpoint`
 """

@@ -24,6 +24,7 @@ from actors.storage.commit_records import read_record
 from actors.storage.damage import plain_files, read_checked
 from actors.storage.database import DamagedFile
 from actors.storage.ngsi_key import NGSI_KEY
+from actors.storage.session_store import empty_log, session_files
 from actors.storage.start_check import check_copies, database_records
 from actors.storage.store import AUTOSCALER_FILE
 from actors.storage.stored_users import WEB_SECRET
@@ -104,6 +105,8 @@ def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, fol
         records = database_records(directory)
         databases = copy_databases(directory, folder)
         check_copies(folder, records, outbox_file.LAYOUT)
+        for path in session_files(folder):
+            empty_log(path)  # a restore edits the tables
     else:
         from actors.backup.store import export_store  # needs psycopg
 

@@ -19,6 +19,7 @@ from actors.startup.run_record import DEAD_S, has_coordinator, launch_lock, read
 from actors.storage.commit_records import delete_records
 from actors.storage.database import DamagedFile, StoreError, store_errors, stored_format
 from actors.storage.session_repair import fields_of, with_later_numbers
+from actors.storage.session_store import empty_log, session_files
 from actors.storage.shared_store import SharedStore
 from actors.storage.start_check import check_copies, database_records
 from actors.storage.store import store_path
@@ -67,6 +68,8 @@ def _prepare(copy: Path, record: CopyRecord) -> None:
         check_copies(copy, dict.fromkeys(databases) | database_records(copy), outbox_file.LAYOUT)
     except DamagedFile as error:
         raise StoreError(f"{str(error).rpartition(';')[0]}; nothing was rolled back, so restore a backup") from error
+    for path in session_files(copy):
+        empty_log(path)
     delete_records(*databases)  # the edits leave the rows' checksums stale
     rename_sessions(copy)
     for path in databases:
@@ -89,8 +92,7 @@ async def roll_back_store(store: SharedStore, confirm: Callable[[CopyRecord], No
         record = _decoded(store.documents.get(COPY), postgres.name)
         _check_raised(record, postgres.stored_format(), postgres.name)
         confirm(record)
-        if read_record(store) is not None or await has_coordinator(store, DEAD_S):
-            raise StoreError(f"a cluster is running on {postgres.name}; `kittiwake stop` ends it")
+        await check_stopped(store)
         # The restored coordinator issues incarnation numbers again, which the later owners would outrank.
         steps: list[Statement] = [("UPDATE owners SET holder = '', rank = 0", ())]
         steps += [(f"DELETE FROM {name} WHERE {COPIED_ROWS[name]}", ()) for name in state_tables(postgres)]
@@ -111,6 +113,12 @@ async def roll_back_store(store: SharedStore, confirm: Callable[[CopyRecord], No
                     steps.append((update, (later, slot, session, number, HEAD)))
         postgres.run_long(*steps, *DELETE_COPY)
     return record
+
+
+async def check_stopped(store: SharedStore) -> None:
+    """Raise StoreError if a cluster uses the store. The caller must hold the launch lock."""
+    if read_record(store) is not None or await has_coordinator(store, DEAD_S):
+        raise StoreError(f"a cluster is running on {store.postgres.name}; `kittiwake stop` ends it")
 
 
 def _decoded(content: bytes | None, place: object) -> CopyRecord:

@@ -16,14 +16,14 @@ from typing import Any
 
 from actors.backup.archive import BackupError
 from actors.backup.references import rewritten
-from actors.storage.checksums import Table
+from actors.storage.checksums import Table, put_unsealed
 from actors.storage.commit_records import delete_records
 from actors.storage.postgres import Postgres
 from actors.storage.postgres_connection import PrimaryConnection
 from actors.storage.postgres_coordinator import STATE_DOCUMENT
-from actors.storage.postgres_sessions import is_text
-from actors.storage.session_store import DeadLetters, SessionStore, dead_letters_path, sessions_path
-from actors.storage.session_tables import DELIVERIES, SESSIONS, TABLES
+from actors.storage.postgres_sessions import is_text, replay_slot
+from actors.storage.session_store import DeadLetters, SessionStore, apply_writes, dead_letters_path, sessions_path
+from actors.storage.session_tables import DELIVERIES, LOG, SESSIONS, TABLES
 from actors.storage.store import CoordinatorStore, store_path
 from actors.storage.stored_users import USERS, decode_users
 from cluster.config import USERS_FILE, Config
@@ -52,6 +52,9 @@ def export_store(config: Config, folder: Path, documents: Sequence[str], output_
                     coordinator.write(contents[STATE_DOCUMENT], entry)
         _export_users(contents.get(USERS), folder)
         _export_sessions(snapshot, folder)
+        for slot, rows in groupby(snapshot.rows(LOG.name, "slot, number, record", "ORDER BY 1, 2"), itemgetter(0)):
+            with _session_file(folder, slot) as database:
+                apply_writes(database, replay_slot(postgres, slot, [row[1:] for row in rows]).writes, put_unsealed)
         for slot, rows in groupby(snapshot.rows("dead_letters", "slot, line", "ORDER BY slot, upto"), itemgetter(0)):
             with dead_letters_path(folder, slot).open("wb") as file:
                 file.writelines(line + b"\n" for _, line in rows)
@@ -80,15 +83,21 @@ def _export_sessions(snapshot: _Snapshot, folder: Path) -> None:
         columns, texts = ", ".join(table.columns), [is_text(table, column) for column in table.columns]
         insert = f"INSERT INTO {table.name} ({columns}) VALUES ({', '.join('?' * len(texts))})"
         for slot, rows in groupby(snapshot.rows(table.name, f"slot, {columns}", "ORDER BY slot"), itemgetter(0)):
-            path = sessions_path(folder, slot)
-            if not path.exists():
-                SessionStore(path, DeadLetters(dead_letters_path(folder, slot), 0)).close()  # creates the tables
-                delete_records(path)  # the rows get their checksums when the file is next opened
             decoded = (
                 [one.decode() if text else one for one, text in zip(row[1:], texts, strict=True)] for row in rows
             )
-            with contextlib.closing(sqlite3.connect(path)) as database, database:
+            with _session_file(folder, slot) as database:
                 database.executemany(insert, decoded)
+
+
+@contextlib.contextmanager
+def _session_file(folder: Path, slot: int) -> Iterator[sqlite3.Connection]:
+    path = sessions_path(folder, slot)
+    if not path.exists():
+        SessionStore(path, DeadLetters(dead_letters_path(folder, slot), 0)).close()  # creates the tables
+        delete_records(path)  # the rows get their checksums when the file is next opened
+    with contextlib.closing(sqlite3.connect(path)) as database, database:
+        yield database
 
 
 def _export_users(content: bytes | None, folder: Path) -> None:

@@ -124,6 +124,27 @@ def rollback(config_path: str | None, directory: Path | None, discard: bool, yes
         click.echo(f"{place} has the state of {record.time} again; start it with {record.release}")
 
 
+@store.command(short_help="Empty the session logs that a crash has left.")
+@config_option
+def checkpoint(config_path: str | None) -> None:
+    """Move the session logs of a stopped cluster to its tables. Nothing is lost.
+
+    A start and a stop do this by themselves, for the connection points that they run. Releases before 0.19 refuse the
+    data while any log is left, so run this command before you return to one of them.
+
+    \b
+    kittiwake store checkpoint --config cluster.yaml
+    """
+    from actors.backup.checkpoint import checkpoint_directory, checkpoint_store
+
+    config = load_config(given_config(config_path))
+    if config.store.url is None:
+        checkpoint_directory(config)
+    else:
+        asyncio.run(checkpoint_store(config))
+    click.echo(f"{'the store' if config.store.url else config.directory} has no session log left")
+
+
 @store.command("dead-letters", short_help="Print the dead letters as JSON lines.")
 @cluster_option
 @click.option("--slot", type=click.IntRange(0, 2046), metavar="SLOT", help="Only those of this connection point.")

@@ -29,7 +29,15 @@ from pathlib import Path
 from actors.storage.checksums import Findings, Layout, examine, keep_totals, seal
 from actors.storage.commit_records import CommitRecord, open_record, read_record, record_path
 from actors.storage.damage import report_damage, set_aside, withdraw_reports
-from actors.storage.database import HEADER_BYTES, StoreError, connect, open_database, store_errors, transaction
+from actors.storage.database import (
+    HEADER_BYTES,
+    StoreError,
+    connect,
+    open_database,
+    store_errors,
+    transaction,
+    without_log,
+)
 from actors.storage.full_disk import is_disk_full
 from cluster.health.verdict import RECOVERED
 from cluster.helpers.files import sync_folder
@@ -103,7 +111,7 @@ class CheckedDatabase:
                 return True
             self._record = findings.own_record or self._record
             has_checksums = findings.own_record is not None
-            return has_checksums and database.execute("PRAGMA user_version").fetchone() == (layout.format,)
+            return has_checksums and without_log(database.execute("PRAGMA user_version").fetchone()[0]) == layout.format
 
     def _open(self, is_sealed: bool) -> None:
         layout = self._layout

@@ -15,7 +15,7 @@ import functools
 import sqlite3
 import zlib
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any
@@ -23,7 +23,7 @@ from typing import Any
 import msgspec
 
 from actors.storage.commit_records import CommitRecord
-from actors.storage.database import is_damage, transaction
+from actors.storage.database import WITH_LOG, is_damage, transaction
 from cluster.helpers import fast_paths
 
 ROWS_PER_STATEMENT = 64
@@ -116,6 +116,12 @@ class Layout:
     """Decode a row, which is the only check of one without a checksum."""
     checked_on_read: Sequence[Table] = ()
     """The tables whose owner skips altered rows itself."""
+    log: Table | None = None
+    """A table that exists only between `begin_log` and `end_log`, with an integer key and one value."""
+
+    def tables_with(self, names: Container[str]) -> Sequence[Table]:
+        """Return the tables, including the log if `names` has its name."""
+        return (*self.tables, self.log) if self.log is not None and self.log.name in names else self.tables
 
 
 def checksum(row: Row) -> int:
@@ -136,6 +142,14 @@ def put(database: sqlite3.Connection, table: Table, rows: Sequence[Row]) -> None
         database.executemany(_update_sql(table, *table.values, table.checksum), [(*row, crc) for row, crc in sums])
     else:
         _upsert(database, table.name, table.key, (*table.values, table.checksum), [(*row, crc) for row, crc in sums])
+
+
+def put_unsealed(database: sqlite3.Connection, table: Table, rows: Sequence[Row]) -> None:
+    """Insert or replace rows in a file that gets its checksums later."""
+    if table.is_part:
+        database.executemany(_update_sql(table, *table.values), rows)
+    else:
+        _upsert(database, table.name, table.key, table.values, rows)
 
 
 def _upsert(database: sqlite3.Connection, name: str, key: Row, values: Row, rows: Sequence[Row]) -> None:
@@ -172,7 +186,7 @@ def seal(database: sqlite3.Connection, layout: Layout, record: CommitRecord) -> 
     """Accept all rows as they are, and compute their checksums. `layout.script` must just have run."""
     with transaction(database):
         totals = record._asdict()
-        for table in layout.tables:
+        for table in layout.tables_with(schema_of(database)):
             columns = {name: kind for _, name, kind, *_ in database.execute(f"PRAGMA table_info({table.name})")}
             store, key = _update_sql(table, table.checksum), table.key[0]
             if table.has_side_table:
@@ -201,17 +215,53 @@ def seal(database: sqlite3.Connection, layout: Layout, record: CommitRecord) -> 
 
 def keep_totals(database: sqlite3.Connection, layout: Layout) -> None:
     """Make this connection's changes to a sealed file update its sums."""
-    for table in (one for one in layout.tables if one.is_summed):
-        new, old, key, crc = table.summand("NEW."), table.summand("OLD."), table.key[0], table.checksum
-        changes = {"INSERT": f"+ {new}", "DELETE": f"- {old}", f"UPDATE OF {crc}": f"+ {new} - {old}"}
-        triggers = {
-            f"{event} ON {table.crc_table}": f"UPDATE totals SET total = total {change} WHERE name = '{crc}'"
-            for event, change in changes.items()
-        }
-        if table.has_side_table:
-            triggers[f"DELETE ON {table.name}"] = f"DELETE FROM {table.crc_table} WHERE {key} = OLD.{key}"
-        for number, (event, action) in enumerate(triggers.items()):
-            database.execute(f"CREATE TEMP TRIGGER {crc}_{number} AFTER {event} BEGIN {action}; END")
+    for table in layout.tables_with(schema_of(database)):
+        if table.is_summed:
+            _keep_total(database, table)
+
+
+def _keep_total(database: sqlite3.Connection, table: Table) -> None:
+    new, old, key, crc = table.summand("NEW."), table.summand("OLD."), table.key[0], table.checksum
+    changes = {"INSERT": f"+ {new}", "DELETE": f"- {old}", f"UPDATE OF {crc}": f"+ {new} - {old}"}
+    triggers = {
+        f"{event} ON {table.crc_table}": f"UPDATE totals SET total = total {change} WHERE name = '{crc}'"
+        for event, change in changes.items()
+    }
+    if table.has_side_table:
+        triggers[f"DELETE ON {table.name}"] = f"DELETE FROM {table.crc_table} WHERE {key} = OLD.{key}"
+    for number, (event, action) in enumerate(triggers.items()):
+        database.execute(f"CREATE TEMP TRIGGER {crc}_{number} AFTER {event} BEGIN {action}; END")
+
+
+def begin_log(database: sqlite3.Connection, layout: Layout) -> None:
+    """Create the log's table, and make earlier releases refuse the file. Call it in a transaction."""
+    log = layout.log
+    assert log is not None
+    columns = f"{log.key[0]} INTEGER PRIMARY KEY, {log.values[0]} BLOB NOT NULL, {log.checksum} INTEGER"
+    database.execute(f"CREATE TABLE {log.name} ({columns})")
+    database.execute(f"PRAGMA user_version = {layout.format + WITH_LOG}")
+    if _accept_schema(database):
+        database.execute("REPLACE INTO totals VALUES (?, 0)", (log.checksum,))
+        _keep_total(database, log)
+
+
+def end_log(database: sqlite3.Connection, layout: Layout) -> None:
+    """Drop the log's table, which leaves a file like those of earlier releases. Call it in a transaction."""
+    log = layout.log
+    assert log is not None
+    database.execute(f"DROP TABLE IF EXISTS {log.name}")
+    database.execute(f"PRAGMA user_version = {layout.format}")
+    if _accept_schema(database):
+        database.execute("DELETE FROM totals WHERE name = ?", (log.checksum,))
+
+
+def _accept_schema(database: sqlite3.Connection) -> bool:
+    """Renew the checksum of the table definitions. Return False if the file has no checksums yet."""
+    if "totals" not in (schema := schema_of(database)):
+        return False
+    [(identity,)] = database.execute("SELECT total FROM totals WHERE name = 'identity'")
+    database.execute("REPLACE INTO totals VALUES ('schema', ?)", (checksum((identity, schema)),))
+    return True
 
 
 def examine(
@@ -224,6 +274,8 @@ def examine(
         a sealed file                      each row against its checksum, and each table against its sum
         a sound file without a record      it was restored from a backup: checksums, except in _EDITED_BY_RESTORE
         any other file (`is_doubtful`)     its checksums are missing or may be stale, so a row only has to decode
+
+    A log is always checked as in a sealed file, because neither an earlier release nor a restore writes to it.
     """
     findings = Findings()
 
@@ -266,10 +318,16 @@ def examine(
     is_doubtful = bool(findings.reason) or layout.marker in schema or not totals
     if findings.reason and not is_sealed:
         findings.incomplete.update(layout.tables)
-    for table in layout.tables:
-        if not is_sealed and table.name not in schema:
+    tables = layout.tables
+    if layout.log is not None and (layout.log.name in schema or layout.log.checksum in totals):
+        tables = (*tables, layout.log)
+        if copy is not None:
+            begin_log(copy, layout)
+    for table in tables:
+        is_table_sealed = is_sealed or table is layout.log
+        if not is_table_sealed and table.name not in schema:
             continue  # an earlier format
-        has_checksums = is_sealed or (not is_doubtful and table.name not in _EDITED_BY_RESTORE)
+        has_checksums = is_table_sealed or (not is_doubtful and table.name not in _EDITED_BY_RESTORE)
         checksums = f"{table.checksum}, {table.summand()} FROM {table.with_checksums}"
         query = f"SELECT {', '.join(table.columns)}, {checksums if has_checksums else f'NULL, 0 FROM {table.name}'}"
         sql = _update_sql(table, *table.values) if table.is_part else _insert_sql(table.name, table.key, table.values)
@@ -279,14 +337,14 @@ def examine(
             row, crc, total = stored[:-2], stored[-2], total + stored[-1]
             if table.is_part and crc is None and not row[-1]:
                 continue  # never written
-            expects_checksum = is_sealed or crc is not None
+            expects_checksum = is_table_sealed or crc is not None
             is_sound = checksum(row) == crc if expects_checksum else _decodes(decode, row)
             if not is_sound:
                 note(f"a row of the table {table.name} is altered")
                 findings.altered[table].append(row[: len(table.key)])
             elif copy is not None:
                 copy.execute(sql.replace(" ", " OR IGNORE ", 1), row)  # an unsealed row may break a constraint
-        if is_sealed and table.is_summed and total != totals.get(table.checksum):
+        if is_table_sealed and table.is_summed and total != totals.get(table.checksum):
             note(f"rows of the table {table.name} are missing")
             findings.incomplete.add(table)
     return findings

@@ -22,6 +22,8 @@ BACKUP_LEASE_S = 30.0
 """The age at which BACKUP_MARKER is ignored, so that a killed backup cannot make the write-ahead logs fill the disk."""
 CHECKPOINT_PAGES = 1000
 """SQLite's default for the length of the write-ahead log at which it is copied to the database and restarted."""
+WITH_LOG = 1000
+"""Added to the format's number of a file or a store while it has a session log, which earlier releases would ignore."""
 
 
 class StoreError(KittiwakeError):
@@ -76,6 +78,11 @@ def store_errors(path: Path) -> Iterator[None]:
         raise StoreError(f"{path}: {error}{hint}") from error
 
 
+def without_log(version: int) -> int:
+    """Return the format that a stored version number stands for."""
+    return version - WITH_LOG if version > WITH_LOG else version
+
+
 def connect(path: Path, file_format: int, *, timeout_s: float) -> sqlite3.Connection:
     """Open or create a database, even a damaged one, without writing to it. The arguments are `open_database`'s."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -93,8 +100,8 @@ def connect(path: Path, file_format: int, *, timeout_s: float) -> sqlite3.Connec
         database.execute("PRAGMA locking_mode = EXCLUSIVE")
         database.execute("PRAGMA temp_store = MEMORY")  # or undo journals would be files outside the data directory
         (version,) = database.execute("PRAGMA user_version").fetchone()
-        if not 0 <= version <= file_format:
-            raise StoreError(f"{path}: {newer_format(version, file_format)}")
+        if not 0 <= without_log(version) <= file_format:
+            raise StoreError(f"{path}: {newer_format(without_log(version), file_format)}")
     except BaseException as error:
         if not is_damage(error):
             database.close()
@@ -115,7 +122,8 @@ def open_database(path: Path, file_format: int, script: str, *, timeout_s: float
         database = connect(path, file_format, timeout_s=timeout_s)
         try:
             database.executescript(script)
-            database.execute(f"PRAGMA user_version = {file_format}")
+            (version,) = database.execute("PRAGMA user_version").fetchone()
+            database.execute(f"PRAGMA user_version = {file_format + version - without_log(version)}")
         except BaseException:
             database.close()
             raise
@@ -132,13 +140,13 @@ def stored_format(path: Path) -> int:
     with contextlib.suppress(OSError), path.open("rb") as file:
         if not (header := file.read(HEADER_BYTES)).startswith(b"SQLite format 3"):
             return 0
-        version = int.from_bytes(header[60:64])  # user_version
+        version = without_log(int.from_bytes(header[60:64]))  # user_version
         with open(f"{path}-wal", "rb") as wal:  # until a checkpoint, the latest first page is only in the log
             header = wal.read(32)  # the log's header; each frame then has a header of 24 bytes, and one page
             page_bytes, salt = min(int.from_bytes(header[8:12]), 1 << 16), header[16:24]
             while (frame := wal.read(24 + page_bytes)) and frame[8:16] == salt:  # another salt marks a stale frame
                 if int.from_bytes(frame[:4]) == 1:  # the page number
-                    version = max(version, int.from_bytes(frame[24:][60:64]))
+                    version = max(version, without_log(int.from_bytes(frame[24:][60:64])))
     return version
 
 

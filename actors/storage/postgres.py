@@ -18,7 +18,7 @@ from typing import Any
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from actors.storage.database import Fenced, StoreError, StoreUnavailable
+from actors.storage.database import WITH_LOG, Fenced, StoreError, StoreUnavailable, without_log
 from actors.storage.postgres_connection import PrimaryConnection
 from actors.storage.postgres_connection import Statement as Statement
 from actors.storage.secret_files import read_secret_file
@@ -74,7 +74,8 @@ BEGIN
     END IF;
     UPDATE owners SET batch = the_batch WHERE resource = the_resource;
 END $$ LANGUAGE plpgsql;
-INSERT INTO format (version) VALUES ({FORMAT}) ON CONFLICT (id) DO UPDATE SET version = {FORMAT};
+INSERT INTO format (version) VALUES ({FORMAT}) ON CONFLICT (id) DO UPDATE
+    SET version = {FORMAT} + format.version / {WITH_LOG} * {WITH_LOG};
 """
 
 _TRANSIENT = ("08", "40", "53", "55P03", "57", "58030", "25006")
@@ -135,7 +136,7 @@ class Postgres:
     def stored_format(self) -> int:
         """Return the version of the schema, or 0 if there is none. Raises like `run`."""
         exists = self.run(("SELECT to_regclass('format')", ()))[0][0] is not None
-        return int(self.run(("SELECT version FROM format", ()))[0][0]) if exists else 0
+        return without_log(self.run(("SELECT version FROM format", ()))[0][0]) if exists else 0
 
     def run(self, *statements: Statement) -> list[tuple[Any, ...]]:
         """Run the statements in one transaction and one round trip, and return the rows of the last statement.
@@ -177,8 +178,8 @@ class Postgres:
                 connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
                 if connection.execute("SELECT to_regclass('format')").fetchall()[0][0] is not None:
                     ((version,),) = connection.execute("SELECT version FROM format").fetchall()
-                    if version > FORMAT:
-                        raise StoreError(f"{self.name}: {newer_format(version, FORMAT)}")
+                    if without_log(version) > FORMAT:
+                        raise StoreError(f"{self.name}: {newer_format(without_log(version), FORMAT)}")
                 yield connection
         except psycopg.Error as error:
             raise self._translate(error) from error

@@ -6,22 +6,28 @@ starts a process, so ranks rise across restarts of the cluster and when a slot i
 
 A statement takes one array for each column, so its text does not depend on the number of rows. Text is stored as UTF-8
 in `bytea` columns, because PostgreSQL's `text` cannot hold NUL.
+
+All slots share the table of the log (`session_log.py`). While it has rows, the store's format is raised by WITH_LOG.
 """
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Sequence
+import logging
+import threading
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from itertools import accumulate
 from typing import Any
 
 from actors.storage.checksums import Row, Table
-from actors.storage.database import Fenced, StoreError
+from actors.storage.database import WITH_LOG, Fenced, StoreError
 from actors.storage.postgres import Ownership, Postgres, Statement
+from actors.storage.session_log import Commit, SessionLog, replay
 from actors.storage.session_tables import (
     DELIVERIES,
     FOLD_RECORDS,
+    LOG,
     ORDERED,
     REPLACING,
     TABLES,
@@ -37,6 +43,8 @@ from cluster.wire.dead_letters import AFTER_CLIENT_ID
 
 STATEMENT_BYTES = 64 << 20
 """The size above which a statement's rows are split over several statements. PostgreSQL's limit is 1 GB."""
+CLOSE_S = 5.0
+"""How long `close` waits for the server to empty the log. A hung server must not keep a process from stopping."""
 
 _RESOURCE = "the sessions of connection point"
 _DEAD_LETTERS = Table("dead_letters", ("upto",), ("line",))
@@ -113,12 +121,30 @@ IF to_regclass('births') IS NULL THEN
 CREATE TABLE births (slot integer, key bytea, record bytea NOT NULL, PRIMARY KEY (slot, key));
 END IF; END $$;
 """
+LOG_SCHEMA = f"""
+DO $$ BEGIN IF to_regclass('{LOG.name}') IS NULL THEN
+CREATE TABLE {LOG.name} (
+    slot integer, number bigint, record bytea NOT NULL, PRIMARY KEY (slot, number)
+) WITH ({_QUEUE});
+ALTER TABLE {LOG.name} ALTER record SET STORAGE EXTERNAL;
+END IF; END $$;
+"""
+"""Separate from SCHEMA, because it belongs to no format: earlier releases can use a store in which it is empty."""
+
+# A transaction that begins or ends a slot's log finishes with these. The lock has a statement of its own, so that the
+# update sees the records of the slots that held the lock before.
+_SHOW_LOGS: tuple[Statement, ...] = (
+    ("SELECT FROM format FOR UPDATE", ()),
+    (f"UPDATE format SET version = mod(version, {WITH_LOG}) + {WITH_LOG} * EXISTS (SELECT FROM {LOG.name})::int", ()),
+)
 
 # Rule state is orphaned by a crash while its subscription was closing.
 _DELETE_ORPHANS = """
 DELETE FROM fold_records WHERE slot = %s AND NOT EXISTS (SELECT FROM subscriptions AS held
     WHERE (held.slot, held.session, held.number) = (fold_records.slot, fold_records.session, fold_records.number))
 """
+
+log = logging.getLogger("kittiwake")
 
 
 class PostgresSessions:
@@ -137,29 +163,40 @@ class PostgresSessions:
         self._letters_limit = config.durable.dead_letter_bytes
         self._letters_end = 0
         self._used: dict[Table, int] = {}  # for each table of ORDERED, the serial number of its latest row
+        self._log = SessionLog()
 
     def read(self) -> Recovered:
-        self._postgres.create(SCHEMA)
+        self._postgres.create(SCHEMA + LOG_SCHEMA)
         self._ownership.acquire()
         self._used = {table: self._max_of(table, "used") for table in ORDERED}
         self._letters_end = self._max_of(_DEAD_LETTERS, "upto")
-        self._ownership.write(self._delete_old_publishers(self._used[TOOK]), (_DELETE_ORPHANS, (self._slot,)))
+        records = sorted(self._rows(LOG))
+        commit = replay_slot(self._postgres, self._slot, records) if records else Commit(())
+        # One transaction, because a repeated `read` must not use the batch number for other statements.
+        self._commit(commit, is_opening=True)
         try:
-            return recover(self._rows)
+            recovered = recover(self._rows)
         except KeyError as error:
             reason = f"slot {self._slot} has rows of a missing session {error}"
             raise StoreError(f"{self._postgres.name}: {reason}") from None
+        self._log = SessionLog((one.session, one.segments[-1][1]) for one in recovered.sessions if one.segments)
+        return recovered
 
     def write(self, writes: Sequence[Write]) -> None:
-        changes = TableChanges(writes, self._used)
+        self._log.write(writes, self._commit)
+
+    def _commit(self, commit: Commit, *, is_opening: bool = False) -> None:
+        changes = TableChanges(commit.writes, self._used)
         statements: list[Statement] = []
         for table, condition, rows in changes.deletions():
             columns = [column for column, _ in condition]
             statements += self._statements(_delete_sql(table, condition), table, columns, rows)
         for table, rows in changes.rows.items():
             statements += self._statements(_upsert_sql(table), table, table.columns, rows)
-        if changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:  # once per TOOK_KEPT updates
+        if is_opening or changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:  # once per TOOK_KEPT updates
             statements.append(self._delete_old_publishers(changes.used[TOOK]))
+        if is_opening:
+            statements.append((_DELETE_ORPHANS, (self._slot,)))
         upto = self._letters_end
         if letters := changes.dead_letters:
             _, *ends = accumulate((len(line) + 1 for line in letters), initial=upto)
@@ -168,11 +205,37 @@ class PostgresSessions:
             if (upto - 1) // limit > (self._letters_end - 1) // limit:  # as often as a file is rotated
                 statements.append((_KEEP_FAIR_SHARE, (self._slot, AFTER_CLIENT_ID, self._slot, limit)))
             statements += self._statements(_upsert_sql(_DEAD_LETTERS), _DEAD_LETTERS, _DEAD_LETTERS.columns, rows)
-        self._ownership.write(*statements)
+        self._ownership.write(*statements, *self._log_statements(commit))
         self._used, self._letters_end = changes.used, upto
 
+    def _log_statements(self, commit: Commit) -> Iterator[Statement]:
+        if commit.ends_log:
+            yield f"DELETE FROM {LOG.name} WHERE slot = %s", (self._slot,)
+        if commit.obsolete:
+            yield f"DELETE FROM {LOG.name} WHERE slot = %s AND number <= %s", (self._slot, commit.obsolete)
+        if commit.record:
+            yield f"INSERT INTO {LOG.name} VALUES (%s, %s, %b)", (self._slot, *commit.record)
+        if commit.ends_log or (commit.record and self._log.is_empty):
+            yield from _SHOW_LOGS
+
     def close(self) -> None:
-        self._postgres.close()
+        """Empty the log if the server answers in time, and disconnect."""
+        if self._log.is_empty:
+            self._postgres.close()
+            return
+        thread = threading.Thread(target=self._empty_log_and_close, name="session log", daemon=True)
+        thread.start()
+        thread.join(CLOSE_S)
+
+    def _empty_log_and_close(self) -> None:
+        emptied, self._log = self._log, SessionLog()
+        with closing(self._postgres):
+            try:
+                emptied.empty(self._commit)
+            except Fenced:
+                pass  # the successor has replayed it
+            except StoreError as error:
+                log.warning("the next start will replay the log of slot %d: %s", self._slot, error)
 
     def _statements(self, sql: str, table: Table, columns: Sequence[str], rows: list[Row]) -> list[Statement]:
         arrays = [_array(table, *column) for column in zip(columns, zip(*rows, strict=True), strict=True)]
@@ -216,16 +279,41 @@ class SlotOwner:
         self._postgres.close()
 
 
+def replay_slot(postgres: Postgres, slot: int, records: Sequence[Row]) -> Commit:
+    """Return the commit that replays a slot's log, given as ordered rows. Raises StoreError if the log is damaged."""
+    try:
+        if records[-1][0] - records[0][0] >= len(records):
+            raise ValueError("a record of the log is missing")
+        return replay(record for _, record in records)
+    except ValueError as error:
+        raise StoreError(f"{postgres.name}: slot {slot} is damaged ({error}); restore a backup") from error
+
+
+def empty_logs(config: Config) -> None:
+    """Move the logs of all slots to the tables. The cluster must be stopped. Raises StoreError."""
+    with closing(Postgres(config)) as postgres:
+        if postgres.run((f"SELECT to_regclass('{LOG.name}')", ()))[0][0] is None:
+            return
+        ranks = dict(postgres.run(("SELECT resource, rank FROM owners", ())))
+        for (slot,) in postgres.run((f"SELECT DISTINCT slot FROM {LOG.name}", ())):
+            # As its last incarnation, because a higher rank could lock out the next one.
+            with closing(PostgresSessions(config, slot, ranks.get(f"{_RESOURCE} {slot}", 0))) as sessions:
+                sessions.read()
+        postgres.run(*_SHOW_LOGS)
+
+
 def delete_sessions(config: Config) -> None:
     """Delete the sessions of all slots, but not their dead letters.
 
     The owner rows are deleted too, because a new cluster counts its incarnations from 1 again.
     """
-    tables = sorted({table.name for table in TABLES})
+    tables = sorted({table.name for table in (*TABLES, LOG)})
     with closing(Postgres(config)) as postgres:
-        postgres.create(SCHEMA)
+        postgres.create(SCHEMA + LOG_SCHEMA)
         postgres.run(
-            ("DELETE FROM owners WHERE starts_with(resource, %s)", (_RESOURCE,)), (f"TRUNCATE {', '.join(tables)}", ())
+            ("DELETE FROM owners WHERE starts_with(resource, %s)", (_RESOURCE,)),
+            (f"TRUNCATE {', '.join(tables)}", ()),
+            *_SHOW_LOGS,
         )
 
 

@@ -15,12 +15,13 @@ from psycopg.errors import DiskFull
 from actors.storage import store
 from actors.storage.database import StoreError, StoreUnavailable
 from actors.storage.postgres import FORMAT, Ownership, Postgres, Statement, put_document
-from actors.storage.session_tables import TABLES
+from actors.storage.session_tables import LOG, TABLES
 from actors.storage.upgrade import COPY, CopyRecord, release_of
 
 PREFIX: Final = "before_upgrade_"
 COPIED_ROWS: Final = {
-    **dict.fromkeys((*(table.name for table in TABLES), "coordinator_history", "coordinator_names", "format"), "true"),
+    **dict.fromkeys((table.name for table in (*TABLES, LOG)), "true"),
+    **dict.fromkeys(("coordinator_history", "coordinator_names", "format"), "true"),
     "documents": f"name IN ('coordinator.state', '{store.AUTOSCALER_FILE}')",
 }
 """The condition for each table's copied rows. Users, keys, dead letters and the matched output never go back."""

@@ -13,6 +13,7 @@ from actors.storage.checksums import Findings
 from actors.storage.session_tables import (
     BIRTHS,
     FOLD_RECORDS,
+    LOG,
     MARKS,
     REPLACING,
     SEGMENTS,
@@ -42,7 +43,14 @@ _CONTENTS = {
 
 
 def repair_sessions(database: sqlite3.Connection, found: Findings) -> str:
-    """Delete the rows that depend on lost rows, mark the affected sessions, and return a description of the loss."""
+    """Delete the rows that depend on lost rows, mark the affected sessions, and return a description of the loss.
+
+    The log's sound records must already be in the tables.
+    """
+    if LOG in found.incomplete or found.altered[LOG]:
+        # A lost record may have changed any session, or held the snapshot on which a key's later records build.
+        found.incomplete.update((SESSIONS, SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS))
+        database.execute("DELETE FROM fold_records WHERE part > 0")
     for table in (MARKS, SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS):
         database.execute(f"DELETE FROM {table.name} WHERE session NOT IN (SELECT session FROM sessions)")
     # The other parts of a rule's record would give wrong results.

@@ -2,7 +2,8 @@
 
 The SQLite file holds durable sessions, the state of their rules, retained messages and Sparkplug aliases. It is
 created on the first write, with mode 0600. Every commit is synced, so a write batch is atomic and survives a crash or
-power loss. The slot's current incarnation locks the file exclusively.
+power loss. The slot's current incarnation locks the file exclusively. While the file is open, and after a crash, its
+tables lack what is in its log (`session_log.py`).
 
 Dead letters are JSON lines in `dead-letters-SLOT.jsonl`. They are synced before their write batch, so a crash can
 duplicate a line but never lose one. At its size limit the file is merged into `.1`, which the clients share fairly.
@@ -12,20 +13,34 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import logging
 import os
 import re
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from actors.storage.checked_database import CheckedDatabase
-from actors.storage.checksums import Layout, Table, put
+from actors.storage.checksums import (
+    Findings,
+    Layout,
+    Row,
+    Table,
+    begin_log,
+    end_log,
+    keep_totals,
+    put,
+    put_unsealed,
+    schema_of,
+)
 from actors.storage.commit_records import CommitRecord, delete_records, read_record, record_content, recorded_files
 from actors.storage.damage import read_checked
-from actors.storage.database import StoreError
+from actors.storage.database import StoreError, connect, store_errors, transaction
+from actors.storage.session_log import Commit, SessionLog, replay
 from actors.storage.session_repair import repair_sessions
 from actors.storage.session_tables import (
     DELIVERIES,
+    LOG,
     ORDERED,
     SEGMENTS,
     SESSIONS,
@@ -77,18 +92,30 @@ CREATE TABLE IF NOT EXISTS withdrawals (
     PRIMARY KEY (publisher, instance, sequence)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS births (key BLOB NOT NULL PRIMARY KEY, record BLOB NOT NULL);
 """
+
+PutRows = Callable[[sqlite3.Connection, Table, Sequence[Row]], None]
+
+log = logging.getLogger("kittiwake")
+
+
+def _repair(database: sqlite3.Connection, found: Findings) -> str:
+    _replay_log(database, put_unsealed)
+    return repair_sessions(database, found)
+
+
 LAYOUT = Layout(
     format=FORMAT,
     script=_OPEN,
     tables=TABLES,
     marker="segments_last",
     renaming=("DROP INDEX segments_last", "CREATE UNIQUE INDEX IF NOT EXISTS segments_key ON segments (session, last)"),
-    repair=repair_sessions,
+    repair=_repair,
     decoders={
         SESSIONS: lambda row: decode_state(row[-1]),
         DELIVERIES: lambda row: decode_deliveries(row[-1]),
         SEGMENTS: lambda row: decode_entries(row[-1]),
     },
+    log=LOG,
 )
 
 
@@ -130,6 +157,41 @@ def delete_sessions(directory: Path) -> None:
     for path in directory.glob("sessions-*.db*"):
         if re.fullmatch(r"sessions-\d+\.db(-wal|-shm|-journal|\.rebuilt)?", path.name):  # no copy or damage report
             path.unlink(missing_ok=True)
+
+
+def empty_log(path: Path) -> None:
+    """Move the log of a verified copy to its tables, so that every release can read the copy. Raises StoreError."""
+    with store_errors(path), contextlib.closing(connect(path, FORMAT, timeout_s=0)) as database:
+        if LOG.name in schema_of(database):
+            keep_totals(database, LAYOUT)
+            with transaction(database):
+                _replay_log(database, put)
+
+
+def apply_writes(database: sqlite3.Connection, writes: Sequence[Write], put_rows: PutRows) -> None:
+    """Apply writes to the tables of a file that no SessionStore has open."""
+    _apply(database, TableChanges(writes, _used_in(database)), put_rows)
+
+
+def _replay_log(database: sqlite3.Connection, put_rows: PutRows) -> None:
+    if LOG.name in schema_of(database):
+        try:
+            commit = replay(record for (record,) in database.execute(f"SELECT record FROM {LOG.name} ORDER BY number"))
+        except ValueError as error:
+            raise sqlite3.DatabaseError(str(error)) from error
+        end_log(database, LAYOUT)  # first, so that the tables can use its pages
+        apply_writes(database, commit.writes, put_rows)
+
+
+def _used_in(database: sqlite3.Connection) -> dict[Table, int]:
+    return {one: database.execute(f"SELECT ifnull(max(used), 0) FROM {one.name}").fetchone()[0] for one in ORDERED}
+
+
+def _apply(database: sqlite3.Connection, changes: TableChanges, put_rows: PutRows) -> None:
+    for table, condition, rows in changes.deletions():
+        database.executemany(_delete(table, condition), rows)
+    for table, rows in changes.rows.items():
+        put_rows(database, table, rows)
 
 
 class DeadLetters:
@@ -191,10 +253,9 @@ class SessionStore:
         self._file = CheckedDatabase(path, LAYOUT, timeout_s=5.0)
         try:
             with self._file.transaction() as database:
-                self._used: dict[Table, int] = {
-                    table: database.execute(f"SELECT ifnull(max(used), 0) FROM {table.name}").fetchone()[0]
-                    for table in ORDERED
-                }
+                _replay_log(database, put)
+                self._used = _used_in(database)
+                self._log = SessionLog(database.execute("SELECT session, max(last) FROM segments GROUP BY session"))
                 self._delete_old_publishers(self._used[TOOK])
                 # Orphaned by a crash while a subscription was closing, or by an older release without this table.
                 database.execute(
@@ -211,6 +272,7 @@ class SessionStore:
 
     def read(self) -> Recovered:
         """Load the whole database. Raises StoreError."""
+        self._log.empty(self._commit)
         try:
             with self._file.lock:
                 return recover(lambda one: self._database.execute(f"SELECT {', '.join(one.columns)} FROM {one.name}"))
@@ -222,19 +284,29 @@ class SessionStore:
 
         Dead letters may be written even if the transaction fails. Retrying the same writes does not duplicate them.
         """
-        changes = TableChanges(writes, self._used)
+        self._log.write(writes, self._commit)
+        self._added = []
+
+    def _commit(self, commit: Commit) -> None:
+        changes = TableChanges(commit.writes, self._used) if commit.writes else None
         try:
-            if changes.dead_letters and changes.dead_letters != self._added:
+            if changes and changes.dead_letters and changes.dead_letters != self._added:
                 self._dead_letters.add(changes.dead_letters)
                 self._added = changes.dead_letters
             with self._file.transaction() as database:
-                for table, condition, rows in changes.deletions():
-                    database.executemany(_delete(table, condition), rows)
-                for table, rows in changes.rows.items():
-                    put(database, table, rows)
-                if changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:  # once per TOOK_KEPT updates
-                    self._delete_old_publishers(changes.used[TOOK])
-            self._added, self._used = [], changes.used
+                if commit.ends_log:
+                    end_log(database, LAYOUT)
+                if commit.obsolete:
+                    database.execute(f"DELETE FROM {LOG.name} WHERE number <= ?", (commit.obsolete,))
+                if changes:
+                    _apply(database, changes, put)
+                    if changes.used[TOOK] // TOOK_KEPT > self._used[TOOK] // TOOK_KEPT:  # once per TOOK_KEPT updates
+                        self._delete_old_publishers(changes.used[TOOK])
+                if commit.record:
+                    if self._log.is_empty:
+                        begin_log(database, LAYOUT)
+                    put(database, LOG, [commit.record])
+            self._used = changes.used if changes else self._used
         except (OSError, sqlite3.Error) as error:
             raise StoreError(f"{self._path}: {error}") from error
 
@@ -242,7 +314,14 @@ class SessionStore:
         self._database.execute("DELETE FROM took WHERE used <= ?", (used - TOOK_KEPT,))
 
     def close(self) -> None:
-        self._file.close()
+        """Empty the log if that is possible, and close the file."""
+        self._file.watch()  # first, because a write would hide that another program has changed the file
+        try:
+            self._log.empty(self._commit)
+        except StoreError as error:
+            log.warning("the next start will replay the log of %s", error)
+        finally:
+            self._file.close()
 
 
 class SessionFiles:

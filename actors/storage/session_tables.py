@@ -66,6 +66,8 @@ VALID = Table("valid", _PUBLICATION, ("time_us", "until_us", "settled", "payload
 REPLACING = Table("replacing", _PUBLICATION, ("key", "version"))
 WITHDRAWALS = Table("withdrawals", _PUBLICATION, ("used",))
 BIRTHS = Table("births", ("key",), ("record",))
+LOG = Table("session_log", ("number",), ("record",))
+"""The records that the other tables may still lack (`session_log.py`)."""
 
 _OF_SESSION = (SESSIONS, MARKS, SUBSCRIPTIONS, SEGMENTS, FOLD_RECORDS)
 TABLES = (*_OF_SESSION, DELIVERIES, LISTENING, TOOK, VALID, REPLACING, WITHDRAWALS, BIRTHS)

@@ -24,7 +24,7 @@ import msgspec
 
 from actors.storage.database import StoreError, StoreUnavailable
 from actors.storage.locks import UNSUPPORTED
-from actors.storage.session_tables import TABLES
+from actors.storage.session_tables import LOG, TABLES
 from actors.storage.shared_store import SharedStore, open_store
 from actors.storage.start_check import check_copies, database_records
 from actors.storage.store import store_path
@@ -32,7 +32,7 @@ from cluster.config import Config
 
 MARKER = "import"
 COPIED = ("*.db", "*.db-wal", "*.db-journal", "*.json")
-OWN_TABLES = {table.name for table in TABLES} | {"documents", "owners", "lease", "standbys", "dead_letters"}
+OWN_TABLES = {table.name for table in (*TABLES, LOG)} | {"documents", "owners", "lease", "standbys", "dead_letters"}
 OWN_TABLES |= {"coordinator_history", "coordinator_names", "output_logs", "output_slots", "output_files"}
 
 Part = Callable[[Path, Config], list[str]]

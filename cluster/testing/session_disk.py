@@ -40,6 +40,8 @@ from cluster.connection_point.journal import (
 )
 from cluster.messages import Store
 
+_DELETIONS = Discard, DiscardAside, ForgetMarks, RemoveRule, RemoveSubscription
+
 
 @dataclass
 class _Rows:
@@ -118,6 +120,8 @@ class SessionDisk:
                 self._write_session(write)
 
     def _write_session(self, write: OfSession) -> None:
+        if write.session not in self._sessions and isinstance(write, _DELETIONS):
+            return
         rows = self._sessions.setdefault(write.session, _Rows())
         match write:
             case SaveSession(_, state):

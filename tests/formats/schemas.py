@@ -22,7 +22,18 @@ from typing import NamedTuple
 
 from msgspec import inspect
 
-from actors.storage import lease, postgres, postgres_coordinator, postgres_sessions, session_store, store, store_disk
+from actors.storage import (
+    checksums,
+    lease,
+    postgres,
+    postgres_coordinator,
+    postgres_sessions,
+    session_log,
+    session_store,
+    store,
+    store_disk,
+)
+from actors.storage.database import WITH_LOG
 from actors.uplink import outbox_file
 from actors.web.history import index
 from actors.web.push.records import Phone, PushedAlarm
@@ -121,6 +132,16 @@ def encoding_of(info, parents=()):
     return type(info).__name__.removesuffix("Type").lower()
 
 
+def describe_log():
+    """Describe the session log, which has its own number because a store without a log is of the earlier format."""
+    with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        checksums.begin_log(database, session_store.LAYOUT)
+        lines = list(checksums.schema_of(database).values())
+    lines += [" ".join(postgres_sessions.LOG_SCHEMA.split()), f"formats: raised by {WITH_LOG}"]
+    # With the names, because many writes have the same shape.
+    return lines + describe_types(**{f"{tag} {kind.__name__}": kind for kind, tag in session_log.TAGS.items()})
+
+
 def formats():
     """Return every stored format, as the current code writes it."""
     with tempfile.TemporaryDirectory() as folder:
@@ -155,6 +176,7 @@ def formats():
         Format("outbox", outbox_file.FORMAT, outbox),
         Format("notes", 3, describe_types(will=DueWill, older=OlderValues)),
         Format("push", 1, describe_types(phone=Phone, alarm=PushedAlarm)),
+        Format("session-log", 1, describe_log()),
         Format("checksums", 1, sealed),
         Format("pipeline", pipeline.FORMAT, lake + describe_types(state=pipeline.State)),
         Format("postgres", postgres.FORMAT, [*tables, f"coordinator: format {store.FORMAT}"]),

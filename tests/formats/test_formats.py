@@ -17,10 +17,12 @@ from actors.storage import session_store, store
 from actors.storage.database import StoreError
 from actors.web.history import index
 from autoscaler.inputs import recording
+from cluster.connection_point.journal import SaveSession
 from cluster.output import manifest
 from cluster.output.errors import OutputError
 from cluster.users.document import User, decode
 from tests.formats import schemas
+from tests.integration.actors.storage.contract.sessions_support import kill
 from tests.support.releases import NEWEST, RELEASES
 
 ROOT = Path(__file__).parents[2]
@@ -151,14 +153,18 @@ for opens, path in ((CoordinatorStore, sys.argv[1]), (lambda one: session_store.
 """
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("release", RELEASES)
-def test_a_released_version_refuses_current_files(tmp_path, release):
-    """It opens a file only if the file's format has not changed since."""
+def extract(release, tmp_path):
     if not (ROOT / ".git").exists() or (ROOT / ".git/shallow").exists():
         pytest.skip("needs the commits of earlier releases: clone the whole history")
     archive = subprocess.check_output(["git", "archive", release.partition("-")[0], "actors", "cluster"], cwd=ROOT)
     subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive, check=True)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_released_version_refuses_current_files(tmp_path, release):
+    """It opens a file only if the file's format has not changed since."""
+    extract(release, tmp_path)
     paths = schemas.create_databases(tmp_path / "data")[:2]
     before = {path: (user_version(path), path.read_bytes()) for path in paths}
     command = [sys.executable, "-c", OPEN_IN_A_RELEASE, *paths]
@@ -170,3 +176,31 @@ def test_a_released_version_refuses_current_files(tmp_path, release):
         else:
             assert line.startswith(f"{path}: format {number}")
             assert path.read_bytes() == content
+
+
+WRITE_IN_A_RELEASE = """
+import sys
+from pathlib import Path
+from actors.storage.session_store import SessionFiles
+from cluster.connection_point.journal import SaveSession
+files = SessionFiles(Path(sys.argv[1]), 0, 1000)
+print([one.state for one in files.read().sessions])
+files.write([SaveSession(2, b"old")])
+files.close()
+"""
+
+
+@pytest.mark.full
+def test_the_last_release_without_a_log_refuses_a_file_only_while_that_has_one(tmp_path):
+    extract("7c282db", tmp_path)
+    data, command = tmp_path / "data", [sys.executable, "-c", WRITE_IN_A_RELEASE, tmp_path / "data"]
+    files = session_store.SessionFiles(data, 0, 1000)
+    files.write([SaveSession(1, b"new")])
+    kill(files)
+    assert "written by a newer" in subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stderr
+    schemas.open_sessions(data / "sessions-0.db").close()
+    assert subprocess.check_output(command, cwd=tmp_path, text=True) == "[b'new']\n"
+    with contextlib.closing(session_store.SessionFiles(data, 0, 1000)) as files:
+        files.write([SaveSession(3, b"again")])
+        assert [one.state for one in files.read().sessions] == [b"new", b"old", b"again"]
+    assert not list(data.glob("*damaged*"))

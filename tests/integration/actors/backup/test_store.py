@@ -59,7 +59,8 @@ def test_all_slots_are_exported_as_of_one_instant_and_no_writer_is_fenced(file, 
             sessions.write([*random_writes(random.Random(slot)), DeadLetter(b'{"slot":%d}' % slot)])
     before = [read_dead_letters(config), saved(config, 0), saved(config, 2)]
     export = store._export_sessions
-    with opened(config, 2, 2000) as owner:
+    with opened(config, 2, 2000) as owner, opened(config, 4) as other:
+        other.write([SaveSession(1, b"only in the log")])
         monkeypatch.setattr(
             store, "_export_sessions", lambda *given: (owner.write([SaveSession(999, b"later")]), export(*given))
         )
@@ -67,6 +68,7 @@ def test_all_slots_are_exported_as_of_one_instant_and_no_writer_is_fenced(file, 
         owner.write([SaveSession(998, b"still the owner")])
     assert new.store.url is None
     assert [read_dead_letters(new), saved(new, 0), saved(new, 2)] == before
+    assert [one.state for one in saved(new, 4).sessions] == [b"only in the log"]
 
 
 @pytest.mark.full

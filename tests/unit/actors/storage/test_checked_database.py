@@ -12,6 +12,7 @@ from msgspec.msgpack import encode
 
 from actors.backup.archive import BackupError
 from actors.backup.making import make_backup
+from actors.backup.restoring import restore_backup
 from actors.storage import checked_database, session_store, store
 from actors.storage.damage import storage_faults
 from actors.storage.database import StoreError
@@ -20,8 +21,17 @@ from actors.storage.start_check import replace_damaged_state
 from actors.uplink.outbox_file import OutboxFile
 from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.state import SavedState, decode_state
-from cluster.connection_point.journal import Append, DeadLetter, SaveRetained, SaveSession, SaveSubscription
+from cluster.connection_point.journal import (
+    Append,
+    DeadLetter,
+    EndSession,
+    SaveRetained,
+    SaveRule,
+    SaveSession,
+    SaveSubscription,
+)
 from cluster.uplink.store import DiskError, Waiting
+from tests.integration.actors.storage.contract.sessions_support import kill
 from tests.support.brokers.edge import edge_config
 from tests.support.disks import filled, tmpfs
 
@@ -41,12 +51,16 @@ def queued(session, n):
     return Append(session, n, n, encode([StoredNotification(("p", 1, 1), n, b"", b"value-%d-%03d" % (session, n))]))
 
 
-def fill(files):
+def write_rows(files):
     for session, name in enumerate(("ana", "bob")):
         state = SaveSession(session, encode(SavedState(name, 1, 60, 0, 1000, 0, [], 0, {})))
         retained = SaveRetained("p", 1, session, 1, None, True, b"on", f"lamp\0{name}", 1)
         files.write([state, SaveSubscription(session, 0, "true", "block", b""), retained])
         files.write([queued(session, n) for n in range(1, 100)])
+
+
+def fill(files):
+    write_rows(files)
     return files.read()
 
 
@@ -74,10 +88,17 @@ def whole(tmp_path):
         return fill(files)
 
 
+@pytest.mark.parametrize("is_logged", [False, True])
 @pytest.mark.parametrize(
     "count", [pytest.param(25, marks=pytest.mark.full), pytest.param(1200, marks=pytest.mark.slow)]
 )
-def test_no_flipped_bit_alters_or_silently_removes_a_row(tmp_path, whole, count):
+def test_no_flipped_bit_alters_or_silently_removes_a_row(tmp_path, whole, count, is_logged):
+    if is_logged:  # the same rows, but the tables have only the retained messages
+        with opened(tmp_path) as files:
+            files.write([EndSession(0), EndSession(1)])
+            files.read()
+            write_rows(files)
+            kill(files)
     content, rng = (tmp_path / FILE).read_bytes(), random.Random(count)
     used = [at for at in range(len(content)) if content[at] and not 60 <= at < 64]  # that would be a newer format
     page_headers = [at for at in range(len(content)) if at % 4096 < 12 or at < 60]
@@ -222,6 +243,53 @@ def test_a_file_that_is_overwritten_while_open_takes_no_more_writes(tmp_path):
         assert "'bob' may be lost" in reports(tmp_path)
         with pytest.raises(StoreError, match="damaged while in use"):
             files.write([queued(0, 100)])
+
+
+@pytest.fixture
+def killed(tmp_path):
+    """A crashed file with the records 1 to 3 in its log: one for each of ana's positions from 100."""
+    with opened(tmp_path) as files:
+        fill(files)
+        for n in (100, 101, 102):
+            files.write([queued(0, n), SaveRule(0, 0, [], [(b"r", n - 100, b"")])])
+        kill(files)
+
+
+@pytest.mark.usefixtures("killed")
+@pytest.mark.parametrize("has_record", [True, False])
+@pytest.mark.parametrize(
+    ("change", "left"),
+    [
+        ("UPDATE session_log SET record = record || x'00' WHERE number = 2", [100, 102]),
+        ("DELETE FROM session_log WHERE number = 3", [100, 101]),
+        ("DROP TABLE session_log", []),
+    ],
+    ids=["altered", "last one missing", "all missing"],
+)
+def test_a_bad_record_of_the_log_leaves_a_gap_in_every_session(tmp_path, change, left, has_record):
+    execute(tmp_path / FILE, change)
+    if not has_record:
+        (tmp_path / "commits" / FILE).unlink()
+    with pytest.raises(BackupError, match=f"{FILE} is damaged"):
+        make_backup(edge_config(tmp_path), None, tmp_path / "backup.zip")
+    ana, bob = read(tmp_path).sessions
+    assert ([last for _, last, _ in ana.segments[99:]], has_gap(ana), has_gap(bob)) == (left, True, True)
+    assert ana.rule_states == ({0: [(b"r", 0, b"")]} if left else {})
+    assert "'ana', 'bob' may be lost" in reports(tmp_path)
+
+
+@pytest.mark.usefixtures("killed")
+def test_the_repair_of_a_table_keeps_what_is_in_the_log(tmp_path):
+    execute(tmp_path / FILE, "UPDATE segments SET first = 4 WHERE session = 1 AND last = 5")
+    assert [(len(one.segments), has_gap(one)) for one in read(tmp_path).sessions] == [(102, False), (98, True)]
+
+
+@pytest.mark.usefixtures("killed")
+def test_a_backup_has_no_log_and_all_its_content(tmp_path):
+    make_backup(edge_config(tmp_path), None, tmp_path / "backup.zip")
+    restore_backup(tmp_path / "backup.zip", restored := tmp_path / "restored")
+    assert (restored / FILE).read_bytes()[60:64] == session_store.FORMAT.to_bytes(4)
+    assert ([len(one.segments) for one in read(restored).sessions], reports(restored)) == ([102, 99], "")
 
 
 def replace_by(copy, data):

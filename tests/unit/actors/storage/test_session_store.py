@@ -140,7 +140,7 @@ def test_it_holds_what_the_disk_of_the_simulator_holds(tmp_path: Path) -> None:
 
 def test_a_batch_that_fails_leaves_nothing(tmp_path: Path) -> None:
     store = opened(tmp_path)
-    broken = SaveSubscription(1, 0, None, "block", b"")  # type: ignore[arg-type]
+    broken = SaveRetained("p", 1, 1, 0, None, True, None)  # type: ignore[arg-type]
     with pytest.raises(StoreError, match=r"sessions-3\.db: NOT NULL"):
         store.write([SaveSession(1, b"x"), broken])
     assert store.read().sessions == []
@@ -235,5 +235,5 @@ def test_upserts_name_their_columns_as_sqlite_before_3_35_requires(tmp_path):
     store.write([SaveSession(7, b"one"), SaveRule(7, 0, [], [(b"key", 0, b"record")])])
     store.close()
     upserts = [statement for statement in statements if "ON CONFLICT" in statement]
-    assert len(set(upserts)) == 2
+    assert len(set(upserts)) == 3
     assert all("ON CONFLICT (" in statement for statement in upserts)

@@ -2,7 +2,9 @@
 
 import random
 from contextlib import closing
+from unittest.mock import patch
 
+from actors.storage import session_log
 from actors.storage.session_stores import open_sessions
 from cluster.connection_point import journal
 from cluster.connection_point.journal import (
@@ -30,6 +32,26 @@ def opened(config, slot=0, incarnation=1):
 def saved(config, slot=0, incarnation=1000):
     with closing(open_sessions(config, slot, incarnation)) as store:
         return store.read()
+
+
+def comparable(recovered):
+    sessions = [
+        one._replace(rule_states={n: rows for n, rows in one.rule_states.items() if rows}) for one in recovered.sessions
+    ]
+    return recovered._replace(sessions=sessions, took=sorted(recovered.took), retained=sorted(recovered.retained))
+
+
+def kill(store):
+    """Close a store as a crash does, without emptying its log."""
+    with patch.object(session_log.SessionLog, "empty"):
+        store.close()
+
+
+def shrink_log(monkeypatch):
+    """Make a few small batches enough for a checkpoint of several slices."""
+    sizes = {"LOG_BYTES_MIN": 30_000, "LOG_BYTES_PER_ROW": 0, "SLICE_BYTES": 3000, "PACE": 0, "LARGE_APPEND_BYTES": 3}
+    for name, value in sizes.items():
+        monkeypatch.setattr(session_log, name, value)
 
 
 def random_write(rng, session):
@@ -67,9 +89,9 @@ def random_write(rng, session):
     )
 
 
-def random_writes(rng):
+def random_writes(rng, most=25):
     writes = []
     for session in rng.choices((1, 2**52), k=3):
-        writes += [SaveSession(session, b"new"), *(random_write(rng, session) for _ in range(rng.randrange(25)))]
+        writes += [SaveSession(session, b"new"), *(random_write(rng, session) for _ in range(rng.randrange(most)))]
         writes += [journal.EndSession(session)] * (rng.random() < 0.1)
     return writes

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from actors.storage import postgres_sessions, session_store
+from actors.storage import postgres_sessions, session_log, session_store
 from actors.storage.database import Fenced, StoreError, StoreUnavailable
 from actors.storage.postgres import Ownership, Postgres
 from actors.storage.session_stores import delete_sessions, open_sessions, read_dead_letters
@@ -22,25 +22,17 @@ from cluster.connection_point.journal import (
     Discard,
     Recovered,
     SaveSession,
-    SaveSubscription,
     SaveWatermarks,
 )
 from cluster.messages import Store
 from cluster.testing.session_disk import SessionDisk
-from tests.integration.actors.storage.contract.sessions_support import opened, random_writes, saved
+from tests.integration.actors.storage.contract.sessions_support import comparable, opened, random_writes, saved
 
 EMPTY = Recovered([], [], [], [])
 
 
 def states(config, **which):
     return [session.state for session in saved(config, **which).sessions]
-
-
-def comparable(recovered):
-    sessions = [
-        one._replace(rule_states={n: rows for n, rows in one.rule_states.items() if rows}) for one in recovered.sessions
-    ]
-    return recovered._replace(sessions=sessions, took=sorted(recovered.took), retained=sorted(recovered.retained))
 
 
 @pytest.mark.full
@@ -62,7 +54,7 @@ def test_each_slot_holds_what_the_model_holds(config):
 
 def test_a_batch_that_fails_leaves_nothing(config):
     with opened(config) as store, pytest.raises(StoreError) as raised:
-        store.write([SaveSession(1, b"x"), SaveSubscription(1, 0, "a > 1", "block", None)])
+        store.write([SaveSession(1, b"x"), journal.SaveRetained("p", 1, 1, 0, None, True, None)])
     assert not must_wait(raised.value, config.directory)
     assert saved(config) == EMPTY
 
@@ -78,6 +70,7 @@ def test_the_least_recently_active_publishers_are_evicted(config, monkeypatch):
 
 def test_a_running_connection_point_does_not_collect_publishers_without_end(proxied, monkeypatch):
     monkeypatch.setattr(postgres_sessions, "TOOK_KEPT", 20)
+    monkeypatch.setattr(session_log, "REPLAY_BYTES_MAX", 0)
     with opened(proxied) as store, closing(Postgres(proxied)) as postgres:
         for batch in range(15):
             store.write([SaveWatermarks({("p", 7 * batch + n): 1 for n in range(7)})])
@@ -223,7 +216,7 @@ def test_the_number_of_statements_does_not_grow_with_the_batch(proxied, monkeypa
                 for n in range(size)
             ]
             store.write([write for writes in kinds for write in writes])
-    assert counts == [4, 4]
+    assert counts == [3, 1, 7], "the first record also raises the format; closing writes the tables, and lowers it"
 
 
 def test_a_huge_batch_is_split_into_statements_that_the_server_accepts(proxied, monkeypatch):

@@ -1,0 +1,36 @@
+"""Empties the session logs that a crash has left, so that a release without such logs can open the data."""
+
+from __future__ import annotations
+
+from actors.backup.rollback import check_stopped
+from actors.startup.run_record import launch_lock
+from actors.storage import session_store
+from actors.storage.database import stored_format
+from actors.storage.shared_store import open_store
+from actors.storage.store_import import while_stopped
+from cluster.config import Config
+
+
+def checkpoint_directory(config: Config) -> None:
+    """Raises StoreError if a cluster is running, or a file cannot be written."""
+    directory = config.directory
+    with while_stopped(directory):
+        # An older file has no log, and opening it would raise its format.
+        slots = [
+            slot
+            for slot in session_store.slots_in(directory)
+            if stored_format(session_store.sessions_path(directory, slot)) >= session_store.FORMAT
+        ]
+    for slot in slots:  # from here on, each file's own lock excludes a broker
+        letters = session_store.DeadLetters(session_store.dead_letters_path(directory, slot), 0)
+        session_store.SessionStore(session_store.sessions_path(directory, slot), letters).close()
+
+
+async def checkpoint_store(config: Config) -> None:
+    """Raises StoreError if a cluster is running, or the store is unavailable."""
+    with open_store(config) as store:
+        from actors.storage.postgres_sessions import empty_logs  # needs psycopg
+
+        async with launch_lock(store):
+            await check_stopped(store)
+            empty_logs(config)

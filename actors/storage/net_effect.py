@@ -1,0 +1,196 @@
+"""The net effect of the writes in a session log: what the tables still lack.
+
+Its writes are in a normal form, first all deletions and then all rows. Applying them gives the same tables as applying
+the original writes, also if the tables already have any part of that effect. An interrupted checkpoint can therefore
+be repeated from the start of the log.
+
+Watermarks, marks and rule records come with every reading, so `add` handles them without a loop in Python.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import chain, filterfalse, islice, repeat
+from operator import attrgetter, itemgetter
+from typing import Any, TypeVar
+
+from cluster.connection_point.journal import (
+    ASIDE,
+    Append,
+    Discard,
+    DiscardAside,
+    EndSession,
+    ForgetMarks,
+    RemovePublisher,
+    RemoveRule,
+    RemoveSubscription,
+    SaveDeliveries,
+    SaveListening,
+    SaveMarks,
+    SaveRule,
+    SaveSession,
+    SaveSubscription,
+    SaveWatermarks,
+    Write,
+)
+from cluster.rules.records import RuleRecord
+
+ROWS_PER_WRITE = 64
+"""The most rows in one of the normal form's writes, so that a checkpoint can pause between them."""
+
+T = TypeVar("T")
+_key, _part, _data, _last = itemgetter(0), itemgetter(1), itemgetter(2), attrgetter("last")
+
+
+@dataclass(slots=True)
+class _RuleEffect:
+    removed: set[bytes] = field(default_factory=set)
+    snapshots: dict[bytes, RuleRecord] = field(default_factory=dict)
+    """The records with part 0, by key."""
+    steps: dict[bytes, dict[int, RuleRecord]] = field(default_factory=dict)
+    """The other records, by key and part. Only keys with a large state have them."""
+
+    def add(self, removed: list[bytes], records: list[RuleRecord]) -> int:
+        """Return by how many rows the effect has grown."""
+        snapshots = self.snapshots
+        growth = -len(snapshots) - len(self.removed)
+        if removed:
+            self.removed.update(removed)
+            deque(map(snapshots.pop, removed, repeat(None)), 0)
+            growth -= sum(map(len, map(self.steps.pop, removed, repeat(()))))
+        if steps := list(filter(_part, records)):
+            records = list(filterfalse(_part, records))
+            for record in steps:
+                self.steps.setdefault(record[0], {})[record[1]] = record
+        snapshots.update(zip(map(_key, records), records, strict=True))
+        return growth + len(snapshots) + len(self.removed) + len(steps)
+
+
+class NetEffect:
+    """Accumulates writes of the kinds that `session_log.TAGS` lists."""
+
+    def __init__(self) -> None:
+        self.rows = 0
+        """An upper bound on the number of rows and deletions in the normal form."""
+        self._deletions: dict[tuple[Any, ...], Write] = {}  # by the write's type and fields
+        self._discards: dict[tuple[type, int], Discard | DiscardAside] = {}  # by type and session
+        self._watermarks: dict[tuple[str, int], int] = {}  # the least recently active publisher comes first
+        self._listening: list[SaveListening] = []  # at most one
+        # The others are by session.
+        self._states: dict[int, SaveSession] = {}
+        self._deliveries: dict[int, SaveDeliveries] = {}
+        self._subscriptions: defaultdict[int, dict[int, SaveSubscription]] = defaultdict(dict)
+        self._segments: defaultdict[int, list[Append]] = defaultdict(list)  # ordered by their last positions
+        self._marks: defaultdict[int, dict[tuple[str, int], int]] = defaultdict(dict)
+        self._rules: defaultdict[int, defaultdict[int, _RuleEffect]] = defaultdict(lambda: defaultdict(_RuleEffect))
+
+    def add(self, writes: Iterable[Write]) -> None:
+        for write in writes:
+            # These come with every commit, and a class pattern is slower than this test.
+            if type(write) is SaveSession:
+                self.rows += write.session not in self._states
+                self._states[write.session] = write
+            elif type(write) is Append:
+                self._append(write)
+            elif type(write) is Discard or type(write) is DiscardAside:
+                self._discard(write)
+            elif type(write) is SaveWatermarks:
+                before = len(self._watermarks)
+                deque(map(self._watermarks.pop, write.sequences, repeat(None)), 0)  # to move them to the end
+                self._watermarks.update(write.sequences)
+                self.rows += len(self._watermarks) - before
+            elif type(write) is SaveMarks:
+                before = len(marks := self._marks[write.session])
+                marks.update(write.sequences)
+                self.rows += len(marks) - before
+            elif type(write) is SaveRule:
+                self.rows += self._rules[write.session][write.number].add(write.removed, write.records)
+            else:
+                self._add_other(write)
+
+    def _append(self, write: Append) -> None:
+        segments = self._segments[write.session]
+        at = bisect_left(segments, write.last, key=_last)
+        if at < len(segments) and segments[at].last == write.last:
+            segments[at] = write
+        else:
+            segments.insert(at, write)
+            self.rows += 1
+
+    def _discard(self, write: Discard | DiscardAside) -> None:
+        earlier = self._discards.get(key := (type(write), write.session))
+        self.rows += earlier is None
+        if earlier is None or earlier.upto < write.upto:
+            self._discards[key] = write
+        if segments := self._segments.get(write.session):
+            before, first = len(segments), 0 if type(write) is Discard else bisect_left(segments, ASIDE, key=_last)
+            del segments[first : bisect_right(segments, write.upto, key=_last)]
+            self.rows += len(segments) - before
+
+    def _add_other(self, write: Write) -> None:
+        match write:
+            case SaveListening():
+                self._listening = [write]
+            case SaveDeliveries(session):
+                self.rows += session not in self._deliveries
+                self._deliveries[session] = write
+            case SaveSubscription(session, number):
+                self.rows += 1
+                self._subscriptions[session][number] = write
+            case _:
+                self._delete(write)
+
+    def _delete(self, write: Write) -> None:
+        match write:
+            case RemovePublisher(publisher, instance):
+                self.rows -= self._watermarks.pop((publisher, instance), None) is not None
+            case RemoveSubscription(session, number):
+                self._subscriptions[session].pop(number, None)
+            case RemoveRule(session, number):
+                self._rules[session].pop(number, None)
+            case ForgetMarks(session):
+                self._marks.pop(session, None)
+            case EndSession(session):
+                queue = self._states, self._deliveries, self._segments
+                for by_session in (*queue, self._subscriptions, self._marks, self._rules):
+                    by_session.pop(session, None)
+            case _:
+                raise AssertionError(f"{type(write).__name__} is not logged")
+        self.rows += 1
+        self._deletions[type(write), *write] = write
+
+    def overrides(self, write: Append) -> bool:
+        """Return whether this effect might delete or replace that segment, if the tables had it first."""
+        session = write.session
+        positions = [one.last for one in self._segments.get(session, [])[-1:]]
+        positions += [one.upto for kind in (Discard, DiscardAside) if (one := self._discards.get((kind, session)))]
+        return (EndSession, session) in self._deletions or write.last <= max(positions, default=-1)
+
+    def writes(self) -> Iterator[tuple[Write, int, int]]:
+        """Yield the normal form: each write with its number of rows, and the bytes of data in those rows."""
+        for write in chain(self._deletions.values(), self._discards.values(), self._listening):
+            yield write, 1, 0
+        for session, rules in self._rules.items():
+            for number, rule in rules.items():
+                for keys in _chunks(rule.removed):
+                    yield SaveRule(session, number, keys, []), len(keys), 0
+                for records in _chunks(chain(rule.snapshots.values(), *map(dict.values, rule.steps.values()))):
+                    yield SaveRule(session, number, [], records), len(records), sum(map(len, map(_data, records)))
+        subscriptions = chain.from_iterable(map(dict.values, self._subscriptions.values()))
+        # The states come first, because delivery counts are a column of their rows.
+        for one in chain(self._states.values(), self._deliveries.values(), subscriptions, *self._segments.values()):
+            yield one, 1, len(one[-1])
+        for session, marks in self._marks.items():
+            for items in _chunks(marks.items()):
+                yield SaveMarks(session, dict(items)), len(items), 0
+        for items in _chunks(self._watermarks.items()):
+            yield SaveWatermarks(dict(items)), len(items), 0
+
+
+def _chunks(rows: Iterable[T]) -> Iterator[list[T]]:
+    remaining = iter(rows)
+    while chunk := list(islice(remaining, ROWS_PER_WRITE)):
+        yield chunk

@@ -1,0 +1,118 @@
+"""After every commit, the tables and the log together hold what was confirmed."""
+
+import pickle
+import random
+from unittest.mock import Mock
+
+import pytest
+
+from actors.storage import session_log
+from actors.storage.session_log import SessionLog, replay
+from cluster.connection_point.journal import (
+    Append,
+    Discard,
+    RemovePublisher,
+    SaveRetained,
+    SaveRule,
+    SaveSession,
+    SaveWatermarks,
+)
+from cluster.messages import Store
+from cluster.testing.session_disk import SessionDisk
+from tests.integration.actors.storage.contract.sessions_support import comparable, random_writes, shrink_log
+
+
+def apply(disk, writes):
+    disk.ask(Store(0, tuple(writes)))
+    disk.sync()
+    return disk
+
+
+class PlainStore:
+    def __init__(self):
+        self.tables, self.records, self.commits = SessionDisk(), {}, []
+
+    def commit(self, commit):
+        self.commits.append(commit)
+        apply(self.tables, commit.writes)
+        self.records = {} if commit.ends_log else {n: one for n, one in self.records.items() if n > commit.obsolete}
+        if commit.record:
+            self.records[commit.record[0]] = commit.record[1]
+
+    def after_a_crash(self):
+        return apply(pickle.loads(pickle.dumps(self.tables)), replay(self.records.values()).writes).read()
+
+
+@pytest.mark.parametrize("seeds", [3, pytest.param(150, marks=pytest.mark.slow)])
+def test_a_crash_after_any_commit_loses_nothing_and_a_failed_commit_changes_nothing(monkeypatch, seeds):
+    shrink_log(monkeypatch)
+    for seed in range(seeds):
+        rng, log, store, model = random.Random(seed), SessionLog(), PlainStore(), SessionDisk()
+        monkeypatch.setattr(session_log, "PACE", seed % 3)
+        for _ in range(80):
+            writes, failing = random_writes(rng, rng.choice((2, 4, 12))), Mock(side_effect=OSError)
+            for call in (log.empty, lambda commit: log.write(writes, commit)):  # noqa: B023
+                if rng.random() < 0.2 and not log.is_empty:
+                    with pytest.raises(OSError):  # noqa: PT011
+                        call(failing)
+            log.write(writes, store.commit)
+            if rng.random() < 0.02:
+                log.empty(store.commit)
+                assert not store.records
+            assert comparable(store.after_a_crash()) == comparable(apply(model, writes).read()), seed
+        assert store.tables.dead_letters == model.dead_letters
+        assert any(one.obsolete for one in store.commits), seed
+
+
+def readings(number, devices, count=50):
+    names = [f"device-{(number * count + n) % devices}" for n in range(count)]
+    return [
+        SaveWatermarks({(name, 1): number for name in names}),
+        SaveRule(1, 0, [], [(name.encode(), 0, bytes(60)) for name in names]),
+        *(Append(2, number, number, bytes(100 * count)), SaveSession(2, bytes(80)), Discard(2, number - 1)),
+    ]
+
+
+def rows_in(writes):
+    return sum(len(one[-1]) if isinstance(one, SaveWatermarks | SaveRule) else 1 for one in writes)
+
+
+@pytest.mark.parametrize(("devices", "rows_per_reading"), [(100, 0.25), (10**6, 2.01)])
+def test_the_log_and_its_slices_stay_small_and_recurring_rows_are_saved(monkeypatch, devices, rows_per_reading):
+    for name in ("LOG_BYTES_MIN", "REPLAY_BYTES_MAX", "SLICE_BYTES"):
+        monkeypatch.setattr(session_log, name, getattr(session_log, name) // 8)
+    log, store = SessionLog(), PlainStore()
+    for number in range(1, 301):
+        log.write(readings(number, devices), store.commit)
+        if number % 15 == 0:
+            replayed = rows_in(replay(store.records.values()).writes) * session_log.ROW_BYTES
+            assert replayed + sum(map(len, store.records.values())) < 1.6 * session_log.REPLAY_BYTES_MAX
+    rows = [rows_in(one.writes) for one in store.commits]
+    assert max(rows) < 400
+    assert 0 < sum(rows) < 300 * 50 * rows_per_reading
+
+
+def test_watermarks_reach_the_tables_in_the_order_of_their_last_use():
+    log, store = SessionLog(), PlainStore()
+    for write in (SaveWatermarks({(name, 1): 1 for name in "abcd"}), SaveWatermarks({("a", 1): 2})):
+        log.write([write, RemovePublisher("c", 1)], store.commit)
+    assert store.after_a_crash().took == [("b", 1, 1), ("d", 1, 1), ("a", 1, 2)]
+
+
+def test_large_values_are_written_once_and_their_deletion_frees_space_at_once():
+    log, store = SessionLog(), PlainStore()
+    large = [Append(1, 1, 1, bytes(100_000)), SaveRetained("p", 1, 1, 0, None, True, bytes(100_000))]
+    log.write([*large, SaveSession(1, b"")], store.commit)
+    log.write([Discard(1, 1)], store.commit)
+    assert [one.writes for one in store.commits] == [large, [Discard(1, 1)]]
+    assert sum(map(len, store.records.values())) < 100
+    log.write([Append(session, 2, 2, bytes(10_000)) for session in range(500)], store.commit)
+    assert (store.records, len(store.tables.read().sessions)) == ({}, 500)
+
+
+def test_a_record_keeps_its_encoding():
+    writes, store = [SaveSession(7, b"s"), SaveWatermarks({("p", 1): 2})], PlainStore()
+    SessionLog().write(writes, store.commit)
+    assert store.records == {1: bytes.fromhex("92 c402010d 92 9207c40173 918192a1700102")}
+    with pytest.raises(ValueError, match="cannot be decoded"):
+        replay([bytes.fromhex("92 c40163 91 9207c40173")])
