@@ -10,8 +10,8 @@ Watermarks, marks and rule records come with every reading, so `add` handles the
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, filterfalse, islice, repeat
 from operator import attrgetter, itemgetter
@@ -59,8 +59,8 @@ class _RuleEffect:
         growth = -len(snapshots) - len(self.removed)
         if removed:
             self.removed.update(removed)
-            deque(map(snapshots.pop, removed, repeat(None)), 0)
-            growth -= sum(map(len, map(self.steps.pop, removed, repeat(()))))
+            _pop_all(snapshots, removed)
+            growth -= sum(map(len, _pop_all(self.steps, removed)))
         if steps := list(filter(_part, records)):
             records = list(filterfalse(_part, records))
             for record in steps:
@@ -99,7 +99,7 @@ class NetEffect:
                 self._discard(write)
             elif type(write) is SaveWatermarks:
                 before = len(self._watermarks)
-                deque(map(self._watermarks.pop, write.sequences, repeat(None)), 0)  # to move them to the end
+                _pop_all(self._watermarks, write.sequences)  # to move them to the end
                 self._watermarks.update(write.sequences)
                 self.rows += len(self._watermarks) - before
             elif type(write) is SaveMarks:
@@ -154,7 +154,7 @@ class NetEffect:
             case ForgetMarks(session):
                 self._marks.pop(session, None)
             case EndSession(session):
-                queue = self._states, self._deliveries, self._segments
+                queue: tuple[dict[int, Any], ...] = self._states, self._deliveries, self._segments
                 for by_session in (*queue, self._subscriptions, self._marks, self._rules):
                     by_session.pop(session, None)
             case _:
@@ -177,17 +177,24 @@ class NetEffect:
             for number, rule in rules.items():
                 for keys in _chunks(rule.removed):
                     yield SaveRule(session, number, keys, []), len(keys), 0
-                for records in _chunks(chain(rule.snapshots.values(), *map(dict.values, rule.steps.values()))):
+                steps = (parts.values() for parts in rule.steps.values())
+                for records in _chunks(chain(rule.snapshots.values(), *steps)):
                     yield SaveRule(session, number, [], records), len(records), sum(map(len, map(_data, records)))
-        subscriptions = chain.from_iterable(map(dict.values, self._subscriptions.values()))
         # The states come first, because delivery counts are a column of their rows.
-        for one in chain(self._states.values(), self._deliveries.values(), subscriptions, *self._segments.values()):
+        groups: list[Iterable[Any]] = [self._states.values(), self._deliveries.values(), *self._segments.values()]
+        for one in chain(*groups, *(held.values() for held in self._subscriptions.values())):
             yield one, 1, len(one[-1])
         for session, marks in self._marks.items():
             for items in _chunks(marks.items()):
                 yield SaveMarks(session, dict(items)), len(items), 0
         for items in _chunks(self._watermarks.items()):
             yield SaveWatermarks(dict(items)), len(items), 0
+
+
+def _pop_all(rows: dict[T, Any], keys: Iterable[T]) -> list[Any]:
+    """Remove the keys, and return their values, with () for a missing one."""
+    pop: Callable[..., Any] = rows.pop
+    return list(map(pop, keys, repeat(())))
 
 
 def _chunks(rows: Iterable[T]) -> Iterator[list[T]]:

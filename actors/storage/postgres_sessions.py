@@ -43,6 +43,8 @@ from cluster.wire.dead_letters import AFTER_CLIENT_ID
 
 STATEMENT_BYTES = 64 << 20
 """The size above which a statement's rows are split over several statements. PostgreSQL's limit is 1 GB."""
+ROW_BYTES = 384
+"""Replaces `session_log.ROW_BYTES`, because a row takes half as long again as in SQLite."""
 CLOSE_S = 5.0
 """How long `close` waits for the server to empty the log. A hung server must not keep a process from stopping."""
 
@@ -179,7 +181,8 @@ class PostgresSessions:
         except KeyError as error:
             reason = f"slot {self._slot} has rows of a missing session {error}"
             raise StoreError(f"{self._postgres.name}: {reason}") from None
-        self._log = SessionLog((one.session, one.segments[-1][1]) for one in recovered.sessions if one.segments)
+        backlogs = ((one.session, one.segments[-1][1]) for one in recovered.sessions if one.segments)
+        self._log = SessionLog(backlogs, ROW_BYTES)
         return recovered
 
     def write(self, writes: Sequence[Write]) -> None:

@@ -54,10 +54,10 @@ A logged write is confirmed before the tables see it, so it must never have a va
 LOG_BYTES_MIN = 4 << 20
 LOG_BYTES_PER_ROW = 1024
 """A checkpoint is due at this size of the log for each row that it writes, so that rows recur several times."""
-REPLAY_BYTES_MAX = 12 << 20
+REPLAY_BYTES_MAX = 8 << 20
 """A checkpoint is also due when the log and its rows add up to this, which bounds the memory and a start's replay."""
 ROW_BYTES = 256
-"""A row counts as this many bytes, because writing it takes as long as replaying them."""
+"""A row counts as this many bytes, because writing it to SQLite takes as long as replaying them."""
 WRITE_BYTES = 64
 """The same for decoding one write of a record."""
 SLICE_BYTES = 64 << 10
@@ -103,9 +103,11 @@ class SessionLog:
 
     Args:
         backlogs: The last position in the table `segments` of each session that has rows there.
+        row_bytes: What a row counts as in this store.
     """
 
-    def __init__(self, backlogs: Iterable[tuple[int, int]] = ()) -> None:
+    def __init__(self, backlogs: Iterable[tuple[int, int]] = (), row_bytes: int = ROW_BYTES) -> None:
+        self._row_bytes = row_bytes
         self._backlogs = dict(backlogs)
         self._reset()
 
@@ -139,9 +141,10 @@ class SessionLog:
         self._size += size
         if self._size >= SLICE_BYTES * (len(self._cuts) + 1):
             self._cuts += [self._number] * (self._size // SLICE_BYTES - len(self._cuts))
-        growth = size + ROW_BYTES * max(self._effect.rows - rows, 0)
+        growth = size + self._row_bytes * max(self._effect.rows - rows, 0)
         if self._checkpoint is None and self._is_checkpoint_due:
-            self._checkpoint, self._steps = self._effect, _steps(self._effect, [*self._cuts, self._number])
+            self._checkpoint = self._effect
+            self._steps = _steps(self._effect, [*self._cuts, self._number], self._row_bytes)
             self._effect, self._size, self._cuts = NetEffect(), 0, []
         if self._checkpoint is not None:
             self._take_slice(SLICE_BYTES + PACE * growth)
@@ -163,13 +166,14 @@ class SessionLog:
     @property
     def _is_checkpoint_due(self) -> bool:
         rows, size = self._effect.rows, self._size
-        return size >= max(LOG_BYTES_MIN, rows * LOG_BYTES_PER_ROW) or size + rows * ROW_BYTES >= REPLAY_BYTES_MAX
+        return size >= max(LOG_BYTES_MIN, rows * LOG_BYTES_PER_ROW) or size + rows * self._row_bytes >= REPLAY_BYTES_MAX
 
     def _split(self, writes: Sequence[Any]) -> tuple[list[Write], list[Write]]:
         """Return the writes for the record, and those for the tables."""
         logged: list[Write] = []
         direct: list[Write] = []
-        batch, known = None, 0  # the effect of the first `known` logged writes; only a large Append needs it
+        batch: NetEffect | None = None  # the effect of the first `known` logged writes; only a large Append needs it
+        known = 0
         for write in writes:
             kind = type(write)
             if kind is Append and len(write.entries) >= LARGE_APPEND_BYTES:
@@ -209,9 +213,9 @@ class SessionLog:
             self._checkpoint = None
 
 
-def _steps(effect: NetEffect, cuts: list[int]) -> Iterator[tuple[Write | int, int]]:
+def _steps(effect: NetEffect, cuts: list[int], row_bytes: int) -> Iterator[tuple[Write | int, int]]:
     """Yield a checkpoint's writes, and then the numbers up to which records are deleted, each with its cost."""
     for write, rows, size in effect.writes():
-        yield write, rows * ROW_BYTES + size
+        yield write, rows * row_bytes + size
     for number in cuts:
         yield number, SLICE_BYTES

@@ -110,6 +110,8 @@ class TableChanges:
             if table in self.rows:
                 self.rows[table] = [(*row, number) for number, row in enumerate(self.rows[table], used[table] + 1)]
                 self.used[table] += len(self.rows[table])
+        for one in self.rows.values():
+            one.sort()  # by key, so that a large checkpoint visits each page once
 
     def deletions(self) -> list[tuple[Table, Condition, list[Row]]]:
         """Return each condition for deleting rows, with its table and all the values that it is applied to."""

@@ -4,6 +4,7 @@ import asyncio
 import errno
 import os
 import sqlite3
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -17,7 +18,7 @@ from actors.storage.waiting import wait_for_space
 from actors.supervision.supervisor import RaySupervisor
 from cluster import connect
 from cluster.config import ClientPort, Config, Flow
-from cluster.connection_point.journal import DeadLetter, SaveSession
+from cluster.connection_point.journal import Append, DeadLetter, Discard, SaveRetained, SaveSession
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, MATCHER, Peer, Tick
 from tests.support.brokers.shells import PATIENT, Sockets
 from tests.support.conversation import conversation
@@ -162,6 +163,20 @@ def test_dead_letters_are_whole_and_not_repeated_by_retries(tmp_path, monkeypatc
     store.write(writes)
     store.close()
     assert path.read_bytes() == b"first\nsecond\n"
+
+
+def test_a_backlog_that_is_delivered_frees_space_for_the_log(tmp_path):
+    with closing(opened(tmp_path)) as store:
+        store.write([SaveSession(1, b""), *(Append(1, n, n, bytes(20_000)) for n in range(10))])
+    with closing(opened(tmp_path)) as store:
+        [(free_pages,)] = store._database.execute("PRAGMA freelist_count")
+        store.write([SaveRetained("p", 1, 1, 0, None, True, bytes(4096 * free_pages))])
+        fill(store)
+        with pytest.raises(StoreError, match="full"):
+            store.write([Append(1, 10, 10, bytes(20_000))])
+        for n in range(50):
+            store.write([Discard(1, n + 9), Append(1, n + 10, n + 10, bytes(2000))])
+        assert len(store.read().sessions[0].segments) == 1
 
 
 def test_retries_do_not_rotate_the_older_dead_letters_away(tmp_path, monkeypatch):
