@@ -9,8 +9,7 @@ matcher in `expect` has replied. Batches visit different matcher copies and comp
 Deduplication: a reconnecting publisher retransmits unacknowledged publications, possibly through another access point
 while the originals are in flight. Both reach the same exit point (`view/routing.py`). Each path is
 ordered and has no gaps, so the last released sequence per publisher instance identifies duplicates. Duplicates are
-acknowledged but not delivered. A batch that holds only device readings needs no state per publisher (`rounds.py`),
-unless its acknowledgements must wait for the matched output.
+acknowledged but not delivered. A batch that holds only device readings needs no state per publisher (`rounds.py`).
 
 View changes: a *stream* is the traffic from one access point in one epoch. A stream of the new epoch is buffered until
 nothing that precedes it can still arrive:
@@ -36,7 +35,7 @@ from cluster.exit_point.cuts import Cuts, Progress
 from cluster.exit_point.deliveries import deliver_messages, deliveries, joined
 from cluster.exit_point.handover import Handover, Pending, Publisher, PublisherKey, Waiting
 from cluster.exit_point.matched import matched_places
-from cluster.exit_point.rounds import MATCHED, UNMATCHED, OpenRounds
+from cluster.exit_point.rounds import OpenRounds, Round
 from cluster.exit_point.settlement import Settlement, settled_before
 from cluster.exit_point.shares import BatchShare, combined
 from cluster.exit_point.written import Written
@@ -228,7 +227,8 @@ class ExitPoint:
                 raise AssertionError(f"{self._peer} got {type(message).__name__} from {peer}")
 
     def gauges(self) -> dict[str, int]:
-        written = {} if self._written is None else self._written.gauges()
+        unstored = sum(len(one.runs) for one in self._rounds.unstored)
+        written = {} if self._written is None else self._written.gauges(unstored)
         sizes = {
             "publishers": len(self._publishers),
             "unacknowledged_runs": len(self._settlement.tokens) + len(self._rounds.by_token),
@@ -359,30 +359,36 @@ class ExitPoint:
 
     def _release_round(self, runs: list[Run], results: list[Result]) -> None:
         """Deliver a batch of well-formed device readings, and track the matched ones as one unit if possible."""
-        if self._written is not None:
-            self._out += self._written.append_round(runs, results)
+        write = rows = 0  # the write that the acknowledgements wait for, and its size
+        if self._written is not None and (append := self._written.append_round(runs, results)):
+            self._out.append(append)
+            write, rows = append.number if append.sync else 0, append.matched.rows
         matched, _ = merged = joined(runs, results, ())
         self.counters["released"] += len(runs)
         self.counters["matched"] += len(matched)
         if len(matched) < len(runs):
             self.counters["unmatched"] += len(runs) - len(matched)
-            self._settlement.acknowledge_readings([run for at, run in enumerate(runs) if at not in matched], UNMATCHED)
+            unmatched = [run for at, run in enumerate(runs) if at not in matched]
+            self._rounds.settle_unmatched(unmatched, write if rows > len(matched) else 0)  # rows need `output.all`
         if not matched:
             return
         tokens = self._settlement.allocate(len(matched))
         self._deliver(deliver_messages(runs, merged, tokens))
-        self._rounds.open(runs, merged, tokens)
+        self._rounds.open(runs, merged, tokens, write)
 
-    def _track_reading(self, run: Run, token: int, waits: int) -> None:
-        """Track a delivered reading like any other run, until `waits` connection points have confirmed `token`."""
+    def _track_reading(self, run: Run, token: int, round_: Round) -> Waiting:
+        """Track a released reading like any other run, until all that its round waits for has happened."""
         key = (run.publisher, run.instance, run.home)
         publisher = self._publisher(key, run)
         publisher.released = max(publisher.released, run.first_sequence)
         if self._written is not None:
             publisher.covered = max(publisher.covered, run.first_sequence)
-        pending = Pending(waits, run.client, run.first_sequence, [], False, MATCHED, waits)
+        waits = round_.waits + bool(round_.write)
+        pending = Pending(waits, run.client, run.first_sequence, [], False, round_.outcome, round_.waits)
         publisher.pending.append(pending)
-        self._settlement.tokens[token] = (key, publisher, pending)
+        if round_.waits:
+            self._settlement.tokens[token] = (key, publisher, pending)
+        return key, publisher, pending
 
     def _deliver(self, messages: list[tuple[int, Deliver]]) -> None:
         for slot, message in messages:
@@ -505,7 +511,8 @@ class ExitPoint:
     def _settle_stored(self) -> None:
         """Stop waiting for the rows that are durable. A full backlog delays this, but never during a view change."""
         if self._written is not None:
-            self._end_output_waits(self._written.take_stored(may_withhold=self._handover is None))
+            upto = self._written.durable_upto(may_withhold=self._handover is None)
+            self._end_output_waits(self._rounds.stored(upto) + self._written.take_stored(upto))
 
     def _end_output_waits(self, runs: list[Waiting]) -> None:
         for key, publisher, pending in runs:

@@ -29,7 +29,6 @@ from cluster.exit_point.matched import HitColumns, hits_of, matched_places
 from cluster.messages import DISK_FULL, AppendOutput, DiscardOutputMarks, NotStored, OutputState, Result, Run, Stored
 from cluster.messages.matched import Matched, MatchedRun
 
-_is_stored = attrgetter("stored")
 _key_of = attrgetter("publisher", "instance")
 
 
@@ -49,11 +48,11 @@ class Written:
         self._queues: frozenset[int] = frozenset()  # the union of those
         self.counters = dict.fromkeys(("output_appended", "output_lost", "output_overloaded"), 0)
 
-    def gauges(self) -> dict[str, int]:
+    def gauges(self, unstored_readings: int) -> dict[str, int]:
         state = self.state
         return self.counters | {
             DISK_FULL: int(bool(self._awaiting_space)),
-            "output_unstored_runs": len(self._awaiting_sync) + len(self._awaiting_space),
+            "output_unstored_runs": len(self._awaiting_sync) + len(self._awaiting_space) + unstored_readings,
             "output_rows": state.rows,
             "output_segments": state.segments,
             "output_bytes": state.bytes,
@@ -67,8 +66,7 @@ class Written:
     @property
     def has_volatile_rows(self) -> bool:
         """Whether a crash of this process would lose rows that were appended."""
-        last_awaited_write = self._awaiting_sync[-1][0] if self._awaiting_sync else 0
-        return bool(self._awaiting_space) or (self.has_store and last_awaited_write > self._last_synced)
+        return bool(self._awaiting_space) or (self.has_store and self._last_requested > self._last_synced)
 
     def set_queues(self, connection_point: int, queues: frozenset[int]) -> None:
         """Record which subscriptions of a connection point use the output as their queue."""
@@ -154,16 +152,14 @@ class Written:
         return self._next_append(Matched(epoch, rows, matched_runs, hits_of(answers)), sync=sync)
 
     def takes_round(self, runs: Sequence[Run]) -> bool:
-        """Return whether `append_round` can write these device readings: none needs a sync or has a watermark."""
-        if self.has_store or any(map(_is_stored, runs)):
-            return False
+        """Return whether `append_round` can write these device readings: none has a watermark."""
         return not self._marks or self._marks.upto.keys().isdisjoint(map(_key_of, runs))
 
-    def append_round(self, runs: Sequence[Run], results: Sequence[Result]) -> list[AppendOutput]:
+    def append_round(self, runs: Sequence[Run], results: Sequence[Result]) -> AppendOutput | None:
         """Return the instruction that appends a round of device readings (`rounds.py`), if it has any rows."""
         hits = hits_of(results)
         if not hits:
-            return []
+            return None
         rows = len(hits[0].matched) // 4 if len(hits) == 1 else len(matched_places(hits))
         matched_runs = [
             MatchedRun(
@@ -171,7 +167,7 @@ class Written:
             )
             for run in runs
         ]
-        return [self._next_append(Matched(results[0].epoch, rows, matched_runs, hits), sync=False)]
+        return self._next_append(Matched(results[0].epoch, rows, matched_runs, hits), sync=self.has_store)
 
     def _next_append(self, matched: Matched, *, sync: bool) -> AppendOutput:
         self._last_requested += 1
@@ -210,16 +206,16 @@ class Written:
     def stored(self, event: Stored) -> None:
         self._last_synced = event.upto
 
-    def take_stored(self, *, may_withhold: bool) -> list[Waiting]:
-        """Remove and return the waiting publications whose rows are durable.
+    def durable_upto(self, *, may_withhold: bool) -> int:
+        """Return the last durable write's number, or with `may_withhold` 0 while the store's backlog is full."""
+        return 0 if may_withhold and self.has_store and self.state.full else self._last_synced
 
-        With `may_withhold`, return none while the backlog in the store is full.
-        """
+    def take_stored(self, upto: int) -> list[Waiting]:
+        """Remove and return the publications that wait for the writes up to this number."""
         done: list[Waiting] = []
-        if not (may_withhold and self.has_store and self.state.full):
-            for waiting in (self._awaiting_sync, self._awaiting_space):
-                while waiting and waiting[0][0] <= self._last_synced:
-                    done.append(waiting.popleft()[1])
+        for waiting in (self._awaiting_sync, self._awaiting_space):
+            while waiting and waiting[0][0] <= upto:
+                done.append(waiting.popleft()[1])
         return done
 
     def take_failed(self, event: NotStored) -> list[Waiting]:

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from cluster.config import Config, OutputSettings
+from cluster.config import Config, OutputSettings, StoreSettings
 from cluster.exit_point.machine import ExitPoint
 from cluster.exit_point.marks import WrittenMarks
 from cluster.exit_point.matched import rows_of
@@ -31,6 +31,7 @@ from tests.support.cluster.views import view
 
 ANN, BOB = client_key(0, 1), client_key(1, 2)
 CONFIG = Config(output=OutputSettings(path="output"))
+STORE_CONFIG = Config(output=OutputSettings(path="s3://city/matched"), store=StoreSettings("postgresql://db/city"))
 VIEW = view(connection_points=range(2), matchers=range(2), exit_points=(0, 1))
 
 

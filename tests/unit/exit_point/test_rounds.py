@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -14,17 +15,19 @@ from cluster.messages import (
     AppendOutput,
     Deliver,
     OutputMarks,
+    OutputState,
     Received,
     Recover,
     RoundEnded,
     Run,
+    Stored,
     client_key,
 )
 from cluster.wire.rounds import packed
 from tests.support.cluster.exit_point import VIEW, Bench, result
 from tests.support.cluster.views import prepare, view
+from tests.unit.exit_point.output_support import STORE_CONFIG, written
 from tests.unit.exit_point.output_support import Bench as OutputBench
-from tests.unit.exit_point.output_support import written
 
 HERE, THERE = client_key(0, 1), client_key(1, 1)
 
@@ -79,11 +82,24 @@ def test_a_recovery_discards_the_open_rounds():
     assert bench.machine.gauges()["unacknowledged_runs"] == 0
 
 
-def history(seed, *, has_rounds):
+def feed_with_store(bench, writes, event):
+    for one in bench.machine.handle(event):
+        if isinstance(one, AppendOutput):
+            assert one.sync
+            writes.append(one.number)
+        else:
+            bench.sent.append((one.peer, one.message))
+
+
+def history(seed, *, has_rounds, has_store):
     """Send random rounds and confirm random parts of them. Return what each step delivered and acknowledged."""
     rng, bench, steps = random.Random(seed), Bench(), []
     sent, acknowledged, owed = dict.fromkeys(range(12), 0), dict.fromkeys(range(12), 0), {0: [], 1: []}
-    position = 1
+    position, writes = 1, []
+    if has_store:
+        bench.machine = OutputBench(STORE_CONFIG).machine
+        bench.machine.handle(Received(COORDINATOR_PEER, VIEW.install()))
+        bench.feed = partial(feed_with_store, bench, writes)
     for _ in range(150):
         if rng.random() < 0.35:
             idle = [device for device in sent if sent[device] == acknowledged[device] or rng.random() < 0.03]
@@ -95,9 +111,13 @@ def history(seed, *, has_rounds):
             audiences = rng.choice([[[HERE]], [[HERE, THERE]], [[HERE], []], [[HERE], [THERE], [HERE, THERE]]])
             found = {at: dict.fromkeys(own, (1,)) for at in range(len(runs)) if (own := rng.choice(audiences))}
             rejected = [(at, "malformed") for at in range(len(runs)) if at not in found and rng.random() < 0.1]
+            if has_store and seed % 2:  # with `output.all`
+                found |= {at: {} for at in range(len(runs)) if at not in found and at not in dict(rejected)}
             if runs:
                 bench.join(result(packed(runs), found, sequence=position, rejected=rejected))
                 position += len(runs)
+        elif writes and rng.random() < 0.4:
+            bench.feed(Stored(writes.pop(0)))
         else:
             slot = rng.randrange(2)
             is_blocking = rng.random() < 0.2
@@ -111,14 +131,27 @@ def history(seed, *, has_rounds):
         entries = sorted(entry for one in answers for entry in zip(one.acknowledgements, one.outcomes, strict=True))
         for client, upto, _ in bench.acknowledged():
             acknowledged[(client & 0xFF) - 100] = upto
-        steps.append((bench.handed(), entries, bench.machine.gauges() | {"publishers": 0}))
+        differing = dict.fromkeys(("publishers", *["unacknowledged_runs"] * has_store), 0)
+        steps.append((bench.handed(), entries, bench.machine.gauges() | differing))
     assert min(acknowledged.values()) > 3
     return steps
 
 
+@pytest.mark.parametrize("has_store", [False, True])
 @pytest.mark.parametrize("seed", range(10))
-def test_each_reading_is_delivered_and_acknowledged_in_the_same_step_as_a_run_of_its_own(seed):
-    assert history(seed, has_rounds=True) == history(seed, has_rounds=False)
+def test_each_reading_is_delivered_and_acknowledged_in_the_same_step_as_a_run_of_its_own(seed, has_store):
+    assert history(seed, has_rounds=True, has_store=has_store) == history(seed, has_rounds=False, has_store=has_store)
+
+
+def test_a_round_waits_for_the_store_without_state_per_device():
+    bench = OutputBench(STORE_CONFIG)
+    bench.join(result([reading(0), reading(2)], {0: {}, 1: {}}))
+    (append,) = bench.take(AppendOutput)
+    bench.feed(full := OutputState(0, 0, 0, 1, True, 0, True))
+    bench.feed(Stored(append.number))
+    assert acknowledged_devices(bench) == [], "the store's backlog is full"
+    bench.feed(full._replace(full=False))
+    assert (acknowledged_devices(bench), bench.machine.gauges()["publishers"]) == ([0, 2], 0)
 
 
 def test_a_round_is_written_before_it_is_delivered_and_leaves_no_state_per_device():

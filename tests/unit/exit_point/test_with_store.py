@@ -2,7 +2,6 @@
 
 import pytest
 
-from cluster.config import Config, OutputSettings, StoreSettings
 from cluster.exit_point.marks import WrittenMarks
 from cluster.messages import (
     CONNECTION_POINT,
@@ -23,13 +22,11 @@ from cluster.messages import (
 from tests.support.cluster.exit_point import PUBLISHER, result, run
 from tests.support.cluster.views import prepare, view
 from tests.unit.exit_point import changes_support as changes
-from tests.unit.exit_point.output_support import ANN, VIEW, Bench
-
-CONFIG = Config(output=OutputSettings(path="s3://city/matched"), store=StoreSettings("postgresql://db/city"))
+from tests.unit.exit_point.output_support import ANN, STORE_CONFIG, VIEW, Bench
 
 
 def test_an_ordinary_acknowledgement_waits_for_the_commit():
-    bench = Bench(CONFIG)
+    bench = Bench(STORE_CONFIG)
     bench.join(result([run()], {0: {ANN: [1]}}))
     (append,) = bench.take(AppendOutput)
     (delivery,) = bench.sent(Deliver)
@@ -42,7 +39,7 @@ def test_an_ordinary_acknowledgement_waits_for_the_commit():
 
 @pytest.mark.parametrize("cause", ["space", "view change"])
 def test_a_full_backlog_withholds_acknowledgements(cause):
-    bench, full = Bench(CONFIG), OutputState(0, 0, 0, 1, True, 0, True)
+    bench, full = Bench(STORE_CONFIG), OutputState(0, 0, 0, 1, True, 0, True)
     bench.feed(full)
     bench.join(result([run()], {0: {ANN: [1]}}))
     (append,) = bench.take(AppendOutput)
@@ -58,14 +55,14 @@ def test_a_full_backlog_withholds_acknowledgements(cause):
 
 
 def test_publishers_are_handed_over_only_after_their_rows_are_committed():
-    bench = changes.Bench(changes.EXIT_POINTS, slot=1, config=CONFIG)
+    bench = changes.Bench(changes.EXIT_POINTS, slot=1, config=STORE_CONFIG)
     (append,) = bench.join(1, 0, 1, run(changes.moving(1, 2)))
     assert bench.end(1) + bench.end(0, 2) == []
     assert Send(Peer(CONNECTION_POINT, 0), EpochEnd(2)) in bench.machine.handle(Stored(append.number))
 
 
 def test_marks_that_were_read_for_an_earlier_recovery_do_not_end_a_later_one():
-    bench = Bench(CONFIG)
+    bench = Bench(STORE_CONFIG)
     for epoch in (2, 3):
         bench.told(COORDINATOR_PEER, Recover(epoch, list(VIEW.members), VIEW.owners, []))
         bench.told(COORDINATOR_PEER, Rebuild(epoch, []))
