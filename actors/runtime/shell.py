@@ -85,6 +85,7 @@ from cluster.messages import (
     Store,
     Stored,
     SuspendClients,
+    SyncOutputClock,
     Tick,
     WritesWait,
 )
@@ -480,6 +481,7 @@ class Shell:
                 | SealOutput()
                 | AdoptOutput()
                 | CutOutput()
+                | SyncOutputClock()
             ):
                 assert self.output is not None, "only exit points write an output"
                 self.output.perform(instruction)

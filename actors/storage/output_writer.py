@@ -34,6 +34,7 @@ from functools import partial
 from pathlib import Path
 
 import pyarrow as pa
+from msgspec.structs import replace
 
 from actors.storage.commit_records import CommitRecord, delete_records, open_record, read_record, recorded_files
 from actors.storage.damage import report_damage, withdraw_reports
@@ -42,23 +43,28 @@ from actors.storage.output_storage import open_storage
 from actors.storage.waiting import STEP_S_MAX, StoreWait, must_wait
 from cluster.config import Config
 from cluster.exit_point.matched import owed_part
+from cluster.exit_point.release_clock import ReleaseClock
 from cluster.helpers.clock import SteadyClock
 from cluster.messages import (
     AdoptOutput,
     AppendOutput,
+    ClockSynced,
     CutOutput,
     DiscardOutputMarks,
     Event,
     Instruction,
     NameOutputClients,
     NotStored,
+    OutputClock,
     OutputCut,
     OutputMarks,
     OutputSealed,
     OutputState,
     ReadOutput,
     SealOutput,
+    Stamp,
     Stored,
+    SyncOutputClock,
 )
 from cluster.output.adopting import left_behind
 from cluster.output.disk import LocalDisk
@@ -169,8 +175,11 @@ class OutputWriter:
         self._is_resting = False  # whether the sealing thread sleeps for REST_S, so that an append must wake it
         self._last_to_sync = 0  # the number of the last append that asked for a sync
         self._last_appended = 0  # the number of the last append that was written
-        self._unwritten: list[AppendOutput] = []  # the appends that wait for `flush`
-        self._owed: deque[AppendOutput] = deque()  # bounded by the publishers' windows
+        self._unwritten: list[AppendOutput] = []  # the appends that wait for `flush`, all of one epoch
+        self._release_clock = ReleaseClock()
+        self._written_stamp: Stamp = 0, 0  # of the last append that was written
+        self._sealed_stamp: Stamp = 0, 0  # no row up to this stamp waits to be sealed
+        self._owed: deque[tuple[AppendOutput, Stamp]] = deque()  # bounded by the publishers' windows
         self._refused: list[NotStored] = []  # the failures that the next `flush` returns
         self._space_wait = StoreWait(f"matched output {slot}")  # logs that owed rows wait for disk space
         self._errors = 0
@@ -225,6 +234,8 @@ class OutputWriter:
     def perform(self, instruction: Instruction) -> None:
         """Execute an instruction. Appends are buffered until `flush` or another instruction. Errors are fatal."""
         if isinstance(instruction, AppendOutput):
+            if self._unwritten and self._unwritten[0].matched.epoch != instruction.matched.epoch:
+                self._write()
             self._unwritten.append(instruction)
             return
         self._write()
@@ -248,6 +259,9 @@ class OutputWriter:
             case CutOutput():
                 self._cuts.append(instruction)
                 self._wake_seal.set()
+            case SyncOutputClock(connection_point, request):
+                latest = self._release_clock.advance(request.floor or (0, 0))
+                self._emit(OutputClock(connection_point, ClockSynced(request, latest)))
             case AdoptOutput(slots):
                 self._adopt_all_but = slots
                 self._wake_seal.set()
@@ -261,27 +275,30 @@ class OutputWriter:
 
     def _write(self) -> None:
         batch, self._unwritten = self._unwritten, []
+        # Owed rows keep their stamp, because a cut may already count on it.
+        stamp = self._release_clock.stamp(batch[0].matched.epoch, time.time_ns() // 1000) if batch else (0, 0)
         try:
             while self._owed:  # first, because a publisher's rows must stay in order
-                self._append([self._owed[0]])
+                owed, owed_stamp = self._owed[0]
+                self._append([owed], owed_stamp)
                 self._owed.popleft()
             if self._space_wait.cause:
                 self._space_wait.end()
             if batch:
-                self._append(batch)
+                self._append(batch, stamp)
         except OSError as error:
             if not is_disk_full(error):
                 raise
             self._errors += bool(batch)
             self._is_disk_full = True
             for one in batch:
-                self._refuse(one, error)
+                self._refuse(one, stamp, error)
 
-    def _refuse(self, append: AppendOutput, error: OSError) -> None:
+    def _refuse(self, append: AppendOutput, stamp: Stamp, error: OSError) -> None:
         """Keep the owed rows of a failed append for a retry, and drop the others."""
         owed = owed_part(append.matched, append.queues)
         if owed.rows:
-            self._owed.append(AppendOutput(append.number, owed, sync=True))
+            self._owed.append((AppendOutput(append.number, owed, sync=True), stamp))
             self._space_wait.begin(error)
         if dropped := append.matched.rows - owed.rows:
             self._writer.dropped(time.time_ns() // 1000)
@@ -290,12 +307,13 @@ class OutputWriter:
         reason = f"overloaded: not in the matched output, {error.strerror or error}"
         self._refused.append(NotStored(append.number, dropped, reason, ends))
 
-    def _append(self, batch: list[AppendOutput]) -> None:
+    def _append(self, batch: list[AppendOutput], stamp: Stamp) -> None:
         if self._refuses_appends:  # or write-ahead files, which never expire, would take all that retention frees
             raise OSError(errno.ENOSPC, "No space left on device")
+        epoch, released_us = stamp
         with self._commit_wait.watched():
-            self._writer.append([one.matched for one in batch], time.time_ns() // 1000)
-        self._last_appended = batch[-1].number
+            self._writer.append([replace(one.matched, epoch=epoch) for one in batch], released_us)
+        self._last_appended, self._written_stamp = batch[-1].number, stamp
         self._is_disk_full = False
         if self._is_resting:
             self._wake_seal.set()
@@ -399,7 +417,9 @@ class OutputWriter:
                 newest = max(self._writer.log.manifest.segments.values(), key=lambda one: one.last, default=None)
                 if newest is None or newest.epoch_last != cut.epoch:
                     continue  # an unsealed row may be of an earlier epoch, and have successors in another log
-            self._emit(OutputCut(cut.token, self._log_ends(cut.slots), is_partial))
+            epoch, sealed_us = self._sealed_stamp
+            sealed_us = sealed_us if is_partial and epoch == cut.epoch else 0
+            self._emit(OutputCut(cut.token, self._log_ends(cut.slots), is_partial, sealed_us))
             with suppress(ValueError):
                 self._cuts.remove(cut)
 
@@ -415,6 +435,7 @@ class OutputWriter:
         self._is_sealing = True
         if self._scrubber is not None and (rotates or is_scrub_due):
             self._writer.log.repair()
+        written_stamp = self._written_stamp  # read first: later appends may miss the rotation
         disk_full = self._rotate() if rotates else None
         if rotates and disk_full is None:
             self._rotated_s = now_s
@@ -425,6 +446,8 @@ class OutputWriter:
         if disk_full is not None:
             raise disk_full
         self._is_sealing = self._refuses_appends = False
+        if rotates:
+            self._sealed_stamp = written_stamp
         if sealed:
             self._is_disk_full = False
             self._write_folder_record()
@@ -536,7 +559,8 @@ class OutputWriter:
         sealed = writer.sealed_rows, writer.sealed_segments, writer.sealed_bytes
         backlog_bytes = writer.closed_bytes + writer.open_bytes
         is_full = self._is_disk_full or (self._is_unreachable and backlog_bytes >= self._config.backlog_bytes)
-        state = OutputState(*sealed, self._errors, is_full, pending, self._is_unreachable, backlog_bytes)
+        stale_epoch = self._release_clock.stale_epoch(time.time_ns() // 1000)
+        state = OutputState(*sealed, self._errors, is_full, pending, self._is_unreachable, backlog_bytes, stale_epoch)
         if state != self._state:
             self._state = state
             self._emit(state)

@@ -217,8 +217,10 @@ class ConnectionPoint:
                 parts.condition_requests.ask_again()
             case LaneUp(peer):
                 self._client_names.lane_up(peer, self._out)
+                parts.clock_sync.lane_up(peer)
             case LaneDown(peer):
                 self._client_names.lane_down(peer)
+                parts.clock_sync.linked.discard(peer)
             case WritesWait(cause):
                 parts.journal.waits_for = cause
             case JournalRestored(memory, now_us):
@@ -367,6 +369,7 @@ class ConnectionPoint:
 
         # Peers and publications.
         parts.channel.tick()
+        parts.clock_sync.tick()
         parts.retained.tick(now_ms)
         parts.publication_intake.tick(former_ms)
 

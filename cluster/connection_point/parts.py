@@ -10,6 +10,7 @@ from cluster.config import Config
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.authentication import Authentication
 from cluster.connection_point.clients.availability import Availability
+from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.login import Login
 from cluster.connection_point.clients.sessions import SessionFactory
@@ -95,6 +96,9 @@ class Parts:
         watermarks = self.watermarks = Watermarks(TRACKED_PUBLISHERS)
         recent = self.recent = Recent()
         client_names = self.client_names = ClientNames(config.output.path is not None)
+        clocks = self.clock_sync = ClockSync(
+            clock, membership, out, lambda: self.barrier.former, has_output=config.output.path is not None
+        )
         self.source_directory = SourceDirectory(
             f"{slot}.{incarnation}.{hashlib.sha256(b'sources' + key).hexdigest()[:8]}"
         )
@@ -131,6 +135,7 @@ class Parts:
             counters=counters,
             journal=journal,
             rule_runner=rule_runner,
+            clocks=clocks,
         )
 
         # The path from clients to access points.
@@ -236,6 +241,7 @@ class Parts:
             journal=journal,
             publishers=self.detached_publishers,
             finished=finished,
+            clocks=clocks,
         )
         durable_sessions = self.durable_sessions = DurableSessions(
             clock=clock,
@@ -270,7 +276,9 @@ class Parts:
         wills = self.held_wills = HeldWills(
             config, clock, out, gate, self.detached_publishers, finished, journal, mqtt_sessions
         )
-        release = self.release = ConnectionRelease(clock, membership, counters, connections, publication_intake, wills)
+        release = self.release = ConnectionRelease(
+            clock, membership, counters, connections, publication_intake, wills, clocks
+        )
         self.session_sender = SessionSender(
             clock=clock,
             membership=membership,
@@ -327,6 +335,7 @@ class Parts:
             out=out,
             publishers=self.detached_publishers,
             orphaned=self.publication_intake.outcomes.orphaned_clients,
+            clocks=clocks,
         )
         self.login = Login(
             clock=clock,
@@ -352,7 +361,7 @@ class Parts:
         # Subscriptions and notification delivery.
         self.filter_work = FilterWork(clock, table, counters)
         parsing = self.filter_parsing = FilterParsing(out, receive_permissions.limits)
-        self.barrier = MatcherBarrier(membership, changes, sessions)
+        self.barrier: MatcherBarrier = MatcherBarrier(membership, changes, sessions)
         contexts = self.contexts = ContextSwitching(
             clock=clock,
             membership=membership,

@@ -35,6 +35,7 @@ from cluster.messages import (
     ChangeSessions,
     ClientBegan,
     ClientsClosed,
+    ClockSynced,
     Commit,
     ConditionAnswer,
     CutDone,
@@ -152,6 +153,8 @@ class PeerMessages:
                     parts.subscription_intake.changed(numbers)
             case CutDone():
                 parts.replays.cut_done(peer.slot, message)
+            case ClockSynced():
+                parts.clock_sync.answered(peer, message)
             case PublishersFinished(publishers):
                 # The receiver of a migrating session needs the watermarks to find the notifications that both queued.
                 if not (parts.session_sender.pending or parts.divisions.pending):

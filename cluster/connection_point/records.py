@@ -130,6 +130,8 @@ class Connection:
     suspended_ms: int | None = None
     """When an MQTT connection was sent Suspend. `is_suspended` is set by its reply."""
     is_suspended: bool = False
+    sync_ticket: int | None = None
+    """The sync of the exit points' clocks that a suspended connection waits for before it moves."""
     is_relocating: bool = False
     """Whether this record begins or ends in a move, while the client's connection lasts."""
 

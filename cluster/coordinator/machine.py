@@ -73,6 +73,7 @@ from cluster.messages import (
     ClientBegan,
     ClientsClosed,
     ClientsMoved,
+    ClockSetBack,
     ConditionReport,
     ConditionRequest,
     DefinitionsInForce,
@@ -197,6 +198,7 @@ class Coordinator:
             self._rebalancing,
         )
         self.service_loads = self._requests.service_loads
+        self._stale_epoch = 0  # the latest epoch in which an exit point's clock was set back
         self._cold = cold
         self._name = config.name
         self.environment: dict[str, object] = {}
@@ -302,6 +304,8 @@ class Coordinator:
                     self._balancing.tick()
                 self._conditions.tick()
                 self._rebalancing.tick()
+                if shared.view is not None and shared.view.epoch == self._stale_epoch and self._operations.is_idle:
+                    self._steps.flush()
                 self.health.tick()
             case _:
                 pass
@@ -370,6 +374,8 @@ class Coordinator:
                 self._steps.advance()
             case LoadMeasured() | ClientsChosen():
                 self._rebalancing.handle(peer.slot, message)
+            case ClockSetBack(epoch):
+                self._stale_epoch = max(self._stale_epoch, epoch)
             case Left():
                 self._leavers.left(peer)
                 self._steps.left(peer)

@@ -72,7 +72,7 @@ class Cuts:
     def step(self) -> list[Instruction]:
         """Commit the output for the cuts whose results have all been released."""
         instructions: list[Instruction] = []
-        for cut in self.pending.values():
+        for slot, cut in list(self.pending.items()):
             if cut.matchers or cut.is_released:
                 continue
             progress = self._progress()
@@ -80,7 +80,12 @@ class Cuts:
                 cut.received = progress
             if all(progress[stream][0] >= end for stream, (_, end) in cut.received.items()):
                 cut.is_released = True
-                instructions.append(CutOutput(cut.token, cut.slots, cut.request.epoch))
+                if cut.request.commits:
+                    instructions.append(CutOutput(cut.token, cut.slots, cut.request.epoch))
+                else:
+                    del self.pending[slot]
+                    done = CutDone(cut.request.epoch, cut.request.number, {})
+                    instructions.append(Send(Peer(CONNECTION_POINT, slot), done))
         return instructions
 
     def committed(self, event: OutputCut) -> list[Instruction]:
@@ -90,6 +95,6 @@ class Cuts:
                 del self.pending[slot]
                 if event.offsets is None:
                     break
-                done = CutDone(cut.request.epoch, cut.request.number, event.offsets, event.is_partial)
+                done = CutDone(cut.request.epoch, cut.request.number, event.offsets, event.is_partial, event.sealed_us)
                 return [Send(Peer(CONNECTION_POINT, slot), done)]
         return []

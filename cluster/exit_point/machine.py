@@ -27,6 +27,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, defaultdict
 from dataclasses import dataclass, field
+from itertools import product
 
 from msgspec.structs import replace
 
@@ -50,6 +51,7 @@ from cluster.messages import (
     AdoptOutput,
     Again,
     Begin,
+    ClockSetBack,
     Commit,
     Cut,
     CutBarrier,
@@ -61,10 +63,12 @@ from cluster.messages import (
     Flush,
     Install,
     Instruction,
+    LaneUp,
     Message,
     NameClients,
     NameOutputClients,
     NotStored,
+    OutputClock,
     OutputCut,
     OutputMarks,
     OutputSealed,
@@ -88,6 +92,8 @@ from cluster.messages import (
     Settled,
     Stored,
     StreamEnd,
+    SyncClock,
+    SyncOutputClock,
     WritesWait,
 )
 from cluster.view import View, view_of
@@ -160,8 +166,12 @@ class ExitPoint:
             self._handle_output_event(event)
         elif isinstance(event, OutputCut):
             self._out += self._cuts.committed(event)
+        elif isinstance(event, OutputClock):
+            self._out.append(Send(Peer(CONNECTION_POINT, event.connection_point), event.answer))
         elif isinstance(event, WritesWait):
             self.counters.update(event.gauges())
+        elif isinstance(event, LaneUp) and event.peer == COORDINATOR_PEER:  # it may have restarted
+            self._report_clock()
         out, self._out = self._out, []
         return out
 
@@ -189,6 +199,8 @@ class ExitPoint:
                     self._out += self._cuts.begin(peer.slot, message, self._view)
             case CutBarrier():
                 self._out += self._cuts.returned(peer.slot, message)
+            case SyncClock():
+                self._out.append(SyncOutputClock(peer.slot, message))
             case Rebuild(epoch):
                 self._rebuild(epoch)
             case Prepare():
@@ -493,6 +505,7 @@ class ExitPoint:
                 self._out.append(Flush())
             case OutputState():
                 self._written.state = event
+                self._report_clock()
                 self._settle_stored()
             case Stored():
                 self._written.stored(event)
@@ -501,12 +514,19 @@ class ExitPoint:
             case NotStored():
                 # The shell reports this before the rows are delivered, so their acknowledgements are still pending.
                 departed = {} if self._handover is None else self._handover.departed
-                for name, instance, sequence in event.owed:
+                if event.owed:
                     self._rounds.split_all()
-                    if publisher := self._publishers.get(key := (name, instance, None)) or departed.get(key):
+                for (name, instance, sequence), home in product(event.owed, self._homes):
+                    if publisher := self._publishers.get(key := (name, instance, home)) or departed.get(key):
                         self._written.wait_for_space(event.number, key, publisher, sequence)
                 self._end_output_waits(self._written.take_failed(event))
                 self._advance_view_change()
+
+    def _report_clock(self) -> None:
+        """Ask the coordinator for a new epoch if the wall clock was set back in this one."""
+        epoch = 0 if self._written is None else self._written.state.stale_epoch
+        if self._view is not None and epoch >= self._view.epoch:
+            self._out.append(Send(COORDINATOR_PEER, ClockSetBack(epoch)))
 
     def _settle_stored(self) -> None:
         """Stop waiting for the rows that are durable. A full backlog delays this, but never during a view change."""
@@ -585,7 +605,7 @@ class ExitPoint:
             return
         view, after = self._view, self._next
         # If a publisher's next exit point committed later rows first, a crash here would leave a gap below its mark.
-        waits = self._written is not None and self._written.has_volatile_rows and view.exit_points != after.exit_points
+        waits = self._written is not None and self._written.has_volatile_rows and reroutes(view, after, EXIT_POINT)
         finished = (self._is_stream_finished(view.epoch, slot) for slot in view.access_points)
         if not handover.released and not waits and all(finished):
             self._send_acknowledgements()

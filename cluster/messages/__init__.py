@@ -93,6 +93,7 @@ from cluster.messages.events import (
     Loads,
     Nodes,
     NotStored,
+    OutputClock,
     OutputCut,
     OutputMarks,
     OutputSealed,
@@ -174,6 +175,7 @@ from cluster.messages.instructions import (
     Stop,
     Store,
     SuspendClients,
+    SyncOutputClock,
 )
 from cluster.messages.interest import (
     AnnouncedSource,
@@ -217,7 +219,19 @@ from cluster.messages.operators import (
     StatusRequest,
     TraceClient,
 )
-from cluster.messages.past import Cut, CutBarrier, CutDone, Offsets, PastMessage, StoredRows, StoredSince
+from cluster.messages.past import (
+    ClockSetBack,
+    ClockSynced,
+    Cut,
+    CutBarrier,
+    CutDone,
+    Offsets,
+    PastMessage,
+    Stamp,
+    StoredRows,
+    StoredSince,
+    SyncClock,
+)
 from cluster.messages.publications import (
     Acknowledge,
     Batch,
@@ -394,6 +408,8 @@ __all__ = [
     "ClientsChosen",
     "ClientsClosed",
     "ClientsMoved",
+    "ClockSetBack",
+    "ClockSynced",
     "CloseClient",
     "Commit",
     "ConditionAnswer",
@@ -481,6 +497,7 @@ __all__ = [
     "OfferClient",
     "Offsets",
     "OperatorRequest",
+    "OutputClock",
     "OutputCut",
     "OutputMarks",
     "OutputSealed",
@@ -549,6 +566,7 @@ __all__ = [
     "SourcesWanted",
     "Spawn",
     "SpawnFailed",
+    "Stamp",
     "StartCondition",
     "Status",
     "StatusRequest",
@@ -562,7 +580,9 @@ __all__ = [
     "SubscriptionId",
     "SuspendClients",
     "Switch",
+    "SyncClock",
     "SyncInterest",
+    "SyncOutputClock",
     "TakeRetained",
     "TakenRetained",
     "TakeoverBarrier",

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from cluster.messages.ids import Peer
 from cluster.messages.membership import Node
-from cluster.messages.past import Offsets, StoredRows
+from cluster.messages.past import ClockSynced, Offsets, StoredRows
 
 
 class Received(NamedTuple):
@@ -210,6 +210,7 @@ class OutputState(NamedTuple):
     """Whether object storage is unavailable, so that rows wait in the store."""
     pending_bytes: int = 0
     """The size of the write-ahead files."""
+    stale_epoch: int = 0  # see `ReleaseClock.stale_epoch`
 
 
 class OutputSealed(NamedTuple):
@@ -246,6 +247,14 @@ class OutputCut(NamedTuple):
     offsets: Offsets | None
     """Where the committed logs end, or None if the log of a removed exit point is not committed yet."""
     is_partial: bool = False  # whether some appended rows could not be committed, and lie beyond `offsets`
+    sealed_us: int = 0  # see `CutDone.sealed_us`
+
+
+class OutputClock(NamedTuple):
+    """The result of SyncOutputClock."""
+
+    connection_point: int
+    answer: ClockSynced
 
 
 class PastRead(NamedTuple):
@@ -267,6 +276,8 @@ class PastRead(NamedTuple):
     """Why the read has failed. It may be retried."""
     stops_us: tuple[tuple[int, int], ...] = ()
     """Each of `ReadPast.restarts_us`, with the acceptance time of the last row seen before it, matching or not."""
+    end: Offsets | None = None
+    """`ReadPast.end` without the rows beyond `ReadPast.until`, or None if the read has failed."""
 
 
 Event = (
@@ -282,6 +293,7 @@ Event = (
     | OutputMarks
     | OutputSealed
     | OutputCut
+    | OutputClock
     | PastRead
     | OutputState
     | SpawnFailed

@@ -8,7 +8,7 @@ from cluster.messages.base import Message
 from cluster.messages.ids import Peer
 from cluster.messages.matched import Matched
 from cluster.messages.membership import Member
-from cluster.messages.past import Offsets
+from cluster.messages.past import Offsets, Stamp, SyncClock
 
 
 class Send(NamedTuple):
@@ -253,6 +253,13 @@ class CutOutput(NamedTuple):
     epoch: int = 0
 
 
+class SyncOutputClock(NamedTuple):
+    """Stamp the rows that were appended so far, advance the log's clock as requested, and report OutputClock."""
+
+    connection_point: int
+    request: SyncClock
+
+
 class ReadPast(NamedTuple):
     """Read the next matching rows of the matched output outside the event loop, and reply with PastRead."""
 
@@ -272,6 +279,8 @@ class ReadPast(NamedTuple):
     """Maximum payload bytes of one batch, unless it has a single row."""
     restarts_us: tuple[int, ...] = ()
     """The restarts of the cluster for which to report `PastRead.stops_us`."""
+    until: Stamp | None = None
+    """Leave out each log's last rows of this epoch that were released after this time. See `PastRead.end`."""
 
 
 Instruction = (
@@ -305,5 +314,6 @@ Instruction = (
     | SealOutput
     | AdoptOutput
     | CutOutput
+    | SyncOutputClock
     | ReadPast
 )

@@ -7,6 +7,9 @@ committed segments below those offsets. See `cluster/connection_point/past/`.
                       --CutBarrier-->  every matcher, which returns it behind its earlier results
                       CutOutput        the exit point has released those results, and commits its rows
                       --CutDone-->     connection point
+
+If a device can have rows in several logs, a cut that is read takes three steps: a Cut that does not commit, a sync of
+the exit points' clocks (SyncClock), and a Cut that commits. The reader then stops at the sync's stamp.
 """
 
 from __future__ import annotations
@@ -18,6 +21,9 @@ from cluster.messages.base import Message
 Offsets = dict[int, int]
 """An offset in the log of each exit point, by slot. The offset of a missing slot is 0."""
 
+Stamp = tuple[int, int]
+"""A row's epoch and release time in Unix microseconds. Stamps order a publisher's rows across all logs."""
+
 StoredRows = tuple[list[tuple[str, int, int]], bytes, bytes, bytes, bytes]
 """Stored publications as the columns (runs, run, sequence, lengths, payload) of a Notify frame."""
 
@@ -27,6 +33,8 @@ class Cut(Message, frozen=True, array_like=True, tag=150, gc=False):
 
     epoch: int
     number: int  # the request id, echoed in CutDone
+    commits: bool = True
+    """If false, the rows are only appended, and the answer has no offsets."""
 
 
 class CutBarrier(Message, frozen=True, array_like=True, tag=151, gc=False):
@@ -43,9 +51,31 @@ class CutDone(Message, frozen=True, array_like=True, tag=152, gc=False):
     offsets: Offsets
     is_partial: bool = False
     """Whether later rows wait for disk space. A subscription may read up to `offsets`, but cannot go live there."""
+    sealed_us: int = 0
+    """In a partial cut, the release time up to which the log's rows of this epoch are committed."""
 
 
-PastMessage = Cut | CutBarrier | CutDone
+class SyncClock(Message, frozen=True, array_like=True, tag=153, gc=False):
+    """Connection point to exit points: stamp all later rows above `floor`, if given, and report the latest stamp."""
+
+    number: int
+    floor: Stamp | None
+
+
+class ClockSynced(Message, frozen=True, array_like=True, tag=154, gc=False):
+    """Exit point to connection point: the answer to SyncClock."""
+
+    request: SyncClock
+    latest: Stamp
+
+
+class ClockSetBack(Message, frozen=True, array_like=True, tag=155, gc=False):
+    """Exit point to coordinator: release times stay ahead of the wall clock until this epoch ends."""
+
+    epoch: int
+
+
+PastMessage = Cut | CutBarrier | CutDone | SyncClock | ClockSynced | ClockSetBack
 
 
 class StoredSince(msgspec.Struct, frozen=True, array_like=True):

@@ -38,8 +38,7 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     home: int | None = None
     """The slot of the connection point that selects the exit point, or None if the publisher's name selects it.
 
-    Only MQTT publications have a home, because SDK clients retransmit through any connection point. With a matched
-    output none has: replay needs all connections of a device in one log for each epoch (`output/past.py`).
+    Only MQTT publications have a home, because SDK clients retransmit through any connection point.
     """
     readings: bytes = b""
     """If not empty, this run stands for `count` readings from different publishers (`wire/rounds.py`)."""

@@ -1,8 +1,8 @@
 """Reads the rows that match a subscription from the matched output, with each publisher's rows in order.
 
-A publisher's rows are ordered within an exit point's log, and a publisher changes its exit point only between two
-epochs. The logs are therefore merged by epoch, and within an epoch by release time, which is the order in which a live
-subscriber received them. Within a log, the segments of two days can overlap, so they are merged by offset.
+The logs are merged by epoch, and within an epoch by release time. These stamps ascend along a publisher's rows, also if
+the rows are in several logs (`exit_point/release_clock.py`). Within a log, the segments of two days can overlap, so
+they are merged by offset.
 
 A request states where to continue, so any reader can serve it. Continuing an earlier scan only saves time.
 
@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import chain, groupby
 from operator import attrgetter
 from typing import Any
@@ -23,7 +24,7 @@ import pyarrow as pa
 
 from cluster.language import decode_normal
 from cluster.language.denormalise import tree_of_normal
-from cluster.messages import PastRead, ReadPast, StoredRows
+from cluster.messages import PastRead, ReadPast, Stamp, StoredRows
 from cluster.output.decoding import scan_batches
 from cluster.output.disk import Disk
 from cluster.output.errors import OutputError
@@ -41,6 +42,7 @@ BATCH_ROWS, BATCHES = 512, 8
 """Maximum rows per batch, and maximum batches or decoding steps per read."""
 
 _SCALARS = ["offset", "slot", "epoch", "publisher", "instance", "sequence", "time_accepted", "time_released"]
+_STAMPS = ["offset", "epoch", "time_released"]
 _Keys = np.ndarray[Any, Any]
 
 
@@ -68,7 +70,7 @@ class PastReader:
             return self.read(request)
         except (OutputError, OSError) as error:
             return PastRead(request.reader, error=str(error))
-        if read.offsets == request.end:
+        if read.offsets == scan.request.end:
             scan.close()
         else:
             self._scans[request.reader] = scan
@@ -103,6 +105,9 @@ class _Scan:
                 if request.offsets.get(slot, 0) < manifest.first and manifest.expired_us >= request.since_us:
                     self._unreadable_us = max(self._unreadable_us, manifest.expired_us)
         self._oldest_us = min(known_times_us, default=0)  # the earliest time known to be stored, now or formerly
+        if request.until is not None:
+            ends = {slot: self._end_at(slot, request.until) for slot in request.end}
+            self.request = request._replace(end=ends, until=None)
         self._merged = _merged([self._read_slot(slot) for slot in sorted(request.end)], self._release_order)
         self._rest: pa.RecordBatch | None = None  # merged rows that did not fit in the previous batch
 
@@ -131,6 +136,7 @@ class _Scan:
             lost_us=self._lost_us,
             oldest_us=self._oldest_us,
             stops_us=tuple(self._stops_us.items()),
+            end=request.end,
         )
 
     def close(self) -> None:
@@ -145,7 +151,27 @@ class _Scan:
         keys: _Keys = np.maximum.accumulate(epochs + 1j * released)
         return keys
 
-    def _read_slot(self, slot: int) -> Iterator[pa.RecordBatch]:
+    def _end_at(self, slot: int, until: Stamp) -> int:
+        """Return the offset from which all requested rows of a log are beyond `until`.
+
+        The search runs backwards, because the rows of an earlier cluster can have any stamp.
+        """
+        (epoch, until_us), (offsets, groups) = until, self._requested(slot)
+        end = offsets.stop
+        for group in reversed(groups):
+            if all(one.epoch_last != epoch for one in group):
+                break
+            batches = [rows for one in group for rows in self._read_segment(one, offsets, _STAMPS, lambda rows: rows)]
+            if batches:
+                found, epochs, released = (np.concatenate([_ints(one, name) for one in batches]) for name in _STAMPS)
+                last = found.max(where=(epochs != epoch) | (released <= until_us), initial=-1)
+                end = int(found.min(where=found > last, initial=end))
+                if last >= 0:
+                    break
+        return end
+
+    def _requested(self, slot: int) -> tuple[range, list[list[Segment]]]:
+        """Return a log's requested offsets, and the groups of overlapping segments that may have requested rows."""
         request = self.request
         offsets = range(request.offsets.get(slot, 0), request.end[slot])
         segments = [
@@ -153,15 +179,22 @@ class _Scan:
             for one in (self._log.segments(slot, offsets.start, offsets.stop) if offsets else ())
             if one.time_last_us >= request.since_us and one.time_first_us < request.before_us
         ]
-        for group in _overlapping(segments):
+        return offsets, _overlapping(segments)
+
+    def _read_slot(self, slot: int) -> Iterator[pa.RecordBatch]:
+        offsets, groups = self._requested(slot)
+        read = partial(self._read_segment, offsets=offsets, columns=[*_SCALARS, *COLUMNS], convert=self._matching)
+        for group in groups:
             days = groupby(sorted(group, key=attrgetter("date", "first")), attrgetter("date"))
-            sources = [chain.from_iterable([self._read_segment(one, offsets) for one in day]) for _, day in days]
+            sources = [chain.from_iterable([read(one) for one in day]) for _, day in days]
             yield from _merged(sources, lambda rows: _ints(rows, "offset"))
 
-    def _read_segment(self, segment: Segment, offsets: range) -> Iterator[pa.RecordBatch]:
+    def _read_segment(
+        self, segment: Segment, offsets: range, columns: list[str], convert: Callable[[pa.RecordBatch], pa.RecordBatch]
+    ) -> Iterator[pa.RecordBatch]:
         try:
-            for batch in scan_batches(self._log.disk, segment, [*_SCALARS, *COLUMNS], SCAN_ROWS, offsets):
-                yield self._matching(batch)
+            for batch in scan_batches(self._log.disk, segment, columns, SCAN_ROWS, offsets):
+                yield convert(batch)
         except FileNotFoundError:
             self._log.refresh_slot(segment.slot)
             if segment.path not in self._log.manifest(segment.slot).segments:

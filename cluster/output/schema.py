@@ -8,7 +8,8 @@
                    together identify the publication
     time_published the publisher's timestamp, or null if it sent none
     time_accepted  when the connection point accepted the publication
-    time_released  when the exit point released it; all times are UTC microseconds
+    time_released  when the exit point released it, or later if order needs that (`exit_point/release_clock.py`); all
+                   times are UTC microseconds
     numbers, integers, strings, flags
                    the attributes by type: floats, integers (-2**63 to 2**64 - 1, as decimals), text, booleans
     nulls          the names of the null attributes, for which `exists` is true

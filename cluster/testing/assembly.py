@@ -27,6 +27,7 @@ from cluster.messages import (
     Authenticate,
     Authenticated,
     Broadcast,
+    ClockSynced,
     CloseClient,
     Connect,
     CutOutput,
@@ -45,8 +46,10 @@ from cluster.messages import (
     NameOutputClients,
     NotStored,
     OperatorRequest,
+    OutputClock,
     OutputMarks,
     OutputSealed,
+    OutputState,
     Peer,
     Persist,
     ReadOutput,
@@ -64,6 +67,7 @@ from cluster.messages import (
     Store,
     Stored,
     SuspendClients,
+    SyncOutputClock,
 )
 from cluster.testing.matched_disk import MatchedDisk
 from cluster.testing.session_disk import SessionDisk
@@ -170,6 +174,10 @@ class Assembly:
     def drain(self, peer: Peer) -> None:
         """Signal to a simulated process that no more input is pending, so that it flushes its batches."""
         self._again.discard(peer)
+        log = self.matched_disk.slots.get(peer.slot) if peer.layer == EXIT_POINT else None
+        if log is not None and (epoch := log.clock.stale_epoch(log.wall_us())) != log.stale_epoch:
+            log.stale_epoch = epoch
+            self.feed(peer, OutputState(0, 0, 0, 0, False, 0, stale_epoch=epoch))
         self.feed(peer, RoundEnded())
         if peer not in self._again:
             self.touched.discard(peer)
@@ -316,6 +324,9 @@ class Assembly:
                 self.feed(peer, OutputSealed())
             case CutOutput():
                 self.feed(peer, self.matched_disk.cut(peer.slot, instruction))
+            case SyncOutputClock(connection_point, request):
+                latest = self.matched_disk.slot(peer.slot).clock.advance(request.floor or (0, 0))
+                self.feed(peer, OutputClock(connection_point, ClockSynced(request, latest)))
             case ReadPast():
                 self.feed(peer, self.matched_disk.read(instruction))
             case AdoptOutput():

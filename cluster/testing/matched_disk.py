@@ -6,28 +6,30 @@ Appended rows survive the death of a slice, like a write to a file. They become 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from itertools import count
+from heapq import merge
+from itertools import count, islice
 
 import msgspec
 
 from cluster.exit_point.marks import WrittenMarks
 from cluster.exit_point.matched import MatchedRow, rows_of, stored_attributes
+from cluster.exit_point.release_clock import ReleaseClock
 from cluster.language import decode_normal, normal_matches
-from cluster.messages import AppendOutput, CutOutput, OutputCut, PastRead, ReadPast
+from cluster.messages import AppendOutput, CutOutput, OutputCut, PastRead, ReadPast, Stamp
 from cluster.messages.matched import Matched
 from cluster.wire.columns import UINT32, UINT64, pack
 
 READ_ROWS = 256
-
-_stamps = count()
 
 
 @dataclass
 class SlotRows:
     """The matched-output log of one exit point slot."""
 
+    wall_us: Callable[[], int]
+    clock: ReleaseClock = field(default_factory=ReleaseClock)
     rows: list[MatchedRow] = field(default_factory=list)
     """The rows written to this log. A row's index is its offset."""
     names: dict[int, str] = field(default_factory=dict)  # the client ids, by client number
@@ -41,8 +43,8 @@ class SlotRows:
     full: bool = False
     """Set this to simulate a full disk."""
     durable: int = 0  # the number of rows that have been synced
-    stamps: list[int] = field(default_factory=list)
-    """For each row, when it was written, in an order that all logs share."""
+    stamps: list[Stamp] = field(default_factory=list)  # of each row
+    stale_epoch: int = 0  # as last reported to the exit point
 
     def append(self, asked: AppendOutput) -> bool:
         """Append rows to the log. Return False if the disk is full."""
@@ -57,7 +59,7 @@ class SlotRows:
     def keep(self, matched: Matched) -> None:
         """Add the rows of an output record, and advance each publisher's last written sequence number."""
         self.rows += rows_of(matched)
-        self.stamps += [next(_stamps)] * matched.rows
+        self.stamps += [self.clock.stamp(matched.epoch, self.wall_us())] * matched.rows
         self.marks.add(matched)
 
     def sync(self) -> int | None:
@@ -68,8 +70,8 @@ class SlotRows:
 
     def begin(self) -> None:
         """Reset the append counters, because the exit point has restarted."""
-        self.appended = self.synced = self.wanted = 0
-        self.durable = len(self.rows)
+        self.appended = self.synced = self.wanted = self.stale_epoch = 0
+        self.durable, self.clock = len(self.rows), ReleaseClock()
 
 
 class MatchedDisk:
@@ -78,9 +80,12 @@ class MatchedDisk:
     def __init__(self, *, keeps_payloads: bool = False) -> None:
         self._keeps_payloads = keeps_payloads
         self.slots: dict[int, SlotRows] = {}
+        readings = count(1)
+        self.wall_us: Callable[[int], int] = lambda slot: next(readings)
+        """Returns the wall clock of an exit point. By default, all share one, which advances with each reading."""
 
     def slot(self, number: int) -> SlotRows:
-        return self.slots.setdefault(number, SlotRows())
+        return self.slots.setdefault(number, SlotRows(lambda: self.wall_us(number)))
 
     def marks(self) -> WrittenMarks:
         """Return the last written sequence of each publisher, over all logs."""
@@ -95,15 +100,16 @@ class MatchedDisk:
         return OutputCut(asked.token, {number: len(self.slot(number).rows) for number in (slot, *removed)})
 
     def read(self, asked: ReadPast, count: int = READ_ROWS) -> PastRead:
-        """Examine the next `count` rows in the order in which they were written, and return those that match."""
+        """Examine the next `count` rows in the order of their stamps, and return those that match."""
         form, offsets, batches = decode_normal(asked.normal_form), dict(asked.offsets), []
-        following = [
-            (self.slots[slot].stamps[offset], slot, offset)
-            for slot, end in asked.end.items()
-            for offset in range(offsets.get(slot, 0), end)[:count]
+        ends = {slot: self._end(slot, asked) for slot in asked.end}
+        logs = [
+            [(self.slots[slot].stamps[offset], slot, offset) for offset in range(offsets.get(slot, 0), end)[:count]]
+            for slot, end in ends.items()
         ]
+        following = list(islice(merge(*logs), count))
         time_us = 0
-        for _, slot, offset in sorted(following)[:count]:
+        for _, slot, offset in following:
             run, sequence, payload, _ = self.slots[slot].rows[offset]
             offsets[slot], time_us = offset + 1, run.time_us
             attributes = stored_attributes(payload, self._keeps_payloads)
@@ -111,7 +117,13 @@ class MatchedDisk:
                 payload = msgspec.msgpack.encode(attributes)
                 numbers = pack(UINT32, [0]), pack(UINT64, [sequence]), pack(UINT32, [len(payload)])
                 batches.append(([(run.publisher, run.instance, time_us)], *numbers, payload))
-        return PastRead(asked.reader, tuple(batches), offsets if following else asked.end, time_us)
+        return PastRead(asked.reader, tuple(batches), offsets if following else ends, time_us, end=ends)
+
+    def _end(self, slot: int, asked: ReadPast) -> int:
+        end = asked.end[slot]
+        while asked.until and end > asked.offsets.get(slot, 0) and self.slots[slot].stamps[end - 1] > asked.until:
+            end -= 1
+        return end
 
     def all_rows(self) -> Iterable[tuple[int, int, MatchedRow]]:
         for number, slot in sorted(self.slots.items()):

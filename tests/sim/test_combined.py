@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.sim.combined.mutants import MUTANTS
+from tests.sim.combined.roaming import ALONE
 from tests.sim.combined.scenario import play
 from tests.support.selection import slow
 
@@ -37,6 +38,9 @@ KNOWN = {
     "leaves-before-socket": (7, "noticed", "fleet,moves,move,plain"),
     "earlier-marks-stay-behind": (3, "duplicate", "moves,repeats,plain,clean-session,sdk-session,devices,qos2"),
     "marks-apply-to-groups": (6, "liveness", "moves,group,aim,crash,slow-disks,sdk-publisher,plain"),
+    "login-without-sync": (3, "order", "roaming,skew"),
+    "move-without-sync": (10, "order", "roaming,skew,moves"),
+    "cut-without-stamp": (19, "order", "roaming"),
     "payload-not-bound": (7, "forgery", "users,devices"),
     "filter-sees-attributes-only": (0, "forgery", "users,devices,publisher-role"),
     "sdk-brings-payload": (2, "forgery", "users,sdk-publisher,publisher-role"),
@@ -79,6 +83,13 @@ def test_safety_and_liveness_hold(seed):
 @pytest.mark.full
 def test_the_session_of_a_token_moves_during_a_forwarded_login_and_a_change_of_its_role():
     assert play(166241008, forced="+moves,+aim-moves,-workers,-replay").failure is None
+
+
+@pytest.mark.slow(after=6)
+@pytest.mark.full
+@pytest.mark.parametrize("seed", range(40))
+def test_a_devices_stored_rows_keep_their_order_under_skewed_clocks(seed):
+    assert play(seed, forced=ALONE).failure is None, f"python -m tests.sim.combined --replay {seed} --features {ALONE}"
 
 
 def test_a_seed_with_all_workloads_is_the_same_run_each_time():

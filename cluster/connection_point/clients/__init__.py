@@ -11,6 +11,7 @@ login              validates Hello and attaches a session
 referrals          sends new subscribers to a partner cluster during a burst
 sessions           creates sessions and sends Welcome
 takeovers          orders an MQTT client's new connection after its old one
+clock_sync         orders a device's rows across the exit points' logs
 admission          throttles accepting after failed connections
 refusal_log        a rate-limited log of refused clients
 client_events      publishes connects and disconnects

@@ -46,8 +46,6 @@ class SessionFactory:
         self._flow = config.flow
         self._ping_ms = config.client_ping_ms
         self._stores = config.output.path is not None
-        self.home = None if self._stores else membership.slot
-        """The slot that selects the exit point for the MQTT publishers here, or None; see `Run.home`."""
         self._clock = clock
         self._membership = membership
         self._table = table
@@ -102,7 +100,7 @@ class SessionFactory:
         """Confirm a login with a Welcome frame, followed by the `listed` subscriptions of a resumed session."""
         window, window_bytes = self._publication_intake.credit.begin(session)
         connection = None if session.connection is None else self._table.connections[session.connection]
-        session.publications.home = self.home if session.publications.is_mqtt else None
+        session.publications.home = self._membership.slot if session.publications.is_mqtt else None
         is_renamed = connection is not None and connection.is_renamed
         self._out.write(
             session,

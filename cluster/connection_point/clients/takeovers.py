@@ -12,7 +12,8 @@ If the two connections can have different routes, the old one's last publication
 The old connection may itself have packets that wait, if the device sent them without waiting for CONNACK, or while the
 connection moves. It is taken over only when these are handled.
 
-Every wait ends after WAIT_MS, so a crashed process delays a login but cannot prevent it.
+Each of these waits ends after WAIT_MS, so a crashed process delays a login but cannot prevent it. With a matched
+output, CONNACK then waits for a sync of the exit points' clocks (`clock_sync.py`).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from collections.abc import Callable, Container
 from functools import partial
 from typing import Final, NamedTuple
 
+from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.state.clock import Clock
@@ -56,12 +58,14 @@ class Takeovers:
         out: Output,
         publishers: DetachedPublishers,
         orphaned: Container[str],
+        clocks: ClockSync,
     ) -> None:
         self._clock = clock
         self._membership = membership
         self._table = table
         self._out = out
         self._publishers = publishers
+        self._clocks = clocks
         self._orphaned = orphaned
         """The ids of the clients whose closed connection has unacknowledged publications."""
         self._waiting: list[_Waiting] = []
@@ -115,7 +119,8 @@ class Takeovers:
     def after_wills(self, connection: int, client_id: str, action: Action) -> None:
         """Call `action` once the client's older connections are closed and their wills are acknowledged."""
         view, slot = self._membership.view, self._membership.slot
-        finish = partial(self._run_when_unblocked, partial(self._could_overtake, client_id), action)
+        after_sync = partial(self._clocks.after, connection, action)
+        finish = partial(self._run_when_unblocked, partial(self._could_overtake, client_id), after_sync)
         if view is None or all(one == slot for one in view.connection_points):
             finish()
         else:

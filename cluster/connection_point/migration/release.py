@@ -1,8 +1,8 @@
 """Separates an MQTT connection from its session, so that the connection can continue at another connection point.
 
     Suspend     The connection handles no more of the client's packets, except for pings.
-    Suspended   Its requests are answered. Once its publications are acknowledged too, it is *quiet*: none is lost or
-                repeated, and none that follows can overtake them.
+    Suspended   Its requests are answered. Once its publications are acknowledged too, and the exit points' clocks are
+                synced, it is *quiet*: none is lost or repeated, and none that follows can overtake them.
     Relocate    The connection continues at the named connection point (`arrivals.py`).
 
 That is possible if the socket is there already, or is a plain TCP socket on the same machine. Any other client is
@@ -11,6 +11,9 @@ disconnected once it is quiet, and its will is held.
 
 from __future__ import annotations
 
+from typing import Protocol
+
+from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.mqtt.held_wills import HeldWills
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
@@ -22,6 +25,10 @@ from cluster.wire.frames import Bye, Move, Relocate, Subscribe, Suspend, Unsubsc
 
 STEP_MS = 20_000
 """How long one step of a move may take, before the move is cancelled or the client is disconnected."""
+
+
+class Mover(Protocol):
+    sync_ticket: int | None
 
 
 def is_subscribing(connection: Connection) -> bool:
@@ -40,6 +47,7 @@ class ConnectionRelease:
         connections: Connections,
         intake: PublicationIntake,
         wills: HeldWills,
+        clocks: ClockSync,
     ) -> None:
         self._clock = clock
         self._membership = membership
@@ -47,6 +55,7 @@ class ConnectionRelease:
         self._connections = connections
         self._intake = intake
         self._wills = wills
+        self._clocks = clocks
 
     def can_follow(self, connection: Connection, slot: int) -> bool:
         """Return whether the client stays connected if its session moves to the connection point `slot`."""
@@ -61,7 +70,7 @@ class ConnectionRelease:
 
     def resume(self, connection: Connection) -> None:
         if connection.suspended_ms is not None:
-            connection.suspended_ms, connection.is_suspended = None, False
+            connection.suspended_ms, connection.is_suspended, connection.sync_ticket = None, False, None
             connection.endpoint.send(Suspend(False))
 
     def make_quiet(self, connection: Connection) -> bool:
@@ -72,9 +81,15 @@ class ConnectionRelease:
             self.disconnect(connection)
         elif connection.endpoint.is_ending:  # its last packets decide about the will
             connection.endpoint.send(Suspend(False))
-        else:
-            return connection.is_suspended and not connection.session.publications.unacknowledged
+        elif connection.is_suspended and not connection.session.publications.unacknowledged:
+            return self.is_synced(connection)
         return False
+
+    def is_synced(self, mover: Mover) -> bool:
+        """Return whether the exit points' clocks were synced since the first call for this connection or session."""
+        if mover.sync_ticket is None:
+            mover.sync_ticket = self._clocks.request()
+        return self._clocks.has(mover.sync_ticket)
 
     def relocate(self, connection: Connection, slot: int, state: bytes = b"") -> None:
         """Let a quiet connection continue at another connection point."""

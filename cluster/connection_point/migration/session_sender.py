@@ -71,6 +71,7 @@ class DepartingSession:
     chosen_ms: int | None = None
     """When an optional move began; None in a departure."""
     on_taken: Callable[[], None] | None = None
+    sync_ticket: int | None = None  # see `ConnectionRelease.is_synced`
 
     @property
     def is_optional(self) -> bool:
@@ -250,7 +251,11 @@ class SessionSender:
             code = "redirect" if address or move.session.is_condition else "unavailable"
             bye = Bye(code, "the durable session moves to another connection point", address)
             self._connections.refuse(self._table.connections[move.session.connection], bye)
-        durable = move.session.as_durable
+        durable, brings_socket = move.session.as_durable, connection is not None and connection.is_relocating
+        has_will = durable.mqtt is not None and durable.mqtt.will is not None
+        if has_will and not brings_socket and not self._release.is_synced(move):  # the will goes to another log
+            self._to_transfer.append(move)
+            return
         state, deliveries, entries = moving.export(durable)
         assert durable.marks is not None, "a session is handed over before it is frozen"
         marks = MarksByDigest(durable.marks, [durable.publishers]).of(durable.publishers)
@@ -268,7 +273,7 @@ class SessionSender:
             marks=marks,
             rule_states=rule_states,
             replays=replays,
-            brings_socket=connection is not None and connection.is_relocating,
+            brings_socket=brings_socket,
             given=move.session.given or [],
             away_ms=away_ms,
         )

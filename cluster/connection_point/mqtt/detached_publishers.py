@@ -86,9 +86,7 @@ class DetachedPublishers:
         valid_ms, key, payload = publication.valid_for_ms, publication.key, publication.payload
         frame = _frame(publication.sequence, [payload], valid_ms, [key] if valid_ms else [])
         # A will follows the connection's publications, and a retransmission goes to the exit point of its original.
-        home = self._sessions.home
-        if home is not None and publication.home is not None:
-            home = publication.home
+        home = self._membership.slot if publication.home is None else publication.home
         deleted_key = "" if valid_ms else key
         self._publish(client_id, publication.instance, frame, done, session_key, permission, deleted_key, home)
 

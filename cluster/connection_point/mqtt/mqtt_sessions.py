@@ -19,6 +19,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
@@ -63,6 +64,7 @@ class MqttSessions:
         journal: Journal,
         publishers: DetachedPublishers,
         finished: FinishedPublishers,
+        clocks: ClockSync,
     ) -> None:
         self._clock = clock
         self._table = table
@@ -71,6 +73,7 @@ class MqttSessions:
         self._journal = journal
         self._publishers = publishers
         self._finished = finished
+        self._clocks = clocks
         self.is_serving = False
         """Whether the cluster has admitted publishers. Wills wait for that."""
         self.has_restored_holds = False  # whether any will has been held since before the start
@@ -186,7 +189,8 @@ class MqttSessions:
 
             def done() -> None:
                 self._confirm(session.as_durable, receipts)
-                self._done(connection, frame.request)
+                # The client's next publications wait for this reply, and may go to another exit point's log.
+                self._clocks.after(connection.number, partial(self._done, connection, frame.request))
 
             self._publishers.publish(session.client_id, session.key, session.permission, again, done)
 

@@ -1,14 +1,23 @@
 """Requests cuts of the matched output from the exit points, one at a time (`cluster/messages/past.py`).
 
 A *cut* is an offset in each exit point's log. Every publication that was matched before the request is below it.
+
+The exit points commit at different moments, so one may include a device's row whose predecessor another has left out.
+If a device can have rows in several logs, a cut that will be read is therefore also bounded by a stamp. A first request
+makes the exit points append what was matched, a sync of their clocks yields the stamp, and a second request commits.
+All rows up to the stamp are then committed, and all later ones reach the backlog.
 """
 
 from __future__ import annotations
 
+from functools import partial
+
+from cluster.connection_point.clients.clock_sync import ClockSync, spans_logs
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
-from cluster.messages import EXIT_POINT, Cut, CutDone, Offsets, Peer, Send
+from cluster.messages import EXIT_POINT, Cut, CutDone, Offsets, Peer, Send, Stamp
+from cluster.view import View
 
 REPEAT_MS = 250
 """The interval at which a request is repeated. An exit point ignores requests during a view change."""
@@ -17,15 +26,19 @@ REPEAT_MS = 250
 class CutRequests:
     """The cut that this connection point is waiting for, if any."""
 
-    def __init__(self, clock: Clock, membership: Membership, out: Output) -> None:
+    def __init__(self, clock: Clock, membership: Membership, out: Output, clocks: ClockSync) -> None:
         self._clock = clock
         self._membership = membership
         self._out = out
+        self._clocks = clocks
         self._number = 0
         self._request: Cut | None = None
         self._unanswered: set[int] = set()  # the slots of the exit points that have yet to answer
         self._offsets: Offsets = {}
         self.is_partial = False  # whether any answer had `CutDone.is_partial`
+        self._is_read = False  # whether a subscription will read up to the cut
+        self.until: Stamp | None = None
+        """The stamp at which a reader must stop, if the offsets alone are not consistent."""
         self.sent_ms = 0
         self.time_us = 0
         """When the latest cut was requested, in microseconds since 1970."""
@@ -34,14 +47,25 @@ class CutRequests:
     def is_pending(self) -> bool:
         return self._request is not None
 
-    def begin(self) -> None:
-        """Request a cut in the current cluster view."""
+    def begin(self, *, is_read: bool) -> None:
+        """Request a cut in the current cluster view. Without `is_read`, it only advances live subscriptions."""
         view = self._membership.view
         assert view is not None, "a cut before a view"
+        self._is_read, self.is_partial, self.until, self.time_us = is_read, False, None, self._clock.time_us
+        self._ask(view, commits=not (is_read and spans_logs(view)))
+
+    def _ask(self, view: View, *, commits: bool) -> None:
         self._number += 1
-        self._request, self.is_partial = Cut(view.epoch, self._number), False
-        self._unanswered, self._offsets, self.time_us = set(view.exit_points), {}, self._clock.time_us
+        self._request = Cut(view.epoch, self._number, commits)
+        self._unanswered, self._offsets = set(view.exit_points), {}
         self._send(self._request)
+
+    def _commit(self, first: Cut) -> None:
+        """Send the second request, now that the clocks are synced."""
+        view, (epoch, time_us) = self._membership.view, self._clocks.highest
+        if self._request == first and view is not None and view.epoch == first.epoch:  # or `tick` starts again
+            self.until = first.epoch, time_us if epoch == first.epoch else 0
+            self._ask(view, commits=True)
 
     def cancel(self) -> None:
         self._request = None
@@ -53,16 +77,26 @@ class CutRequests:
             if request.epoch == view.epoch:
                 self._send(request)
             else:
-                self.begin()
+                self.begin(is_read=self._is_read)
 
     def answered(self, slot: int, done: CutDone) -> Offsets | None:
         """Record an exit point's answer, and return the cut once all exit points have answered."""
-        if self._request != Cut(done.epoch, done.number) or slot not in self._unanswered:
+        request = self._request
+        if (
+            request is None
+            or (request.epoch, request.number) != (done.epoch, done.number)
+            or slot not in self._unanswered
+        ):
             return None
         self._unanswered.remove(slot)
         self._offsets |= done.offsets
         self.is_partial |= done.is_partial
+        if done.is_partial and self.until is not None:
+            self.until = min(self.until, (done.epoch, done.sealed_us))
         if self._unanswered:
+            return None
+        if not request.commits:
+            self._clocks.after(None, partial(self._commit, request))
             return None
         self._request = None
         return self._offsets

@@ -27,7 +27,7 @@ import msgspec
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.journal import Journal, SaveRule, Write
 from cluster.language.replay_clauses import Past
-from cluster.messages import Offsets
+from cluster.messages import Offsets, Stamp
 from cluster.wire.frames import Done
 from cluster.wire.sequences import Key, Watermarks
 
@@ -141,6 +141,7 @@ class Replay:
     cut_ms: int = 0
     """When the subscription last took part in a cut."""
     target: Offsets | None = None  # the cut up to which the subscription is reading
+    until: Stamp | None = None  # the cut's stamp, until the first read has lowered `target` to it
     target_us: int | None = 0  # when that cut was requested; None if it is partial, and so does not allow going live
     read_cursor: Cursor | None = None
     """Where the next read starts, which is ahead of `cursor` by `rows`; None once the reads have reached `target`."""
@@ -164,8 +165,8 @@ class Replay:
     def is_reading(self) -> bool:
         return self.target is not None
 
-    def start_reading(self, cut: Offsets, cut_us: int | None) -> None:
-        self.target, self.target_us, self.read_cursor = cut, cut_us, self.cursor
+    def start_reading(self, cut: Offsets, until: Stamp | None, cut_us: int | None) -> None:
+        self.target, self.until, self.target_us, self.read_cursor = cut, until, cut_us, self.cursor
 
     def interrupt(self) -> None:
         """Discard the live notifications. The subscription will read them from the output instead."""

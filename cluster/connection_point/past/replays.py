@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from cluster.config import Config
 from cluster.config.sinks import sink_of
+from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.journal import Journal, Recovered
 from cluster.connection_point.past.cuts import CutRequests
@@ -96,6 +97,7 @@ class Replays:
         counters: Counters,
         journal: Journal,
         rule_runner: RuleRunner,
+        clocks: ClockSync,
     ) -> None:
         self._has_output = config.output.path is not None
         remote_ms = min(1000 * config.output.commit_age_s, REMOTE_CHECKPOINT_MS) if config.output.is_remote else 0
@@ -109,7 +111,7 @@ class Replays:
         self._journal = journal
         self._rule_runner = rule_runner
         self._feeding = Feeding(config, table, out, counters, rule_runner)
-        self._cuts = CutRequests(clock, membership, out)
+        self._cuts = CutRequests(clock, membership, out, clocks)
         self.stored: StoredSince | None = None
         """Since when the cluster has stored every publication, as the coordinator reports it."""
         self.is_matched: Callable[[Session, int], bool]
@@ -337,7 +339,7 @@ class Replays:
             replay.is_cutting, replay.cut_ms = True, now_ms
             if not replay.is_live:
                 replay.backlog = Buffer()
-        self._cuts.begin()
+        self._cuts.begin(is_read=not all(one.is_live for one in eligible))
 
     def _can_cut(self, session: Session, replay: Replay) -> bool:
         if replay.is_reading or not self._is_running(session, replay):
@@ -357,11 +359,11 @@ class Replays:
                 # A rule needs the rows of all logs in the order of time, and only durable sessions lose no row.
                 is_ordered = len(end) == 1 or replay.number not in self._sessions[replay].rule_subscriptions
                 if replay.journal is not None and replay.is_accepted and is_ordered and not replay.is_live:
-                    replay.start_reading(end, cut_us=None)
+                    replay.start_reading(end, self._cuts.until, cut_us=None)
             elif replay.is_live and replay.backlog is not None:
                 replay.backlog.append(_at_cut(replay.cursor, end, self._cuts.time_us))
             else:
-                replay.start_reading(end, cut_us=self._cuts.time_us)
+                replay.start_reading(end, self._cuts.until, cut_us=self._cuts.time_us)
 
     # Reading ----------------------------------------------------------------------------------------------------------
 
@@ -386,6 +388,7 @@ class Replays:
         replay.read_cursor, replay.next_read_ms = cursor, None
         self._reading[held.subscription] = replay
         read = ReadPast(held.subscription, held.normal_form, since_us, before_us, cursor.offsets, end, created_us, size)
+        read = read._replace(until=replay.until)
         if self.stored is not None and replay.number in session.rule_subscriptions and not cursor.is_caught_up:
             # The rule must not mistake the cluster's downtime for silence, so the read also finds when it stopped.
             read = read._replace(restarts_us=tuple(sorted(one for one in self.stored.restarts_us if one > since_us)))
@@ -430,6 +433,7 @@ class Replays:
             replay.rows.append(Chunk(runs, run, sequence, lengths, b"\1\0\0\0" * count, number * count, payload))
         missing_us = max(cursor.missing_us, read.gone_us, read.lost_us)
         cursor = replace(cursor, offsets=read.offsets, time_us=max(cursor.time_us, read.time_us), missing_us=missing_us)
+        replay.target, replay.until = read.end or replay.target, None
         is_last = read.offsets == replay.target
         replay.read_cursor = None if is_last else cursor
         end_us = replay.target_us if is_last else None

@@ -40,7 +40,7 @@ PASSES: Final[frozenset[type]] = frozenset({
     messages.Switch, messages.Renew, messages.EpochEnded, messages.Cut, messages.PublishersFinished,
     # These are about connections, which are not stored, and the logins of ordinary sessions need them.
     messages.SessionOpened, messages.SessionClosed, messages.ClientBegan, messages.TakeoverBarrier, messages.Referred,
-    messages.AwaitClient, messages.PasswordsVerified, messages.ClientsClosed,
+    messages.AwaitClient, messages.PasswordsVerified, messages.ClientsClosed, messages.SyncClock,
     # Queries, their answers, and requests that do not depend on a session's stored state.
     messages.Explained, messages.AskSeen, messages.ConditionRequest, messages.Reloaded, frames.FitChecked,
     frames.SourcesListed,

@@ -63,7 +63,7 @@ def compare(found: DataFrame, limits: Limits) -> DataFrame:
     own = [limit for limit in limits.limits if limit.averaging == "reading"]
     rows = [(one.name, one.quantity, *one.bounds, one.unit, float(one.gap_minutes)) for one in own]
     wanted = F.col("quantity").isin(sorted({limit.quantity for limit in own})) & F.col("station").isNotNull()
-    # Of readings with the same time the last one counts, so that a redelivery changes nothing.
+    # Of readings with the same time only one counts, so that a redelivery changes nothing.
     unique = found.where(wanted).groupBy("station", "quantity", "time")
     last = unique.agg(*(F.max_by(name, F.struct("offset", "slot")).alias(name) for name in ("value", "applying")))
     order = Window.partitionBy("station", "quantity").orderBy("time")

@@ -15,7 +15,18 @@ import actors.storage.output_writer
 from actors.storage.output_writer import OutputWriter
 from cluster import OverloadedError
 from cluster.client import connect
-from cluster.messages import EXIT_POINT, AppendOutput, CutOutput, OutputCut, Peer, Stored
+from cluster.messages import (
+    EXIT_POINT,
+    AppendOutput,
+    ClockSynced,
+    CutOutput,
+    OutputClock,
+    OutputCut,
+    Peer,
+    Stored,
+    SyncClock,
+    SyncOutputClock,
+)
 from cluster.messages.ids import subscription_id
 from cluster.output.disk import LocalDisk
 from cluster.output.manifest import Claim
@@ -146,6 +157,28 @@ def test_only_the_owed_runs_of_a_batch_wait_for_space_and_a_cut_is_partial_witho
         writer.perform(CutOutput(9, ()))
         asyncio.run(until(lambda: Stored(1) in events and OutputCut(9, {0: 1}) in events))
     assert [attributes_of(row) for row in rows_in(tmp_path / "output")] == [{"n": 2}]
+
+
+@pytest.mark.full
+def test_rows_are_stamped_above_a_synced_clock_and_keep_their_stamp_while_they_wait(tmp_path, monkeypatch):
+    events, ahead_us = [], 4_000_000_000_000_000
+    with closing(OutputWriter(settings(tmp_path), 0, Claim(), emit=events.append, failed=events.append)) as writer:
+        writer.perform(SyncOutputClock(3, request := SyncClock(1, (2, ahead_us))))
+        writer.perform(AppendOutput(1, matched(1), False))
+        writer.perform(CutOutput(8, (), 2))
+        asyncio.run(until(lambda: OutputCut(8, {0: 3}) in events))
+        fill(writer, monkeypatch)
+        writer.perform(AppendOutput(2, matched(4), False, frozenset({subscription_id(7, 5)})))
+        writer.perform(SyncOutputClock(3, SyncClock(2, (2, ahead_us + 50))))
+        writer.perform(CutOutput(9, (), 2))
+        asyncio.run(until(lambda: OutputCut(9, {0: 3}, True, ahead_us + 1) in events))
+        monkeypatch.undo()
+        writer.perform(AppendOutput(3, replace(matched(7), epoch=2), False))
+        writer.perform(AppendOutput(4, replace(matched(10), epoch=3), False))
+    assert OutputClock(3, ClockSynced(request, (2, ahead_us))) in events
+    stamps = [(row["epoch"], round(row["time_released"].timestamp() * 1e6)) for row in rows_in(tmp_path / "output")]
+    assert stamps[:9:3] == [(2, ahead_us + 1), (2, ahead_us + 2), (2, ahead_us + 51)]
+    assert (3, 0) < stamps[9] < (3, ahead_us)
 
 
 def fill(writer: OutputWriter, monkeypatch: pytest.MonkeyPatch) -> None:

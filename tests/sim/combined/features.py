@@ -30,7 +30,7 @@ FEATURES = {
     "strict-retained": 0,
 }  # fmt: skip
 SEPARATE = {"moves": 0.3, "aim-moves": 0.5, "fleet": 0.2, "plain": 0.7, "failed-pass": 0.15, "repeats": 0.1}
-SEPARATE |= {"workers": 0.25, "replay": 0.4, "no-fast-paths": 0.15}
+SEPARATE |= {"workers": 0.25, "replay": 0.4, "no-fast-paths": 0.15, "roaming": 0.12, "skew": 0.7}
 """These are drawn from a random stream of their own, so a run without them does not depend on them.
 
 Add a feature at the end, where it changes no seed's other features.
@@ -48,7 +48,7 @@ def draw(seed, rng, forced):
     features = {word for word in words if word in FEATURES} or features
     features |= {word[1:] for word in words if word[0] == "+"}
     features -= {word[1:] for word in words if word[0] == "-"}
-    if not features & {"conditions", "sources", "fleet"}:
+    if not features & {"conditions", "sources", "fleet", "roaming"}:
         features.add("traffic")
     for needed in (("sdk-publisher", "devices"), ("sdk-session", "mqtt-session", "clean-session", "group")):
         fallback = rng.choice(needed[:2])

@@ -83,6 +83,7 @@ def _users_in_force_early():
 RIGHTS, PERMISSION = "users.publishing_rights.PublishingRights", "users.permission.Permission"
 PROGRESS, DIVISIONS = ".durable.delivery_progress.DeliveryProgress", ".rules.conditions.divisions.Divisions"
 SOURCES, EXCHANGES = ".interest.own_sources.OwnSources", "mqtt.exchanges.Exchanges"
+SYNC = ".clients.clock_sync.ClockSync"
 
 MUTANTS = {
     # Effects before their write, and duties that end too early
@@ -134,6 +135,10 @@ MUTANTS = {
     "leaves-before-socket": changed(".migration.session_receiver.STEP_MS", lambda _: -1),
     "earlier-marks-stay-behind": returns("wire.sequences.Watermarks.latest", []),
     "marks-apply-to-groups": returns(".delivery.notification_intake.shared_numbers", ()),
+    # Order in the matched output
+    "login-without-sync": around(f"{SYNC}.after", lambda old, self, at, then: then() if at else old(self, at, then)),
+    "move-without-sync": returns(".migration.release.ConnectionRelease.is_synced", value=True),
+    "cut-without-stamp": returns(".past.cuts.spans_logs", value=False),
     # Roles and split messages
     "payload-not-bound": around(f"{RIGHTS}._with_set", lambda _, self, content, *__: content),
     "filter-sees-attributes-only": returns(f"{RIGHTS}._check_readings"),

@@ -10,13 +10,14 @@ import msgspec
 
 from cluster import messages as m
 from cluster.client import Client
-from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, DISK_FULL, Peer
+from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, DISK_FULL, EXIT_POINT, Peer
 from tests.sim.references import CheckedAssembly
 from tests.support.conversation import SimulatedLoop
 from tests.support.users.tokens import NOW_S
 
 TICK_S = 0.2
 READ_BYTES = 4096
+SKEWS_S = (0, 0, 0.02, 3, -3, 3 * 3600, -3 * 3600)
 
 
 class DatedLoop(SimulatedLoop):
@@ -112,7 +113,7 @@ class Socket(asyncio.Transport):
         size = min(READ_BYTES, network.rng.randint(1, len(data)) if network.rng.random() < 0.2 else len(data))
         if data[size:]:
             self._up.appendleft(data[size:])
-        network.feed(self.peer, m.ClientBytes(self.number, data[:size], network.time_us()))
+        network.feed(self.peer, m.ClientBytes(self.number, data[:size], network.time_us(self.peer)))
         if self._up:
             self.wake()
 
@@ -135,12 +136,24 @@ class Network:
         self.on_instruction, self.interruptions = [], []
         """Callbacks with a slice and each of its instructions, and those to call once before the next delivery."""
         self.fails_to_pass, self._diverted = lambda: False, {}
+        self._skews_s = defaultdict(float)
         self.assembly = kind(config, self._output, self.time_us)
+        self.assembly.matched_disk.wall_us = lambda slot: self.time_us(Peer(EXIT_POINT, slot))
         self.assembly.instruct, self.assembly.stopper = self._instruct, self._stop
         self._tick()
 
-    def time_us(self):
-        return int(self.loop.time_of_day() * 1e6)
+    def time_us(self, peer=None):
+        return int((self.loop.time_of_day() + self._skews_s[peer]) * 1e6)
+
+    def skew(self, rng, layers):
+        """Give the slices of these layers wrong clocks, and now and then set an exit point's forward or back."""
+
+        def step():
+            self._skews_s[Peer(EXIT_POINT, rng.randrange(3))] = rng.choice(SKEWS_S)
+
+        self._skews_s |= {Peer(layer, slot): rng.choice(SKEWS_S) for layer in layers for slot in range(8)}
+        for _ in range(rng.choice((0, 2, 6))):
+            self.loop.call_later(1 + rng.random() * 5, step)
 
     def open(self, protocol, speaks="", address=None, name=""):
         """Connect to the connection point with this address, or to any. Raises ConnectionRefusedError."""

@@ -16,6 +16,7 @@ from cluster import config
 from cluster.config.sections import ClientLimits
 from cluster.connection_point import machine
 from cluster.helpers import fast_paths
+from cluster.messages import CONNECTION_POINT, EXIT_POINT
 from cluster.testing.assembly import Assembly
 from cluster.users.document import encode
 from tests.sim.client import require
@@ -26,6 +27,7 @@ from tests.sim.combined.fleet import WILL_HOLD_S, Fleet
 from tests.sim.combined.messages import PAYLOAD_RULES
 from tests.sim.combined.moves import Moves
 from tests.sim.combined.network import DatedLoop, Network
+from tests.sim.combined.roaming import Roaming
 from tests.sim.combined.roles import BOSS, PASSWORD, Edition, History, Rights
 from tests.sim.combined.sources import Sources
 from tests.sim.combined.traffic import Traffic
@@ -35,7 +37,7 @@ from tests.support.users.tokens import token
 
 WAIT_LIMIT_S = 90
 """Simulated time within which all required messages must arrive."""
-WORKLOADS = {"traffic": Traffic, "conditions": Conditions, "sources": Sources, "fleet": Fleet}
+WORKLOADS = {"traffic": Traffic, "conditions": Conditions, "sources": Sources, "fleet": Fleet, "roaming": Roaming}
 """Each has `start`, `finish` for its final checks, and `faults`, which maps features to its own faults."""
 
 
@@ -58,6 +60,10 @@ class Run:
         kind = CheckedAssembly if "references" in features else Assembly
         self.network = Network(self._config(), rng, SharingAssembly if features & {"one-process", "workers"} else kind)
         self.network.assembly.checks_messages = bool(features & {"references", "one-process"})  # it is slow
+        if "skew" in features:
+            # Tokens, retained messages and the other workloads' checks need the connection points' clocks to agree.
+            is_alone = features & {*WORKLOADS, "users"} == {"roaming"}
+            self.network.skew(random.Random(f"skew {seed}"), [EXIT_POINT, *[CONNECTION_POINT] * is_alone])
         self.is_active, self.has_faults, self.has_outages, self.pace_s = True, True, False, 1
         self.deliveries, self.crashes, self.upheavals = 0, 0, []
         self.history, self.token_s = History([Edition({"boss": Rights()}, {"boss": "boss"})]), rng.choice((4, 3600))
@@ -69,8 +75,10 @@ class Run:
         rng, features = self.rng, self.features
         sizes = {one: 1 + self.sometimes("wide", 0.6) for one in ("access_points", "matchers", "exit_points")}
         sizes = {} if "one-process" in features else sizes | {"connection_points": rng.choice((1, 2, 2, 2, 3))}
+        if "roaming" in features and sizes:
+            sizes |= {"connection_points": rng.choice((2, 2, 3)), "exit_points": rng.choice((2, 2, 3))}
         self.note(f"layers: {sizes}")
-        has_output = "output" in features or {"fleet", "replay"} <= features
+        has_output = features & {"output", "roaming"} or {"fleet", "replay"} <= features
         return config.Config(
             layers=config.Layers(**sizes),
             mqtt=config.MqttSettings(payloads=PAYLOAD_RULES, will_hold_s=WILL_HOLD_S),

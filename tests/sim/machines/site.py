@@ -55,7 +55,7 @@ class Site:
     def now_ms(self):
         return round(self.loop.time() * 1000)
 
-    def time_us(self):
+    def time_us(self, peer=None):
         return int(self.loop.time_of_day() * 1e6)
 
     # The network --------------------------------------------------------------------------------------------------

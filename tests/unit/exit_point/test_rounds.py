@@ -10,12 +10,16 @@ from msgspec.structs import replace
 
 from cluster.exit_point.marks import WrittenMarks
 from cluster.messages import (
+    CONNECTION_POINT,
     COORDINATOR_PEER,
     Acknowledge,
     AppendOutput,
     Deliver,
+    Delivered,
+    NotStored,
     OutputMarks,
     OutputState,
+    Peer,
     Received,
     Recover,
     RoundEnded,
@@ -173,3 +177,14 @@ def test_a_round_that_is_resent_after_a_crash_is_not_written_twice():
     bench.feed(OutputMarks(WrittenMarks({("d1", 1): 1})))
     bench.join(result([reading(0), reading(1)], {0: {HERE: [1]}, 1: {HERE: [1]}}))
     assert [row[:2] for row in written(*bench.take(AppendOutput))] == [("d0", 1)]
+
+
+def test_a_reading_with_a_home_is_not_acknowledged_while_its_row_waits_for_space():
+    bench = OutputBench()
+    bench.join(result([replace(reading(device), home=0) for device in (0, 2)], {0: {HERE: [1]}, 1: {HERE: [1]}}))
+    (append,), (deliver,) = bench.take(AppendOutput), bench.sent(Deliver)
+    bench.feed(NotStored(append.number, 1, "overloaded: full", (("d0", 0, 1),)))
+    bench.told(Peer(CONNECTION_POINT, 0), Delivered([token for *_, token in deliver.runs]))
+    assert acknowledged_devices(bench) == [2]
+    bench.feed(Stored(append.number))
+    assert acknowledged_devices(bench) == [0, 2]

@@ -54,8 +54,12 @@ def test_a_full_backlog_withholds_acknowledgements(cause):
     assert bench.acknowledged() == [(PUBLISHER, 1, [])]
 
 
-def test_publishers_are_handed_over_only_after_their_rows_are_committed():
-    bench = changes.Bench(changes.EXIT_POINTS, slot=1, config=STORE_CONFIG)
+MORE_HOMES = changes.EXIT_POINTS[0], view(2, connection_points=(0, 1), access_points=(0, 1), exit_points=(0, 1))
+
+
+@pytest.mark.parametrize("views", [changes.EXIT_POINTS, MORE_HOMES])
+def test_publishers_are_handed_over_only_after_their_rows_are_committed(views):
+    bench = changes.Bench(views, slot=1, config=STORE_CONFIG)
     (append,) = bench.join(1, 0, 1, run(changes.moving(1, 2)))
     assert bench.end(1) + bench.end(0, 2) == []
     assert Send(Peer(CONNECTION_POINT, 0), EpochEnd(2)) in bench.machine.handle(Stored(append.number))

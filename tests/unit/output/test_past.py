@@ -3,8 +3,10 @@
 import gc
 import random
 import weakref
+from collections import Counter
 
 import msgspec
+import pyarrow as pa
 import pytest
 
 from cluster.language import as_filter, encode_normal
@@ -13,6 +15,7 @@ from cluster.output import past, segments
 from cluster.output.disk import LocalDisk
 from cluster.output.manifest import Change, Claim, encode_line, manifest_name, slot_folder
 from cluster.output.past import PastReader
+from cluster.output.reader import open_log
 from cluster.output.rows import Row, table_of
 from cluster.output.schema import DAY_US, date_of
 from cluster.output.slot_log import SlotLog
@@ -201,3 +204,20 @@ def test_finished_replaced_and_evicted_scans_are_freed_without_a_garbage_collect
             assert not scans
     finally:
         gc.enable()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("until_us", [0, MIDNIGHT_US - 30, MIDNIGHT_US + 10])
+def test_a_read_stops_at_a_stamp_but_not_at_the_rows_of_an_earlier_cluster(tmp_path, until_us):
+    output = Output(tmp_path, epochs=(7, 2))
+    request, reader, count = output.request(until=(2, until_us)), PastReader(output.disk), 0
+    while request.offsets != request.end:
+        read = reader.read(request)
+        request = request._replace(offsets=read.offsets, end=read.end, until=None)
+        count += sum(len(run) // 4 for _, run, *_ in read.batches)
+    log = open_log(str(tmp_path))
+    rows = pa.concat_tables([log.read(one) for one in log.segments()])
+    released_us = rows.column("time_released").cast(pa.int64()).to_numpy()
+    wanted = rows.filter((rows.column("epoch").to_numpy() == 7) | (released_us <= until_us))
+    assert count == len(wanted) < len(rows)
+    assert request.end == Counter(wanted.column("slot").to_pylist())
