@@ -193,7 +193,7 @@ class PublicationIntake:
             has_bytes = publications.unreported_bytes + size < publications.granted_window_bytes
             can_wait, is_single_reading = has_bytes and last < publications.credit_upto, not split
         # A client never resends more publications than its window holds.
-        oldest, settled = credited - self._flow.publish_window, publications.settled
+        oldest, settled = credited - self._flow.publish_window, first - 1 if is_single_reading else publications.settled
         run = Run(
             publisher_of(session.client_id),
             session.instance,
@@ -272,7 +272,6 @@ class PublicationIntake:
             not qos and state.unreported_bytes + size < state.granted_window_bytes and sequence < state.credit_upto
         )
         connection.heard_ms, now_us = self._clock.now_ms, self._clock.time_us
-        settled = max(state.settled, sequence - self._flow.publish_window)
         run = Run(
             session.client_id,  # publisher
             session.instance,
@@ -282,7 +281,7 @@ class PublicationIntake:
             now_us,  # time_us
             False,  # stored
             0,  # published_us
-            settled,
+            sequence - 1,  # settled: nothing earlier is in flight, and an MQTT connection never resends a frame
             can_wait,
             True,  # is_single_reading
             state.home,

@@ -261,3 +261,13 @@ def test_readings_without_frames_change_nothing_that_clients_get(monkeypatch):
     direct = written()
     monkeypatch.setattr(fast_paths, "ENABLED", False)
     assert direct == written()
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+def test_a_single_reading_reports_all_earlier_ones_as_settled(qos):
+    fleet = started()
+    for turn in (2, 3):
+        publish(fleet, turn, qos)
+        fleet.wait(100)
+    runs = list(fleet.assembly.roles[fleet.peer].machine.parts.recent.accepted)[-len(DEVICES) :]
+    assert {(run.first_sequence, run.settled) for run in runs} == {(3, 2)}
