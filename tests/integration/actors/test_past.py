@@ -70,6 +70,25 @@ async def test_the_past_then_live_through_scaling_crashes_and_mqtt(tmp_path):
 
 @pytest.mark.full
 @conversation
+async def test_a_device_that_reconnects_between_two_logs_is_replayed_in_order_despite_a_fast_clock(tmp_path):
+    layers = {"connection_points": 2, "exit_points": 2}
+    async with edge_broker(tmp_path, output=STORED, layers=layers) as broker, connect(broker.url) as client:
+        shells = {peer: shell for (peer, _), shell in broker.supervisor.shells.items()}
+        writers = [shells[Peer(EXIT_POINT, slot)].output for slot in (0, 1)]
+        stamp = writers[0]._release_clock.stamp
+        writers[0]._release_clock.stamp = lambda epoch, now_us: stamp(epoch, now_us + 3_600_000_000)
+        writers[0]._release_clock.stale_epoch = lambda now_us: 0
+        count = 0
+        while min(one._writer.next for one in writers) < 4:  # the kernel chooses the connection point
+            async with aiomqtt.Client("127.0.0.1", broker.mqtt_port, identifier="truck") as device:
+                await device.publish("t/1", json.dumps({"n": count}), qos=1)
+            count += 1
+        subscription = await client.subscribe("n >= 0", since="1h")
+        assert [one.attributes["n"] for one in await subscription.caught_up()] == list(range(count))
+
+
+@pytest.mark.full
+@conversation
 async def test_a_durable_session_outlasts_its_queue_and_a_restart_without_output_all(tmp_path):
     settings = {"output": {"path": "output"}, "durable": {"queue_messages": 100}, "flow": {"queue_messages": 100}}
     write_users(tmp_path, ana={"receive": "all", "publish": "all"})
