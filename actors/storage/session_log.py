@@ -68,7 +68,9 @@ LARGE_APPEND_BYTES = 32 << 10
 _QUEUE_KINDS: Final = frozenset({Append, Discard, DiscardAside, EndSession})
 _encode = msgspec.msgpack.Encoder().encode
 _decode_record = msgspec.msgpack.Decoder(tuple[bytes, list[msgspec.Raw]]).decode
-_DECODERS: Final = {tag: msgspec.msgpack.Decoder(kind).decode for kind, tag in TAGS.items()}
+_DECODERS: Final[dict[int, Callable[[msgspec.Raw], Any]]] = {
+    tag: msgspec.msgpack.Decoder(kind).decode for kind, tag in TAGS.items()
+}
 
 
 class Commit(NamedTuple):

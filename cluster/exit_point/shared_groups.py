@@ -34,7 +34,7 @@ from cluster.exit_point.matched import Found
 from cluster.language import decode_normal
 from cluster.language.holds import normal_matches
 from cluster.messages import SUBSCRIPTION_BITS, GroupMember, Result, Run
-from cluster.rules.keys import Key, bucket_bit
+from cluster.rules.keys import Key, Per, bucket_bit
 from cluster.rules.parser import parse_key
 from cluster.wire.columns import U64, UINT32, Column, pack, unpack
 from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
@@ -74,12 +74,12 @@ def _choose(
     members: Mapping[int, GroupMember],
     draw: int,
     result: dict[str, Any] | None,
-    key_of: Callable[[str], Key | None],
+    key_of: Callable[[Per | None], Key | None],
 ) -> None:
     """Keep one member per shared group in one publication's matches, modifying `clients` in place.
 
     `sharing` holds the clients that belong to a group. `result` holds the attributes if a condition published them.
-    `key_of` returns the publication's key for a member's `per`. `draw` is the publication's hash for the ranking.
+    `key_of` returns the publication's key for a member's parsed `per`. `draw` is the publication's hash for the ranking.
     """
     groups: defaultdict[int, list[tuple[int, int, GroupMember]]] = defaultdict(list)
     kept: defaultdict[int, list[int]] = defaultdict(list)  # subscription numbers by client
@@ -88,7 +88,7 @@ def _choose(
         for number in unpack(UINT32, clients.pop(client)):
             member = members.get(client << SUBSCRIPTION_BITS | number)
             if member is not None and member.per and member.per not in keys:
-                keys[member.per] = key_of(member.per)
+                keys[member.per] = key_of(parse_key(member.per))
             if member is not None and member.buckets is None:  # it competes within its group
                 groups[member.group].append((client, number, member))
             elif member is None or (member.buckets or 0) & _bucket_mask(keys[member.per]):
@@ -201,14 +201,13 @@ def _keys_of_hits(
     distinct = np.array(sorted(set(pairs[per != 0].tolist())), np.int64)
     places, codes = np.divmod(distinct, len(per_codes))
     cases = zip(map(parsed.__getitem__, codes.tolist()), payloads(places), run_of[places].tolist(), strict=True)
-    values = [convert(one and one.key(_attributes(payload), runs[run].publisher)) for one, payload, run in cases]
+    values = [convert(_key(one, payload, runs[run].publisher)) for one, payload, run in cases]
     keys: Column = np.array([*values, 0], U64)[np.where(per, distinct.searchsorted(pairs), -1)]
     return keys
 
 
-def _key(per: str, payload: bytes, publisher: str) -> Key | None:
-    parsed = parse_key(per)
-    return None if parsed is None else parsed.key(_attributes(payload), publisher)
+def _key(per: Per | None, payload: bytes, publisher: str) -> Key | None:
+    return None if per is None else per.key(_attributes(payload), publisher)
 
 
 def _bucket_mask(key: Key | None) -> int:

@@ -107,6 +107,6 @@ def test_a_live_subscription_with_since_does_not_end_segments_early(settings, ex
     site, cuts, begin = Site(output=settings), [], CutRequests.begin
     site.device("historian", "where/exists topic since now/air/#")
     site.wait(1)
-    monkeypatch.setattr(CutRequests, "begin", lambda self: (cuts.append(1), begin(self)))
+    monkeypatch.setattr(CutRequests, "begin", lambda self, **named: (cuts.append(1), begin(self, **named)))
     site.wait(65)
     assert len(cuts) == expected
