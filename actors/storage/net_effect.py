@@ -162,6 +162,16 @@ class NetEffect:
         self.rows += 1
         self._deletions[type(write), *write] = write
 
+    @property
+    def watermarks(self) -> int:
+        return len(self._watermarks)
+
+    def take_watermarks(self) -> list[Write]:
+        """Remove the watermarks from this effect, and return them as at most one write."""
+        taken, self._watermarks = self._watermarks, {}
+        self.rows -= len(taken)
+        return [SaveWatermarks(taken)] if taken else []
+
     def overrides(self, write: Append) -> bool:
         """Return whether this effect might delete or replace that segment, if the tables had it first."""
         session = write.session

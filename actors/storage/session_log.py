@@ -52,7 +52,7 @@ A logged write is confirmed before the tables see it, so it must never have a va
 """
 
 LOG_BYTES_MIN = 4 << 20
-LOG_BYTES_PER_ROW = 1024
+LOG_BYTES_PER_ROW = 2048
 """A checkpoint is due at this size of the log for each row that it writes, so that rows recur several times."""
 REPLAY_BYTES_MAX = 8 << 20
 """A checkpoint is also due when the log and its rows add up to this, which bounds the memory and a start's replay."""
@@ -60,6 +60,11 @@ ROW_BYTES = 256
 """A row counts as this many bytes, because writing it to SQLite takes as long as replaying them."""
 WRITE_BYTES = 64
 """The same for decoding one write of a record."""
+CARRIED_MAX = 20_000
+"""Up to this many watermarks go from a checkpoint into the next record, instead of to their table.
+
+Every connection point has a watermark for nearly every device, and few of them recur within one log.
+"""
 SLICE_BYTES = 64 << 10
 PACE = 2
 """A slice grows by this multiple of what the previous commit has added, so that a checkpoint outruns any load."""
@@ -121,6 +126,7 @@ class SessionLog:
         self._checkpoint: NetEffect | None = None  # of the earlier records, until the last of them is deleted
         self._steps: Iterator[tuple[Write | int, int]] = iter(())  # what remains of that checkpoint, with each cost
         self._slice = Commit(())  # the steps that the next record takes along
+        self._carried: list[Write] = []  # the watermarks with which it begins; `_effect` has them already
 
     @property
     def is_empty(self) -> bool:
@@ -132,7 +138,8 @@ class SessionLog:
         if not logged:
             self._commit(Commit(direct), commit)
             return
-        record = _encode((bytes(map(TAGS.__getitem__, map(type, logged))), logged))
+        recorded = [*self._carried, *logged]
+        record = _encode((bytes(map(TAGS.__getitem__, map(type, recorded))), recorded))
         rows, size = self._effect.rows, len(record) + WRITE_BYTES * len(logged)
         if size >= LOG_BYTES_MIN:
             self._empty_with(writes, commit)
@@ -144,10 +151,15 @@ class SessionLog:
         if self._size >= SLICE_BYTES * (len(self._cuts) + 1):
             self._cuts += [self._number] * (self._size // SLICE_BYTES - len(self._cuts))
         growth = size + self._row_bytes * max(self._effect.rows - rows, 0)
+        if self._carried:  # they say nothing about the load, and would make the next slice long
+            self._carried, growth = [], 0
         if self._checkpoint is None and self._is_checkpoint_due:
             self._checkpoint = self._effect
             self._steps = _steps(self._effect, [*self._cuts, self._number], self._row_bytes)
             self._effect, self._size, self._cuts = NetEffect(), 0, []
+            if self._checkpoint.watermarks <= CARRIED_MAX:
+                self._carried = self._checkpoint.take_watermarks()
+                self._effect.add(self._carried)
         if self._checkpoint is not None:
             self._take_slice(SLICE_BYTES + PACE * growth)
 
@@ -167,8 +179,11 @@ class SessionLog:
 
     @property
     def _is_checkpoint_due(self) -> bool:
-        rows, size = self._effect.rows, self._size
-        return size >= max(LOG_BYTES_MIN, rows * LOG_BYTES_PER_ROW) or size + rows * self._row_bytes >= REPLAY_BYTES_MAX
+        watermarks, size = self._effect.watermarks, self._size
+        carried = watermarks if watermarks <= CARRIED_MAX else 0
+        rows = self._effect.rows - carried
+        replay_bytes = size + (rows + carried // 2) * self._row_bytes  # a watermark's row is small
+        return size >= max(LOG_BYTES_MIN, rows * LOG_BYTES_PER_ROW) or replay_bytes >= REPLAY_BYTES_MAX
 
     def _split(self, writes: Sequence[Any]) -> tuple[list[Write], list[Write]]:
         """Return the writes for the record, and those for the tables."""

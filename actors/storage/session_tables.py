@@ -130,8 +130,8 @@ class TableChanges:
     def _add(self, write: Write) -> None:
         # These four come with every message, and a class pattern is slower than this test.
         if type(write) is SaveWatermarks:
-            for (publisher, instance), sequence in reversed(write.sequences.items()):
-                self._put(TOOK, (publisher, _blob(instance)), sequence)
+            latest_first = reversed(write.sequences.items())  # as the writes are read
+            self._put_all(TOOK, [(name, _blob(instance), upto) for (name, instance), upto in latest_first])
         elif type(write) is SaveSession:
             self._put(SESSIONS, (write.session,), write.state)
         elif type(write) is Append:
@@ -153,8 +153,7 @@ class TableChanges:
                 session, number, removed, records = write
                 # A SaveRule removes keys and then writes records. Its steps are reversed like the writes, so that the
                 # removal does not suppress the new records.
-                for key, part, record in reversed(records):
-                    self._put(FOLD_RECORDS, (session, number, key, part), record)
+                self._put_all(FOLD_RECORDS, [(session, number, *record) for record in reversed(records)])
                 for key in removed:
                     self._delete(FOLD_RECORDS, (session, number, key))
             case SaveRetained():
@@ -179,8 +178,8 @@ class TableChanges:
             case SaveBirth():
                 self._delete(BIRTHS, (write.key,))
             case SaveMarks():
-                for (publisher, instance), sequence in write.sequences.items():
-                    self._put(MARKS, (write.session, publisher, _blob(instance)), sequence)
+                marks = write.sequences.items()
+                self._put_all(MARKS, [(write.session, name, _blob(instance), upto) for (name, instance), upto in marks])
             case ForgetMarks():
                 self._delete(MARKS, tuple(write))
             case SaveSubscription():
@@ -199,6 +198,14 @@ class TableChanges:
         deleted = self._deleted.get(table)
         if deleted is None or not any(key[:length] in prefixes for length, prefixes in deleted.items()):
             self._rows[table].setdefault(key, key + values)
+
+    def _put_all(self, table: Table, rows: list[Row]) -> None:
+        """Like `_put`, for rows that end with one value."""
+        for length, prefixes in self._deleted.get(table, {}).items():
+            rows = [row for row in rows if row[:length] not in prefixes]
+        put = self._rows[table].setdefault
+        for row in rows:
+            put(row[:-1], row)
 
     def _delete(self, table: Table, prefix: Row) -> None:
         self._deleted[table][len(prefix)].add(prefix)

@@ -79,7 +79,7 @@ def rows_in(writes):
 
 @pytest.mark.parametrize(("devices", "rows_per_reading"), [(100, 0.25), (10**6, 2.01)])
 def test_the_log_and_its_slices_stay_small_and_recurring_rows_are_saved(monkeypatch, devices, rows_per_reading):
-    for name in ("LOG_BYTES_MIN", "REPLAY_BYTES_MAX", "SLICE_BYTES"):
+    for name in ("LOG_BYTES_MIN", "REPLAY_BYTES_MAX", "SLICE_BYTES", "CARRIED_MAX"):
         monkeypatch.setattr(session_log, name, getattr(session_log, name) // 8)
     log, store = SessionLog(), PlainStore()
     for number in range(1, 301):
@@ -90,6 +90,18 @@ def test_the_log_and_its_slices_stay_small_and_recurring_rows_are_saved(monkeypa
     rows = [rows_in(one.writes) for one in store.commits]
     assert max(rows) < 400
     assert 0 < sum(rows) < 300 * 50 * rows_per_reading
+
+
+def test_a_few_watermarks_stay_in_the_log_through_checkpoints_and_are_replayed(monkeypatch):
+    monkeypatch.setattr(session_log, "REPLAY_BYTES_MAX", 1 << 18)
+    log, store, expected = SessionLog(), PlainStore(), {}
+    for number in range(1, 100):
+        expected |= (sequences := {(f"p{number % 70}", 1): number})
+        log.write([SaveWatermarks(sequences), SaveSession(1, bytes(20_000))], store.commit)
+        replayed = [one.sequences for one in replay(store.records.values()).writes if type(one) is SaveWatermarks]
+        assert {key: upto for one in replayed for key, upto in one.items()} == expected
+    assert min(store.records) > 70
+    assert not [write for commit in store.commits for write in commit.writes if type(write) is SaveWatermarks]
 
 
 def test_watermarks_reach_the_tables_in_the_order_of_their_last_use():

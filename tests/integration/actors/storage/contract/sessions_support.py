@@ -50,6 +50,7 @@ def kill(store):
 def shrink_log(monkeypatch):
     """Make a few small batches enough for a checkpoint of several slices."""
     sizes = {"LOG_BYTES_MIN": 30_000, "LOG_BYTES_PER_ROW": 0, "SLICE_BYTES": 3000, "PACE": 0, "LARGE_APPEND_BYTES": 3}
+    sizes["CARRIED_MAX"] = 4
     for name, value in sizes.items():
         monkeypatch.setattr(session_log, name, value)
 

@@ -71,6 +71,7 @@ def test_the_least_recently_active_publishers_are_evicted(config, monkeypatch):
 def test_a_running_connection_point_does_not_collect_publishers_without_end(proxied, monkeypatch):
     monkeypatch.setattr(postgres_sessions, "TOOK_KEPT", 20)
     monkeypatch.setattr(session_log, "REPLAY_BYTES_MAX", 0)
+    monkeypatch.setattr(session_log, "CARRIED_MAX", 0)
     with opened(proxied) as store, closing(Postgres(proxied)) as postgres:
         for batch in range(15):
             store.write([SaveWatermarks({("p", 7 * batch + n): 1 for n in range(7)})])
