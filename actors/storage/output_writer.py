@@ -45,6 +45,7 @@ from cluster.config import Config
 from cluster.exit_point.matched import owed_part
 from cluster.exit_point.release_clock import ReleaseClock
 from cluster.helpers.clock import SteadyClock
+from cluster.helpers.files import identity_of
 from cluster.messages import (
     AdoptOutput,
     AppendOutput,
@@ -70,6 +71,7 @@ from cluster.output.adopting import left_behind
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import OutputError
 from cluster.output.identity import log_ids
+from cluster.output.loss_guard import announce_loss
 from cluster.output.manifest import DAMAGED, STORE_MARKER, Claim, read_newest, slots_in
 from cluster.output.rows import Row, table_of
 from cluster.output.scrubbing import Scrubber
@@ -166,6 +168,8 @@ class OutputWriter:
         except BaseException:
             self._storage.close()
             raise
+        folders = (self._directory, Path(str(local))) if self._scrubber else ()
+        self._folders = {path: identity_of(path) for path in folders}
         # From now on, reads report separately, because they succeed while commits wait for a full store.
         self._read_wait = StoreWait(f"the reader of matched output {slot}")
         # Warm up pyarrow, which loads more modules on first use, before anything waits for it.
@@ -277,6 +281,8 @@ class OutputWriter:
         batch, self._unwritten = self._unwritten, []
         # Owed rows keep their stamp, because a cut may already count on it.
         stamp = self._release_clock.stamp(batch[0].matched.epoch, time.time_ns() // 1000) if batch else (0, 0)
+        if batch and not self._owed and self._written_stamp <= self._sealed_stamp:
+            self._sealed_stamp = stamp[0], stamp[1] - 1  # or a quiet log's last row would hold back a partial cut
         try:
             while self._owed:  # first, because a publisher's rows must stay in order
                 owed, owed_stamp = self._owed[0]
@@ -359,6 +365,8 @@ class OutputWriter:
             to_sync, appended = self._last_to_sync, self._last_appended  # read first: later appends may miss the sync
             if to_sync > reported:
                 self._writer.sync()
+            self._check_in_place()  # after the sync, during which the directory may have been replaced
+            if to_sync > reported:
                 reported = appended
                 self._emit(Stored(appended))
             request = self._marks_request
@@ -366,6 +374,14 @@ class OutputWriter:
                 answered = request
                 self._emit(OutputMarks(self._log.marks(), request.epoch))
             self._log.keep_alive()
+
+    def _check_in_place(self) -> None:
+        """Raise OutputError if a copy has replaced the data directory and the output, while its files are open."""
+        if self._folders and all(identity_of(path) not in (None, identity) for path, identity in self._folders.items()):
+            text = "was replaced by a copy while in use; rows since the copy was made may be lost"
+            report_damage(self._directory, str(self._storage.disk), text)
+            announce_loss(self._storage.disk, self._writer.slot)
+            raise OutputError(text, file=str(self._storage.disk))
 
     def _seal_loop(self) -> None:
         while True:

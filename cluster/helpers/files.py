@@ -16,6 +16,15 @@ Stamp = tuple[int, int, int] | None
 """A file's modification time in ns, size and inode, or None if it is missing."""
 
 
+def identity_of(path: Path) -> tuple[int, int] | None:
+    """Return the device and inode of a file or folder, or None if it cannot be found."""
+    try:
+        found = path.stat()
+    except OSError:
+        return None
+    return found.st_dev, found.st_ino
+
+
 def stamp_of(path: Path) -> Stamp:
     try:
         found = path.stat()

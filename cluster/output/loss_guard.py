@@ -23,6 +23,11 @@ from cluster.output.slot_log import SlotLog
 PREFIX = "boot-"
 
 
+def announce_loss(local: Disk, slot: int) -> None:
+    """Make a log's next writer assume a loss. Raises OSError."""
+    write_whole(local, slot_folder(slot), f"{PREFIX}{0:010d}", b"")
+
+
 class LossGuard:
     """Records lost rows in the output's manifest, even if the exit point dies first. Methods raise OSError."""
 

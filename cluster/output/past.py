@@ -157,6 +157,7 @@ class _Scan:
         The search runs backwards, because the rows of an earlier cluster can have any stamp.
         """
         (epoch, until_us), (offsets, groups) = until, self._requested(slot)
+        until_us = max(until_us, self.request.created_us - 1)  # an earlier cluster can have had the same epoch
         end = offsets.stop
         for group in reversed(groups):
             if all(one.epoch_last != epoch for one in group):

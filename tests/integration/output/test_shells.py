@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import time
 from contextlib import closing
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 import actors.storage.output_writer
+from actors.storage.damage import damaged_files
 from actors.storage.output_writer import OutputWriter
 from cluster import OverloadedError
 from cluster.client import connect
@@ -29,6 +31,7 @@ from cluster.messages import (
 )
 from cluster.messages.ids import subscription_id
 from cluster.output.disk import LocalDisk
+from cluster.output.errors import OutputError
 from cluster.output.manifest import Claim
 from cluster.output.reader import open_log
 from cluster.output.rows import Row, attributes_of
@@ -179,6 +182,27 @@ def test_rows_are_stamped_above_a_synced_clock_and_keep_their_stamp_while_they_w
     stamps = [(row["epoch"], round(row["time_released"].timestamp() * 1e6)) for row in rows_in(tmp_path / "output")]
     assert stamps[:9:3] == [(2, ahead_us + 1), (2, ahead_us + 2), (2, ahead_us + 51)]
     assert (3, 0) < stamps[9] < (3, ahead_us)
+
+
+@pytest.mark.full
+def test_no_row_is_confirmed_after_a_copy_has_replaced_the_data_directory(tmp_path):
+    events, data = [], tmp_path / "data"
+    data.mkdir()
+    config = replace(settings(data), data_directory=str(data))
+    with closing(OutputWriter(config, 0, Claim(), emit=events.append, failed=events.append)) as writer:
+        writer.perform(AppendOutput(1, matched(1), True))
+        writer.flush()
+        asyncio.run(until(lambda: Stored(1) in events))
+        shutil.copytree(data, tmp_path / "copy")
+        data.rename(tmp_path / "former")
+        (tmp_path / "copy").rename(data)
+        writer.perform(AppendOutput(2, matched(4), True))
+        writer.flush()
+        asyncio.run(until(lambda: any(isinstance(one, OutputError) for one in events)))
+    assert Stored(2) not in events
+    assert any(one.name.startswith("output") for one in damaged_files(data))
+    OutputWriter(config, 0, Claim(), emit=events.append, failed=events.append).close()
+    assert open_log(data / "output").manifest(0).lost_us
 
 
 def fill(writer: OutputWriter, monkeypatch: pytest.MonkeyPatch) -> None:

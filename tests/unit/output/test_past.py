@@ -207,6 +207,13 @@ def test_finished_replaced_and_evicted_scans_are_freed_without_a_garbage_collect
 
 
 @pytest.mark.full
+def test_a_new_cluster_without_rows_reads_those_of_an_earlier_one_with_the_same_epoch(tmp_path):
+    output = Output(tmp_path, epochs=(2,))
+    request = output.request(until=(2, 0), created_us=MIDNIGHT_US + 1000)
+    assert PastReader(output.disk).read(request).end == request.end
+
+
+@pytest.mark.full
 @pytest.mark.parametrize("until_us", [0, MIDNIGHT_US - 30, MIDNIGHT_US + 10])
 def test_a_read_stops_at_a_stamp_but_not_at_the_rows_of_an_earlier_cluster(tmp_path, until_us):
     output = Output(tmp_path, epochs=(7, 2))
