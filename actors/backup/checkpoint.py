@@ -7,14 +7,16 @@ from actors.startup.run_record import launch_lock
 from actors.storage import session_store
 from actors.storage.database import stored_format
 from actors.storage.shared_store import open_store
-from actors.storage.store_import import while_stopped
+from actors.storage.start_check import check_copies, database_records
+from actors.storage.store_import import copy_of, while_stopped
 from cluster.config import Config
 
 
 def checkpoint_directory(config: Config) -> None:
-    """Raises StoreError if a cluster is running, or a file cannot be written."""
+    """Raises StoreError if a cluster is running, or a file is damaged or cannot be written."""
     directory = config.directory
-    with while_stopped(directory):
+    with while_stopped(directory), copy_of(directory) as copy:
+        check_copies(copy, database_records(directory))  # only a start does all that follows from a repair
         # An older file has no log, and opening it would raise its format.
         slots = [
             slot

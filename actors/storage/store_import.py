@@ -56,7 +56,7 @@ def import_directory(config: Config, parts: list[Part], report: Callable[[str], 
     directory = config.directory
     if not has_sqlite_data(directory):
         raise StoreError(f"{directory} holds no cluster's data; --directory chooses another folder")
-    with while_stopped(directory), _copy_of(directory) as source, open_store(config) as store:
+    with while_stopped(directory), copy_of(directory) as source, open_store(config) as store:
         marker = Marker(secrets.token_hex(8), _fingerprint(source))
         check_copies(source, database_records(directory))
         if not _begin(store, marker):
@@ -128,7 +128,8 @@ def _lock_records(file: BinaryIO) -> None:
 
 
 @contextlib.contextmanager
-def _copy_of(directory: Path) -> Iterator[Path]:
+def copy_of(directory: Path) -> Iterator[Path]:
+    """Copy a stopped cluster's state to a temporary folder, where opening it changes nothing. Raises StoreError."""
     with tempfile.TemporaryDirectory(prefix="kittiwake-import-") as folder:
         for path in (path for pattern in COPIED for path in directory.glob(pattern)):
             try:
