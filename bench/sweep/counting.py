@@ -10,6 +10,7 @@ import ctypes
 import os
 from collections import Counter
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from typing import Any
 
 from actors.runtime.lanes import Lanes
@@ -19,6 +20,7 @@ from cluster.messages import COORDINATOR, EXIT_POINT, Publications
 
 _counts: Counter[str] = Counter()
 _profile = cProfile.Profile()
+_wrappers = ExitStack()  # removes them, or they would count as calls
 
 
 def _before(owner: Any, name: str, count: Callable[..., None]) -> None:
@@ -29,6 +31,7 @@ def _before(owner: Any, name: str, count: Callable[..., None]) -> None:
         return original(*arguments)
 
     setattr(owner, name, counted)
+    _wrappers.callback(setattr, owner, name, original)
 
 
 def _count_message(lanes: Lanes, peer: Any, message: Any, *_: Any) -> None:
@@ -50,7 +53,8 @@ def count_calls(_roles: object) -> None:
 
 
 def totals(roles: Mapping[str, Any]) -> Counter[str]:
-    """Return the counts since the start of the process, and stop counting calls."""
+    """Return the counts since the start of the process, and stop counting."""
+    _wrappers.close()
     _profile.disable()
     counts = _counts.copy()
     for entry in _profile.getstats():

@@ -1,0 +1,129 @@
+"""The work per publication under the production load of `bench.sweep`, in units that no machine changes.
+
+The state machines of four workers run in step, and each gets ROUND readings per round. Each limit is about a tenth
+above the count. Raise one only with a benchmark that shows why.
+"""
+
+import cProfile
+import re
+from contextlib import ExitStack, closing
+
+import msgspec
+import pytest
+
+from actors.storage import session_store
+from actors.storage.session_stores import open_sessions
+from bench.sweep.devices import USERS, Devices
+from bench.sweep.size import parse_size
+from bench.sweep.trial import PERSISTENT, Trial, configure
+from cluster.messages import COORDINATOR_PEER, ClientBytes, ClientConnected, ClientReads, OperatorRequest, Store, Tick
+from cluster.testing.assembly import Assembly
+from cluster.users.document import encode, users_from
+
+WORKERS, ROUND, ROUNDS = 4, 64, 6
+LIMITS = {"lane messages": 0.105, "commits": 0.017, "journal writes": 0.32, "rows": 0.017, "calls": 58}
+
+
+class Workers:
+    def __init__(self, config):
+        self.devices = Devices(WORKERS * ROUND, 16, is_persistent=True)
+        self.lane_messages, self.now_ms, self.replies, self.batches = 0, 1000, [], []
+        self.assembly = Assembly(config, self._write, self.now_us)
+        self.assembly.instruct = self._record
+        self.settle()
+        users = encode(users_from(msgspec.json.encode(USERS), "users", config.directory))
+        self.assembly.request(OperatorRequest("users", msgspec.json.encode({"document": users})))
+        self.tick()
+        self.points = self.assembly.connection_points()
+        for client in self.devices.everyone:
+            self.assembly.feed(self.points[client % WORKERS], ClientConnected(client, protocol="mqtt"))
+        self.send([(client, self.devices.hello(client)) for client in self.devices.everyone])
+
+    def now_us(self):
+        return 1_800_000_000_000_000 + 1000 * self.now_ms
+
+    def _write(self, _, client, data):
+        self.replies.append((client, data))
+
+    def _record(self, peer, instructions):
+        self.batches += [(peer.slot, one.writes) for one in instructions if type(one) is Store]
+        return instructions
+
+    def send(self, reads):
+        """Send each client's bytes, and then the clients' replies, until the cluster is idle."""
+        while reads:
+            for slot, peer in enumerate(self.points):
+                own = [ClientBytes(client, data, self.now_us()) for client, data in reads if client % WORKERS == slot]
+                self.assembly.feed(peer, ClientReads(own))
+            self.settle()
+            replies, self.replies = self.replies, []
+            reads = [(client, reply) for client, data in replies if (reply := self.devices.receive(client, data))]
+
+    def settle(self):
+        assembly = self.assembly
+        while assembly.touched or assembly.lanes or assembly.unsynced():
+            for peer in sorted(assembly.touched):
+                assembly.drain(peer)
+            for (sender, receiver), count in [(pair, len(lane)) for pair, lane in assembly.lanes.items()]:
+                is_remote = sender.slot != receiver.slot and COORDINATOR_PEER not in (sender, receiver)
+                self.lane_messages += count * is_remote
+                for _ in range(count):
+                    assembly.deliver(sender, receiver)
+            for peer in assembly.unsynced():
+                assembly.sync(peer)
+
+    def tick(self):
+        self.now_ms += 250
+        for peer in (COORDINATOR_PEER, *self.assembly.roles):
+            self.assembly.feed(peer, Tick(self.now_ms))
+        self.settle()
+
+    def round(self):
+        self.now_ms += 10
+        self.send([(client, self.devices.publish(client)) for client in self.devices.publishers])
+        assert self.devices.is_settled
+
+    def keys(self):
+        return [self.assembly.roles[peer].gauges()["fold_rows"] for peer in self.points]
+
+
+def rows_written(config, earlier, measured, monkeypatch):
+    """Commit the journal's batches to real stores, and return the rows of the measured ones, before any checkpoint."""
+    rows, put = [], session_store.put
+    with ExitStack() as stack:
+        stores = [stack.enter_context(closing(open_sessions(config, slot, 1))) for slot in range(WORKERS)]
+        for slot, store in enumerate(stores):
+            store.read()
+            store.write([write for own, writes in earlier if own == slot for write in writes])
+        monkeypatch.setattr(session_store, "put", lambda *given: (rows.extend(given[-1]), put(*given)))
+        for slot, writes in measured:
+            stores[slot].write(writes)
+        return len(rows)
+
+
+@pytest.mark.full
+def test_the_work_per_publication_stays_within_its_limits(tmp_path, monkeypatch):
+    config = configure(Trial(parse_size(f"w{WORKERS}"), PERSISTENT, ROUND // 2, 16, 1, 1, True), str(tmp_path))
+    workers = Workers(config)
+    workers.round()
+    for _ in range(120):
+        workers.tick()
+    assert min(workers.keys()) > ROUND // 2, "the condition is divided"
+    workers.round()
+
+    earlier, workers.batches, workers.lane_messages = workers.batches, [], 0
+    with cProfile.Profile() as profile:
+        for _ in range(ROUNDS):
+            workers.round()
+    workers.devices.check()
+
+    is_broker = re.compile(r"/cluster/(?!testing/)").search
+    counts = {
+        "lane messages": workers.lane_messages,
+        "commits": len(workers.batches),
+        "journal writes": sum(len(writes) for _, writes in workers.batches),
+        "rows": rows_written(config, earlier, workers.batches, monkeypatch),
+        "calls": sum(one.callcount for one in profile.getstats() if is_broker(getattr(one.code, "co_filename", ""))),
+    }
+    each = {name: counts[name] / (ROUNDS * ROUND * WORKERS) for name in LIMITS}
+    assert {name: count for name, count in each.items() if not 0 < count <= LIMITS[name]} == {}
