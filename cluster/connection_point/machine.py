@@ -73,7 +73,10 @@ MQTT = "mqtt"
 
 
 def _may_overtake_deliveries(event: Event) -> bool:
-    """Return whether an event may be handled before the gathered Deliver messages, which came in the same round."""
+    """Return whether an event may be handled before the gathered Deliver messages, which came in the same round.
+
+    The lanes could have delayed them as much. The events here are those that arrive between the reads of the lanes.
+    """
     return type(event.message) is Deliver if type(event) is Received else type(event) in (ClientBytes, Stored)
 
 

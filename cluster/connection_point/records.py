@@ -182,7 +182,7 @@ class ClientPublications:
     acknowledged: int = 0
     """The last sequence that an exit point has acknowledged."""
     reported: int = 0
-    """The last sequence sent to the client in an Acknowledged frame."""
+    """The last sequence whose acknowledgement was sent to the client."""
     settled: int = 0
     """The highest sequence that the client is known to have seen acknowledged, and so will not resend."""
     awaited: int = 0
@@ -191,7 +191,7 @@ class ClientPublications:
     home: int | None = None
     """The slot that selects an MQTT publisher's exit point (`Run.home`). It is unrelated to `Connection.home`."""
     unreported_bytes: int = 0
-    """Payload bytes that are acknowledged but not yet reported to the client."""
+    """Payload bytes that were acknowledged since the client's credit was last renewed."""
     granted_window: int = 0
     """The window last sent to the client, in publications."""
     granted_window_bytes: int = 0

@@ -79,7 +79,7 @@ def _choose(
     """Keep one member per shared group in one publication's matches, modifying `clients` in place.
 
     `sharing` holds the clients that belong to a group. `result` holds the attributes if a condition published them.
-    `key_of` returns the publication's key for a member's parsed `per`. `draw` is the publication's hash for the ranking.
+    `key_of` returns the publication's key for a parsed `per`. `draw` is the publication's hash for the ranking.
     """
     groups: defaultdict[int, list[tuple[int, int, GroupMember]]] = defaultdict(list)
     kept: defaultdict[int, list[int]] = defaultdict(list)  # subscription numbers by client

@@ -120,7 +120,7 @@ class Result(Message, frozen=True, array_like=True, omit_defaults=True, tag=3, g
 
 
 class Deliver(Message, frozen=True, array_like=True, tag=4, gc=False):
-    """Exit point to connection point: notifications for its clients, sorted by client and then by delivery order."""
+    """Exit point to connection point: notifications for its clients, grouped by client, each in delivery order."""
 
     runs: list[tuple[str, int, int, int]]
     """(publisher, instance, time_us, delivery id) of each run of consecutive publications. The reply echoes the id."""

@@ -183,7 +183,7 @@ class RunningRule:
             self.skips.add("no_value", f"{value_text(unusable, attributes)}, so the rule has no value to use")
         return self._numbered(results) if results else results
 
-    def takes_quiet(self, size: int) -> bool:
+    def allows_quiet(self, size: int) -> bool:
         """Return whether `take_quiet` may be called for readings with `size` bytes of payload."""
         if not self._rule.has_quiet_readings or self.parsed.ordered or self._event_time is not None:
             return False
@@ -209,16 +209,17 @@ class RunningRule:
             key = key_of(attributes, arrival.publisher)
             at_us = self._rule_time(arrival, now_us) if has_stepped else arrival.time_us - skew_us
             content = attributes.get(CONTENT, _PLAIN_CONTENT)
-            if (
-                key is None
-                or not since_us <= at_us <= now_us
-                or not (type(content) is str and len(content) > 2 and content[:2] in PLAIN_HEADS)
-                or EDGE_TIME in attributes
-                or ORIGIN_TIME in attributes
-                or (buckets is not None and not buckets & bucket_bit(key))
-                or ((row := rows.get(key)) is not None and not row.time_us <= at_us < row.due_us)
-                or (growth := take(row, arrival, attributes, at_us)) is None
-            ):
+            is_plain = type(content) is str and len(content) > 2 and content[:2] in PLAIN_HEADS
+            is_local = EDGE_TIME not in attributes and ORIGIN_TIME not in attributes
+            growth = row = None
+            if key is not None and is_plain and is_local and since_us <= at_us <= now_us:
+                row = rows.get(key)
+                if row is None:  # only a key without a row can belong to another part
+                    is_ready = buckets is None or bool(buckets & bucket_bit(key))
+                else:
+                    is_ready = row.time_us <= at_us < row.due_us  # it is in order, and no timer precedes it
+                growth = take(row, arrival, attributes, at_us) if is_ready else None
+            if key is None or growth is None:
                 other = arrival, attributes
                 break
             if row is not None:
@@ -394,6 +395,8 @@ class RunningRule:
         length_us = end_us - begin_us
         if not length_us:
             return
+        if self.table.changes is not None:
+            self.table.changes.has_new_outage = True
         if grace_us > 0 and self._event_time is None:
             self._postpone_local_keys(self._rule.postpone_silence, grace_us)
         # There are three ways to exclude it. With `at`, or if the clock went back, it counts as a step of the clock.
@@ -407,8 +410,6 @@ class RunningRule:
                     self._schedule(key)
             return
         self._set_outages(self._outages.plus(begin_us - self._skew_us, end_us - self._skew_us))
-        if self.table.changes is not None:
-            self.table.changes.has_new_outage = True
         if self._stops_in_outages:
             self._outages = self._outages.shifted(-length_us)
             self._skew_us = self._former_skew_us = self._skew_us + length_us

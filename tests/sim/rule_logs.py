@@ -221,13 +221,21 @@ class RuleLogs:
     def noted(self) -> Iterator[None]:
         """Patch the folds to log their input and output while the context is active."""
         take, numbered, head, resume = RunningRule.take, RunningRule._numbered, RunningRule.head, RunningRule.resume
-        restore, tick = RuleResumption.restore, RuleRunner.tick
+        restore, tick, take_quiet = RuleResumption.restore, RuleRunner.tick, RunningRule.take_quiet
 
         def noted_take(running_rule, arrival, attributes, now_us):
             log = self.of(running_rule)
             log.taken.append((arrival, attributes))
             log.late = log.late or arrival.time_us < running_rule.clock_us
             return take(running_rule, arrival, attributes, now_us)
+
+        def noted_take_quiet(running_rule, readings, now_us):
+            seen = []
+            keys, other = take_quiet(running_rule, (seen.append(one) or one for one in readings), now_us)
+            log = self.of(running_rule)
+            log.taken += seen[: len(keys)]
+            log.late = log.late or any(arrival.time_us < running_rule.clock_us for arrival, _ in seen[: len(keys)])
+            return keys, other
 
         def noted_numbered(running_rule, told):
             self.of(running_rule).told += told
@@ -284,6 +292,7 @@ class RuleLogs:
             patch.multiple(
                 RunningRule, take=noted_take, _numbered=noted_numbered, head=noted_head, resume=noted_resume
             ),
+            patch.object(RunningRule, "take_quiet", noted_take_quiet),
             patch.object(RuleResumption, "restore", noted_restore),
             patch.object(RuleRunner, "tick", checked_tick),
             patch.object(records, "SMALL_ROW_BYTES", 100),  # also exercise incremental saving of rows

@@ -44,7 +44,8 @@ from cluster.wire.sequences import Key, Watermarks
 
 LONG_RUN = 32
 """The average batch size from which deduplication works on whole batches of publications."""
-GATHERED_RUNS_MAX = 512
+GATHERED_MAX = 32
+"""The most small messages that are handled as one, which bounds the time of that step."""
 
 _publisher = itemgetter(0)
 _without_token = itemgetter(0, 1, 2)
@@ -87,13 +88,14 @@ class NotificationIntake:
         They are acknowledged to the exit point, except those that must wait for queue space or for the disk.
 
         With several exit points, each message has only a few notifications for a session. Such messages are gathered,
-        and `deliver_gathered` handles them as one. To the cluster, they have merely arrived a little later.
+        and `deliver_gathered` handles them as one. As in any batch, a queue that blocks then withholds the
+        acknowledgements of all that it has taken from them.
         """
         self._exit_points.add(exit_point)
         if fast_paths.ENABLED and len(self._exit_points) > 1 and can_merge(message):
             self.gathered.append(message)
             self._gathered_tokens += tokens_of(exit_point, message)
-            if len(self._gathered_tokens) >= GATHERED_RUNS_MAX:
+            if len(self.gathered) >= GATHERED_MAX:
                 self.deliver_gathered()
         else:
             self.deliver_gathered()

@@ -29,6 +29,7 @@ from cluster.wire.columns import U32, UINT32, UINT64, cut, pack, pick, u32, u64,
 
 MANY = 128  # numpy is used from this many notifications in a message,
 MANY_EACH = 4  # if the average session also has this many
+MERGED_BYTES = 64 << 10
 _FIRST_RUN = bytes(4)  # the `run` column of a single notification
 
 Names = list[tuple[str, int, int]]
@@ -51,7 +52,8 @@ def shares(message: Deliver, names: Names) -> Iterator[SessionShare]:
 
 def can_merge(message: Deliver) -> bool:
     """Return whether a message is small, and has nothing but notifications."""
-    return len(message.publication) < 4 * MANY and not (message.written or message.splits or message.summaries)
+    is_small = len(message.publication) < 4 * MANY and len(message.payload) < MERGED_BYTES
+    return is_small and not (message.written or message.splits or message.summaries)
 
 
 def merged(messages: list[Deliver]) -> Deliver:

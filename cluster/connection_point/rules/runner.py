@@ -372,7 +372,7 @@ class RuleRunner:
         self._follow_wall_clock()
         if fast_paths.ENABLED and chunk.numbers == chunk.numbers[:4] * len(chunk):  # all match the same subscription
             subscription = rule_subscriptions.get(int.from_bytes(chunk.numbers[:4], "little"))
-            if subscription is not None and self._takes_quiet(subscription, chunk):
+            if subscription is not None and self._may_batch(subscription, chunk):
                 emitted = self._apply_batch(subscription, chunk)
                 return NOTHING, result_chunk(self._counters, subscription.number, emitted) if emitted else None
         numbers = columns.unpack(UINT32, chunk.numbers)
@@ -406,7 +406,7 @@ class RuleRunner:
         rest = chunk.with_hits(np.array(has_no_rule)) if any(has_no_rule) else NOTHING
         return rest, joined(results) if results else None
 
-    def _takes_quiet(self, subscription: RuleSubscription[Session], chunk: Chunk) -> bool:
+    def _may_batch(self, subscription: RuleSubscription[Session], chunk: Chunk) -> bool:
         """Return whether `_apply` and `feed` would pass each reading straight to a rule that can take quiet ones."""
         rules, rule = subscription.session.rules, subscription.running_rule
         if rule is None or rules.are_stopped or rules.taken_before or rules.retained or self.away_since_us:
@@ -418,7 +418,7 @@ class RuleRunner:
         recheck_until_us = subscription.edits.recheck_until_us
         if recheck_until_us and any(time_us < recheck_until_us for _, _, time_us in chunk.runs):
             return False
-        return rule.takes_quiet(len(chunk.payload))
+        return rule.allows_quiet(len(chunk.payload))
 
     def _apply_batch(self, subscription: RuleSubscription[Session], chunk: Chunk) -> list[RuleResult]:
         runs, payloads = chunk.runs, columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths))
@@ -432,11 +432,10 @@ class RuleRunner:
         self.store.changed(subscription)
         results: list[RuleResult] = []
         done = 0
-        while done < len(arrivals):
+        while done < len(arrivals):  # each pass takes quiet readings from `readings`, and then one other
             rule = subscription.running_rule
-            if done and not self._takes_quiet(subscription, chunk):  # the last reading has changed that
+            if rule is None or (done and not rule.allows_quiet(len(chunk.payload))):  # the other one has changed that
                 return results + self._apply_all(subscription, arrivals[done:])
-            assert rule is not None, "it takes quiet readings"
             keys, other = rule.take_quiet(readings, self._clock.time_us + CLOCKS_US)
             if keys:
                 subscription.note_all(arrivals[done : done + len(keys)], keys)
@@ -498,7 +497,10 @@ class RuleRunner:
     def _apply(
         self, subscription: RuleSubscription[Session], arrival: RuleInput, attributes: dict[str, Any]
     ) -> list[RuleResult]:
-        """Feed a live reading to a rule, or buffer it if the rule is waiting for state or retained messages."""
+        """Feed a live reading to a rule, or buffer it if the rule is waiting for state or retained messages.
+
+        A batch bypasses this method and `feed`, so `_may_batch` must exclude every case that they treat specially.
+        """
         rules = subscription.session.rules
         if subscription.running_rule is None or rules.are_stopped:
             return []
@@ -673,7 +675,6 @@ class RuleRunner:
             rule = subscription.running_rule
             if rule is not None and subscription.recorder is not None and not _is_in_past(subscription):
                 rule.pause(begin_us, self._clock.time_us, grace_us)
-                subscription.recorder.drop_steps()
                 self.store.changed(subscription)
                 self.schedule(subscription)
 

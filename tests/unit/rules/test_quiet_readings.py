@@ -5,11 +5,14 @@ import random
 import msgspec
 import pytest
 
+from cluster.helpers import fast_paths
+from cluster.mqtt.packets import PublishPacket, SubscribePacket, TopicRequest, UnsubscribePacket
 from cluster.rules.parser import parse_rule
 from cluster.rules.records import RuleRecorder
 from cluster.rules.rows import RuleBudget, RuleInput, RuleLimits
 from cluster.rules.running import RunningRule
 from cluster.wire.content import CONTENT
+from tests.support.mqtt.many_devices import Fleet
 
 SECOND = 1_000_000
 RULES = (
@@ -54,7 +57,7 @@ def take_batch(rule, readings, now_us):
     """Return the results and the number of quiet readings."""
     results, quiet, rest = [], 0, iter(readings)
     while True:
-        keys, other = rule.take_quiet(rest, now_us) if rule.takes_quiet(4000) else ([], next(rest, None))
+        keys, other = rule.take_quiet(rest, now_us) if rule.allows_quiet(4000) else ([], next(rest, None))
         quiet += len(keys)
         if other is None:
             return results, quiet
@@ -118,5 +121,28 @@ def test_a_step_of_the_clock_does_not_turn_the_batch_path_off():
     rule.take(RuleInput("p", 1, 1, 0, b"\x80"), {"a": 1}, 0)
     rule.step(60 * SECOND, 0)
     reading = RuleInput("p", 1, 2, 61 * SECOND, b"\x80"), {"a": 1}
-    assert rule.takes_quiet(1)
+    assert rule.allows_quiet(1)
     assert rule.take_quiet([reading], 61 * SECOND) == (list(rule.rows), None)
+
+
+def received_with_a_rule(text, seed):
+    """Return what an MQTT subscriber gets, and the connection point's counters of its rules."""
+    rng, fleet = random.Random(seed), Fleet(8)
+    fleet.send({0: UnsubscribePacket(2, ("#",))})
+    fleet.send({0: SubscribePacket(3, (TopicRequest(f"where/* then {text}/#", 0),))})
+    for _ in range(40):
+        devices = rng.sample(range(1, 9), rng.randint(1, 8))
+        payloads = [{"a": one % 6, "x": rng.choice([0, 1, 1, 3, 3, 7, "off"])} for one in devices]
+        packets = (PublishPacket("t", msgspec.json.encode(one)) for one in payloads)
+        fleet.send(dict(zip(devices, packets, strict=True)))
+        fleet.wait(rng.choice([50, 50, 400]))
+    return fleet.got(0), {name: count for name, count in fleet.gauges().items() if name.startswith(("fold", "told"))}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("text", ["when x > 5 per a", "when x > 5 until x < 2 lasting 100ms silent 1s per a"])
+def test_a_subscriber_gets_the_same_results_from_batches(text, monkeypatch):
+    packets, counters = received_with_a_rule(text, 1)
+    monkeypatch.setattr(fast_paths, "ENABLED", False)
+    assert len(packets) > 10
+    assert (packets, counters) == received_with_a_rule(text, 1)
