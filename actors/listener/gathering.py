@@ -12,7 +12,8 @@ The sockets of clients with sporadic reads are read only once per batch, where p
 
 A *turn* is one iteration of the event loop, and a *round* is the time in which one batch collects reads.
 In an overloaded process all small reads wait their turn here. A turn that served every socket could take seconds, and
-the moves that relieve the process need a dozen turns.
+the moves that relieve the process need a dozen turns. A saturated process also makes its rounds longer, because their
+fixed cost then limits its throughput.
 """
 
 from __future__ import annotations
@@ -41,6 +42,8 @@ READS_PER_MS = 8
 
 A larger batch takes too long to process.
 """
+SATURATED_FACTOR, SATURATED_MS_MAX = 3, 30
+"""A saturated process multiplies the batching delay by this factor, up to this many milliseconds."""
 TURN_READS = 256
 """Maximum number of socket reads processed per event loop iteration.
 
@@ -60,6 +63,7 @@ class Gathering:
         self._dispatch = dispatch
         self.wait_ms = 0
         """Maximum time that a client's bytes are delayed for batching. 0 disables batching."""
+        self.is_saturated = False  # whether the process has lately had no idle time
         self._waiting: dict[int, ClientBytes] = {}  # the delayed reads by connection, oldest first
         self._heard_us: dict[int, int] = {}
         """Time of each connection's last read."""
@@ -106,11 +110,15 @@ class Gathering:
                 return False
         self._waiting[connection] = read
         if self._timer is None:
-            self._start_round(self.wait_ms)
-        elif not self._is_due and len(self._waiting) >= min(READS_PER_MS * self.wait_ms, TURN_READS):
+            self._start_round(self._longest_round_ms)
+        elif not self._is_due and len(self._waiting) >= min(READS_PER_MS * self._longest_round_ms, TURN_READS):
             self._timer.cancel()
             self._dispatch_soon()
         return True
+
+    @property
+    def _longest_round_ms(self) -> int:
+        return min(SATURATED_FACTOR * self.wait_ms, SATURATED_MS_MAX) if self.is_saturated else self.wait_ms
 
     def poll_socket(self, client: ClientSocket) -> None:
         """Switch a client's socket from event-driven reads to being polled once per batch, if it supports that.
@@ -175,8 +183,8 @@ class Gathering:
         self._is_behind = bool(self._waiting) and self._turn_reads < TURN_READS
         if self._waiting or (self._polled and count == TURN_READS):
             self._dispatch_soon()
-        elif self._polled and reads:  # size the next round for a full batch at this rate, from 1 ms to `wait_ms`
-            self._start_round(max(min(self._round_ms * READS_PER_MS / count, 1) * self.wait_ms, 1))
+        elif self._polled and reads:  # size the next round for a full batch at this rate, but at least 1 ms
+            self._start_round(max(min(self._round_ms * READS_PER_MS / count, 1) * self._longest_round_ms, 1))
         elif self._polled is not None:
             self._polled.watch(True)  # no round follows, so the event loop must report the next read
 

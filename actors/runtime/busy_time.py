@@ -18,20 +18,22 @@ from weakref import WeakKeyDictionary
 from cluster.metrics.measures import Measures
 
 UV_METRICS_IDLE_TIME = 1
+SATURATED = 0.9
+"""A loop that is awake for this fraction of the time is saturated. The autoscaler aims well below it."""
 
 
 class BusyTime:
     """Divides a loop's time outside handlers among its slices, in proportion to their time in handlers."""
 
     def __init__(self, awake_ns: Callable[[], int]) -> None:
-        self._awake_ns = awake_ns
+        self.awake_ns = awake_ns
         self._divided_ns = awake_ns()  # the loop's time awake at the last update
         self._useful_ns: WeakKeyDictionary[Measures, int] = WeakKeyDictionary()  # each slice's busy time then
 
     def update(self, caller: Measures) -> None:
         """Bring the busy time of all slices up to date. A slice takes part from its first call on."""
         self._useful_ns.setdefault(caller, 0)
-        before_ns, self._divided_ns = self._divided_ns, self._awake_ns()
+        before_ns, self._divided_ns = self._divided_ns, self.awake_ns()
         handled = {measures: measures.useful_ns - former for measures, former in self._useful_ns.items()}
         total_ns = sum(handled.values())
         outside_ns = max(self._divided_ns - before_ns - total_ns, 0)
@@ -50,6 +52,21 @@ def busy_time() -> BusyTime:
         slept_ns = _sleep_clock(loop)
         _OF_LOOP[loop] = BusyTime(lambda: 0 if slept_ns is None else perf_counter_ns() - slept_ns())
     return _OF_LOOP[loop]
+
+
+class Saturation:
+    """Follows the fraction of the time for which a loop is awake."""
+
+    def __init__(self, awake_ns: Callable[[], int]) -> None:
+        self._awake_ns = awake_ns
+        self._sampled = perf_counter_ns(), awake_ns()
+        self._fraction = 0.0
+
+    def sample(self) -> bool:
+        """Return whether the loop is saturated. From idleness, that takes four samples, so one pause is not enough."""
+        (before_ns, awake_ns), self._sampled = self._sampled, (perf_counter_ns(), self._awake_ns())
+        self._fraction += ((self._sampled[1] - awake_ns) / max(self._sampled[0] - before_ns, 1) - self._fraction) / 2
+        return self._fraction > SATURATED
 
 
 def _sleep_clock(loop: asyncio.AbstractEventLoop) -> Callable[[], int] | None:

@@ -27,7 +27,7 @@ from typing import Protocol
 
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.clients import Clients
-from actors.runtime.busy_time import busy_time
+from actors.runtime.busy_time import Saturation, busy_time
 from actors.runtime.filter_worker import FilterWorker
 from actors.runtime.garbage import collect_while_idle
 from actors.runtime.idling import IDLE_AFTER_NS, TICKS_PER_ACK, Idling, is_routine
@@ -118,8 +118,8 @@ REST_NS_MIN = 1_000_000
 YIELD_NS_MOST = 10_000_000
 """Maximum extra pause between two steps of background work when the CPU is contended."""
 
-DRAINED = RoundEnded()  # ends a turn, and allows a step of background work
-RESTING = RoundEnded(rested=False)  # ends a turn while background work pauses; see `Shell._rest`
+ROUND_ENDED = [[RoundEnded(rested, is_saturated) for is_saturated in (False, True)] for rested in (False, True)]
+"""The events that end a turn, indexed by their fields."""
 
 log = logging.getLogger("kittiwake")
 
@@ -204,6 +204,7 @@ class Shell:
         self.active.set()
         self._is_coordinator = own.layer == COORDINATOR
         self._serves_clients = client_address is not None
+        self._saturation = Saturation(busy_time().awake_ns) if self._serves_clients else None
         self._resting = False  # whether background work is paused
         self._waited_ns = 0  # the value of `waited_for_core_ns` at the last such pause
         self.is_stopped = self._is_closed = False  # a failure stops the shell, but only `stop` closes it
@@ -373,7 +374,7 @@ class Shell:
             return
         began_ns = self._drain_began_ns = perf_counter_ns()
         try:
-            instructions = self.handler.handle(RESTING if self._resting else DRAINED)
+            instructions = self.handler.handle(ROUND_ENDED[not self._resting][self.clients.gathering.is_saturated])
             if instructions:
                 self._execute(instructions)
         except Exception as error:
@@ -563,6 +564,8 @@ class Shell:
     def _tick(self) -> None:
         idle_ticks, self._idle_ticks = self._idle_ticks, 0
         self.store_wait.watch()
+        if self._saturation is not None:
+            self.clients.gathering.is_saturated = self._saturation.sample()
         now_ms = self._advance_clock()
         if not idle_ticks % TICKS_PER_ACK:
             self.lanes.tick(now_ms)

@@ -172,7 +172,7 @@ class ConnectionPoint:
             parts.notification_intake.deliver_gathered()
         match event:
             case RoundEnded():  # the first five are hot, and patterns with arguments are slow
-                self._end_round(is_rested=event.rested)
+                self._end_round(is_rested=event.rested, is_saturated=event.is_saturated)
             case Received():
                 self._peer_messages.handle(event.peer, event.message)
             case ClientBytes():
@@ -274,7 +274,7 @@ class ConnectionPoint:
                 clock.time_us = now_us
                 endpoint.received(data)
 
-    def _end_round(self, *, is_rested: bool = True) -> None:
+    def _end_round(self, *, is_rested: bool = True, is_saturated: bool = False) -> None:
         """Do the queued work, then flush its output.
 
         Each flush follows the steps that produce its work. In another order, the work would wait for the next round.
@@ -319,7 +319,7 @@ class ConnectionPoint:
         # Disk: close the journal batch after all steps that write to it, so that they share one sync.
         if parts.payloads.sparkplug.changes:
             parts.births.flush()
-        batch = parts.journal.take()
+        batch = None if is_saturated and self._may_hold_batch() else parts.journal.take()
         if batch is not None:
             self._out.append(batch)
         if self._peer_messages.is_closing:
@@ -330,6 +330,14 @@ class ConnectionPoint:
         self._client_names.flush(self._out, parts.replays.queues, parts.replays.queue_changes)
         if parts.retained.searches.busy:
             self._out.append(Again())
+
+    def _may_hold_batch(self) -> bool:
+        """Return whether the journal's batch may stay open until the previous one is on disk, and so grow.
+
+        A process that may exit soon must not hold one, because it writes only the batches that it has closed.
+        """
+        journal, is_stable = self.parts.journal, self._membership.next is None and not self._peer_messages.is_closing
+        return bool(journal.pending) and not journal.gate_batch and is_stable and self._may_publish_events()
 
     def _may_publish_events(self) -> bool:
         view = self._membership.view

@@ -125,6 +125,8 @@ class RoundEnded(NamedTuple):
 
     False during a pause that the state machine requested with `Again.rest`.
     """
+    is_saturated: bool = False
+    """Whether the process has lately had no idle time, so that larger batches are worth some latency."""
 
 
 class Flushed(NamedTuple):

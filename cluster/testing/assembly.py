@@ -130,6 +130,7 @@ class Assembly:
         """The connection points that accept clients."""
         self.touched: set[Peer] = set()
         """The processes that need a `drain` call, because they have had an event or asked for another round."""
+        self.is_saturated = False  # passed to all processes in RoundEnded
         self._again: set[Peer] = set()  # the processes that have asked for another round (`Again`)
         self._flushing: set[Peer] = set()  # the processes that wait for their outgoing lanes to empty (`Flush`)
         self._answers: deque[Status | Answer] = deque()  # replies to operators
@@ -178,7 +179,7 @@ class Assembly:
         if log is not None and (epoch := log.clock.stale_epoch(log.wall_us())) != log.stale_epoch:
             log.stale_epoch = epoch
             self.feed(peer, OutputState(0, 0, 0, 0, False, 0, stale_epoch=epoch))
-        self.feed(peer, RoundEnded())
+        self.feed(peer, RoundEnded(is_saturated=self.is_saturated))
         if peer not in self._again:
             self.touched.discard(peer)
 

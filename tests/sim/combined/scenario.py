@@ -60,6 +60,7 @@ class Run:
         kind = CheckedAssembly if "references" in features else Assembly
         self.network = Network(self._config(), rng, SharingAssembly if features & {"one-process", "workers"} else kind)
         self.network.assembly.checks_messages = bool(features & {"references", "one-process"})  # it is slow
+        self.network.assembly.is_saturated = "saturated" in features
         if "skew" in features:
             # Tokens, retained messages and the other workloads' checks need the connection points' clocks to agree.
             is_alone = features & {*WORKLOADS, "users"} == {"roaming"}

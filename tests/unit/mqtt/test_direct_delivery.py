@@ -133,6 +133,18 @@ def test_batches_of_exchanges_are_sent_and_stored_as_with_frames(seed, monkeypat
     assert fast == exchanges_of_a_persistent_session(seed)
 
 
+@pytest.mark.parametrize(("is_saturated", "commits"), [(False, 3), (True, 1)])
+def test_a_saturated_process_collects_its_writes_while_a_commit_is_pending(is_saturated, commits):
+    fleet, stores = with_persistent_subscriber(3)
+    fleet.assembly.is_saturated, fleet.assembly.unsynced = is_saturated, list
+    for device in (1, 2, 3):
+        publish(fleet, [device], 1)
+    assert (len(stores), fleet.got(0)) == (commits, [])
+    del fleet.assembly.unsynced
+    fleet.settle()
+    assert len(fleet.got(0)) == 3
+
+
 def test_a_single_notification_needs_no_frame_and_is_stored_as_with_frames(monkeypatch):
     def exchanges(*unused):
         fleet, stores = with_persistent_subscriber(1, receive_maximum=4)

@@ -167,6 +167,7 @@ def test_a_stored_will_needs_its_login_to_be_valid(changes, expected):
 def test_a_shared_group_gets_each_qos_2_message_once(seed):
     members = [KeptClient(name, "$share/workers/air/#") for name in "ab"]
     world = started(sensor := KeptClient("sensor"), *members, seed=seed)
+    world.assembly.is_saturated = not seed % 2
     sensor.to_publish += (payloads := [b"%02d" % number for number in range(30)])
     for left in (24, 16, 8):
         while len(sensor.to_publish) > left:

@@ -100,6 +100,29 @@ async def test_a_waiting_read_comes_before_its_clients_next_one_and_before_its_e
     assert events == reads
 
 
+@pytest.mark.parametrize(("is_saturated", "batches"), [(False, 1), (True, 0)])
+@simulated
+async def test_a_saturated_process_has_longer_rounds(is_saturated, batches):
+    gathering, events = await busy(8)
+    await asyncio.sleep(0.01)
+    events.clear()
+    gathering.is_saturated = is_saturated
+    gathering.take(ClientBytes(0, b"reading", NOW_US))
+    await asyncio.sleep(0.016)
+    assert len(events) == batches
+    await asyncio.sleep(0.016)
+    assert len(events) == 1
+
+
+@simulated
+async def test_saturation_does_not_delay_a_lone_message():
+    gathering = Gathering((events := []).append)
+    gathering.wait_ms, gathering.is_saturated = 8, True
+    reads = [ClientBytes(0, b"reading", NOW_US + 1_000_000 * second) for second in range(3)]
+    assert not any(map(gathering.take, reads))
+    assert events == reads
+
+
 @simulated
 async def test_where_messages_are_expensive_a_turn_takes_only_as_many_as_fit_its_time(monkeypatch):
     events = []
