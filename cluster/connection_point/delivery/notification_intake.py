@@ -121,6 +121,7 @@ class NotificationIntake:
         # Rules consume most readings without a result. If no publisher waits either, one sync per tick is enough.
         can_wait = message.can_wait and not self._journal.is_due
         unstored: list[int] = []  # the runs whose acknowledgement waits for the disk
+        taken: list[int] = []  # those whose watermarks are saved, to detect duplicates after a restart
         summaries = SummaryAudience(message, self._table.placed) if message.summaries else None
         for number, chunk, runs, chosen in shares(message, names):
             session = sessions.get(number)
@@ -150,6 +151,9 @@ class NotificationIntake:
                     )
             if summaries is not None:
                 chunk = summaries.addressed(session, chunk)
+            chunk = self._permitted(session, chunk)
+            if session.durable is not None and chunk.run:
+                taken += runs  # even if nothing is queued: a rule often consumes a reading silently
             chunk = self._filter(session, chunk, is_addressed)
             if session.rule_subscriptions and len(chunk):
                 chunk, results = self._rule_runner.take(session, chunk)
@@ -166,6 +170,8 @@ class NotificationIntake:
                     session.outbox.allow_published_burst(chunk, self.rule_keys)
                 can_wait &= session.durable is None
                 self._enqueue(session, chunk, tokens, runs)
+        if taken:
+            self._journal.write(SaveWatermarks(self._watermarks.of(map(names.__getitem__, sorted(set(taken))))))
         if unstored:
             self._tokens.hold_until_stored(list(map(tokens.__getitem__, sorted(set(unstored)))))
         if can_wait:
@@ -212,8 +218,8 @@ class NotificationIntake:
             chunk = chunk.select(np.array([at for at, index in enumerate(chosen) if index not in duplicates], np.int64))
         return chunk, repeated
 
-    def _filter(self, session: Session, chunk: Chunk, is_addressed: bool) -> Chunk:
-        """Return the notifications that the session may receive and still wants."""
+    def _permitted(self, session: Session, chunk: Chunk) -> Chunk:
+        """Return the notifications of the session's live subscriptions that its user may receive."""
         subscriptions = session.subscriptions
         if subscriptions.replays and chunk.run:
             chunk = self._replays.others(session, chunk)
@@ -221,9 +227,12 @@ class NotificationIntake:
             chunk = chunk.only(subscriptions.live)
         if session.guard is not None and len(chunk):
             chunk = session.guard.admitted(chunk)
+        return chunk
+
+    def _filter(self, session: Session, chunk: Chunk, is_addressed: bool) -> Chunk:
+        """Record the publishers of the notifications, and return those that the session still wants."""
+        subscriptions = session.subscriptions
         if session.durable is not None and chunk.run:
-            # Save them even if nothing is queued, because a rule often consumes a reading silently.
-            self._journal.write(SaveWatermarks(self._watermarks.of(chunk.runs)))
             deduplication.received_from(session.durable, map(_publisher, chunk.runs))
         elif session.rule_subscriptions:
             session.rules.note(chunk.runs, self._watermarks, self._clock.now_ms)
