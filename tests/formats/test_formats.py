@@ -22,8 +22,8 @@ from cluster.output import manifest
 from cluster.output.errors import OutputError
 from cluster.users.document import User, decode
 from tests.formats import schemas
-from tests.integration.actors.storage.contract.sessions_support import kill
 from tests.support.releases import NEWEST, RELEASES
+from tests.support.session_stores import kill
 
 ROOT = Path(__file__).parents[2]
 

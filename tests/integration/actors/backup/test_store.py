@@ -23,9 +23,9 @@ from cluster.errors import RefusedError
 from cluster.users.document import read_users
 from cluster.users.secrets import stored_secret
 from tests.integration.actors.backup.backup_support import login, numbers_until_end
-from tests.integration.actors.storage.contract.sessions_support import opened, random_writes, saved
 from tests.support.clients.cli import kittiwake
 from tests.support.selection import slow
+from tests.support.session_stores import opened, random_writes, saved
 from tests.support.users.tokens import keys, public
 
 LOCAL = """

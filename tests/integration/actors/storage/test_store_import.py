@@ -15,10 +15,10 @@ from actors.storage.shared_store import open_store
 from actors.storage.store_import import OWN_TABLES, check_imported, while_stopped
 from cluster.connection_point.journal import DeadLetter, SaveSession
 from tests.integration.actors.storage.contract.conftest import configured
-from tests.integration.actors.storage.contract.sessions_support import opened, random_writes, saved
 from tests.support.clients.cli import kittiwake
 from tests.support.releases import DATA_DIRECTORIES, RELEASED
 from tests.support.selection import slow
+from tests.support.session_stores import opened, random_writes, saved
 
 
 class Move:

@@ -31,9 +31,9 @@ from cluster.connection_point.journal import (
     SaveSubscription,
 )
 from cluster.uplink.store import DiskError, Waiting
-from tests.integration.actors.storage.contract.sessions_support import kill
 from tests.support.brokers.edge import edge_config
 from tests.support.disks import filled, tmpfs
+from tests.support.session_stores import kill
 
 FILE = "sessions-0.db"
 

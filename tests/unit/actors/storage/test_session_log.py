@@ -19,7 +19,7 @@ from cluster.connection_point.journal import (
 )
 from cluster.messages import Store
 from cluster.testing.session_disk import SessionDisk
-from tests.integration.actors.storage.contract.sessions_support import comparable, random_writes, shrink_log
+from tests.support.session_stores import comparable, random_writes, shrink_log
 
 
 def apply(disk, writes):

@@ -13,9 +13,9 @@ from cluster import connect
 from cluster.connection_point import journal
 from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT
-from tests.integration.actors.storage.contract.sessions_support import saved
 from tests.support.brokers.shells import Sockets
 from tests.support.conversation import conversation
+from tests.support.session_stores import saved
 from tests.support.storage import HOME, shown
 from tests.support.waiting import until
 

@@ -19,7 +19,7 @@ from cluster.config import StoreSettings
 from cluster.connection_point.journal import Append, SaveSession
 from cluster.messages import Store
 from cluster.testing.session_disk import SessionDisk
-from tests.integration.actors.storage.contract.sessions_support import (
+from tests.support.session_stores import (
     comparable,
     kill,
     opened,

@@ -26,7 +26,7 @@ from cluster.connection_point.journal import (
 )
 from cluster.messages import Store
 from cluster.testing.session_disk import SessionDisk
-from tests.integration.actors.storage.contract.sessions_support import comparable, opened, random_writes, saved
+from tests.support.session_stores import comparable, opened, random_writes, saved
 
 EMPTY = Recovered([], [], [], [])
 
