@@ -65,12 +65,14 @@ class PublishingBudget:
         self._publications = Bucket(rate, BURST_MS, now_ms)
         self._refusal_cost = min(REFUSED_COUNTS, rate)
         self._bytes = None if limits.bytes_per_s is None else Bucket(limits.bytes_per_s, BURST_MS, now_ms)
+        self._latest_bytes = limits.bytes_per_s or 1  # the size of the latest publication, at first a whole allowance
 
     def publish(self, count: int, size: int, now_ms: int) -> None:
         if self._is_limited:
             self._publications.spend(count, now_ms)
         if self._bytes is not None:
             self._bytes.spend(size, now_ms)
+            self._latest_bytes = max(size // max(count, 1), 1)
 
     def refuse(self, count: int, now_ms: int) -> None:
         """Charge refused publications to the rate limit, at a higher price because they cost the cluster more."""
@@ -83,7 +85,10 @@ class PublishingBudget:
         size = None
         if self._bytes is not None:
             size = max(0, int(self._bytes.refill(now_ms)))
-            publications = publications if size else 0
+            # The byte window limits only what is in flight, and credit cannot be withdrawn. A client that waits for
+            # each acknowledgement is therefore limited by its credit in publications alone.
+            fitting = -(-size // self._latest_bytes)
+            publications = fitting if publications is None else min(publications, fitting)
         each = max(self.clients, 1)  # the clients get equal shares, rounded up
         return (
             None if publications is None else -(-publications // each),

@@ -34,6 +34,22 @@ def test_a_device_with_a_will_is_only_slowed_down(limits, qos):
     assert not world.assembly.roles[world.assembly.connection_points()[1]].machine.gauges()["connections"]
 
 
+@pytest.mark.parametrize("limits", [Limits(bytes_per_s=2000), Limits(publications_per_s=1000, bytes_per_s=2000)])
+def test_a_byte_limit_paces_a_device_that_waits_for_each_puback(limits):
+    world, _, lamp = limited(limits)
+    sent, counts = 0, []
+    for second in range(1, 5):
+        until_ms = world.now_ms + 1000
+        while world.now_ms < until_ms and sent < 100:
+            if sent == sum(isinstance(one, PubackPacket) for one in lamp.came):
+                sent += 1
+                lamp.up.append(encode(PublishPacket("lamp/x", b"x" * 200, 1, packet_id=sent), 5))
+            world.step()
+        counts.append(sent)
+        assert sent <= 10 * (second + 1)
+    assert counts == sorted(set(counts)), "it is never stopped for a whole second"
+
+
 def test_a_will_is_published_while_the_user_has_no_credit():
     world, watcher, lamp = limited(Limits(publications_per_s=1))
     lamp.say(*readings(1))
