@@ -26,8 +26,8 @@ matcher took 320 us per publication at 1,000 per second, but 2.6 us at 62,000 pe
 fitting measurements, but not when sizing a layer. A connection point's wake-ups are also weighted by the fraction of
 time for which it sleeps, so that the time of a saturated one is all work.
 
-The defaults come from `bench.sweep` on a 2.0 GHz Xeon, except `u`, which comes from `bench.autoscale`,
-and `m`, which is for QoS 1.
+The defaults come from `bench.sweep` on a 2.0 GHz Xeon, except `u`, which comes from `bench.autoscale`. `m` is from
+`--workload mqtt-persistent --output --sizes 1-1-1-1`, so it includes persistent sessions, a condition and the output.
 """
 
 from __future__ import annotations
@@ -60,10 +60,10 @@ NAMES: Final[dict[str, tuple[str, ...]]] = {
 }
 
 PRIOR: Final[Coefficients] = {
-    CONNECTION_POINT: {"f": 1e-6, "g": 2.4e-7, "u": 1.3e-4, "m": 6e-5, "w": 2e-4},
-    ACCESS_POINT: {"f": 1e-7, "d": 2e-8, "u": 1e-5, "m": 1e-6, "w": 2e-4},
-    MATCHER: {"a": 1e-6, "r": 2e-8, "b": 2e-11, "u": 3e-5, "m": 3e-6, "w": 2e-4},
-    EXIT_POINT: {"a": 1e-8, "f": 3e-7, "c": 1.7e-7, "g": 7e-8, "m": 5e-6, "w": 2e-4},
+    CONNECTION_POINT: {"f": 1e-6, "g": 2.4e-7, "u": 1.3e-4, "m": 9.5e-5, "w": 2e-4},
+    ACCESS_POINT: {"f": 1e-7, "d": 2e-8, "u": 1e-5, "m": 2e-6, "w": 2e-4},
+    MATCHER: {"a": 1e-6, "r": 2e-8, "b": 2e-11, "u": 3e-5, "m": 4e-6, "w": 2e-4},
+    EXIT_POINT: {"a": 1e-8, "f": 3e-7, "c": 1.7e-7, "g": 7e-8, "m": 2e-5, "w": 2e-4},
 }
 
 SPREAD: Final = 30.0
