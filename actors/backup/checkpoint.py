@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from actors.backup.rollback import check_stopped
 from actors.startup.run_record import launch_lock
 from actors.storage import session_store
@@ -12,9 +14,8 @@ from actors.storage.store_import import copy_of, while_stopped
 from cluster.config import Config
 
 
-def checkpoint_directory(config: Config) -> None:
+def checkpoint_directory(directory: Path) -> None:
     """Raises StoreError if a cluster is running, or a file is damaged or cannot be written."""
-    directory = config.directory
     with while_stopped(directory), copy_of(directory) as copy:
         check_copies(copy, database_records(directory))  # only a start does all that follows from a repair
         # An older file has no log, and opening it would raise its format.

@@ -73,14 +73,17 @@ def import_(config_path: str | None, directory: Path | None, output_folder: Path
         click.echo(f"{config.directory} was imported before; nothing has changed")
 
 
-@store.command(short_help="Return to the state from before the last upgrade.")
-@config_option
-@click.option(
+_directory_option = click.option(
     "--directory",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     metavar="DIRECTORY",
     help="The data directory of a broker or a link. Default: the store or data_directory of the configuration.",
 )
+
+
+@store.command(short_help="Return to the state from before the last upgrade.")
+@config_option
+@_directory_option
 @click.option("--discard", is_flag=True, help="Delete the copy instead of returning to it. The cluster may be running.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def rollback(config_path: str | None, directory: Path | None, discard: bool, yes: bool) -> None:
@@ -126,7 +129,8 @@ def rollback(config_path: str | None, directory: Path | None, discard: bool, yes
 
 @store.command(short_help="Empty the session logs that a crash has left.")
 @config_option
-def checkpoint(config_path: str | None) -> None:
+@_directory_option
+def checkpoint(config_path: str | None, directory: Path | None) -> None:
     """Move the session logs of a stopped cluster to its tables. Nothing is lost.
 
     A start and a stop do this by themselves, for the connection points that they run. Releases before 0.19 refuse the
@@ -138,11 +142,11 @@ def checkpoint(config_path: str | None) -> None:
     from actors.backup.checkpoint import checkpoint_directory, checkpoint_store
 
     config = load_config(given_config(config_path))
-    if config.store.url is None:
-        checkpoint_directory(config)
+    if directory is not None or config.store.url is None:
+        checkpoint_directory(directory := directory or config.directory)
     else:
         asyncio.run(checkpoint_store(config))
-    click.echo(f"{'the store' if config.store.url else config.directory} has no session log left")
+    click.echo(f"{directory or 'the store'} has no session log left")
 
 
 @store.command("dead-letters", short_help="Print the dead letters as JSON lines.")
