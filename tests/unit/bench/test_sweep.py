@@ -205,3 +205,13 @@ def test_each_reading_of_a_device_reaches_one_subscriber(arguments, groups, caps
     main([*SMALL, *f"--factor 2 --seconds 0.1 --json --workload {arguments}".split()])
     document = json.loads(capsys.readouterr().out)
     assert {document[group].popitem()[1]["notifications_per_publication"] for group in groups} == {1}
+
+
+@pytest.mark.slow
+@needs_linux
+def test_every_round_seals_and_the_work_is_counted(capsys):
+    arguments = "--workload mqtt-persistent --output --sizes w2 --devices 300 --factor 3 --seconds 0.6 --counts --json"
+    main([*SMALL, *arguments.split()])
+    counts = json.loads(capsys.readouterr().out)["sizes"]["w2"]["counts"]
+    for name in ("sealed_rows", "rounds", "lane_messages", "journal_batches", "rows", "syncs", "python_calls"):
+        assert counts[name] > 0, name
