@@ -6,10 +6,17 @@ lane only if the message is the same after encoding and decoding, down to its ty
 
 from __future__ import annotations
 
+import re
+
 from cluster.messages import DATA_LAYERS, Message, Peer
 from cluster.testing.assembly import Assembly
 from cluster.wire.codec import decode_message, encode_message
 from tests.sim.client import require
+
+
+def _text_of(message: Message) -> str:
+    """Return the message's repr, with the items of sets sorted, because their order depends on their history."""
+    return re.sub(r"(?<=frozenset\(\{)[^}]*", lambda items: ", ".join(sorted(items[0].split(", "))), repr(message))
 
 
 class CheckedAssembly(Assembly):
@@ -27,7 +34,7 @@ class CheckedAssembly(Assembly):
         elif self.checks_messages and sender.layer in DATA_LAYERS and receiver.layer in DATA_LAYERS:
             body = encode_message(message)
             # `==` would take a memoryview or bytearray of a buffer for bytes.
-            sent, decoded = repr(message), repr(decode_message(body))
+            sent, decoded = _text_of(message), _text_of(decode_message(body))
             require(sent == decoded, f"{sender} sends {sent}, which a lane would turn into {decoded}")
             self._sent[id(message)] = sender, message, body
         super()._put(sender, receiver, message)
