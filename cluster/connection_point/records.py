@@ -190,6 +190,8 @@ class ClientPublications:
     is_mqtt: bool = False
     home: int | None = None
     """The slot that selects an MQTT publisher's exit point (`Run.home`). It is unrelated to `Connection.home`."""
+    refused_receipts: frozenset[int] = frozenset()
+    """The QoS 2 messages whose refusal was reported, but may not have reached the client, by sequence."""
     unreported_bytes: int = 0
     """Payload bytes that were acknowledged since the client's credit was last renewed."""
     granted_window: int = 0

@@ -207,6 +207,7 @@ class MqttSessions:
             if one.instance == session.instance
             and one.sequence < (own.next_sequence or 0)
             and one.sequence not in own.refused.reasons  # the client has yet to learn of the refusal
+            and one.sequence not in own.refused_receipts
         }
         return partial(self._confirm, session.as_durable, receipts)
 

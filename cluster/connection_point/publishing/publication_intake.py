@@ -518,6 +518,9 @@ class PublicationIntake:
         publications = session.publications
         rejected = publications.refused.with_reasons(rejected)
         publications.refused.release(publications.acknowledged)
+        if session.durable is not None and (state := session.durable.mqtt) is not None and state.received:
+            refused = publications.refused_receipts.union(sequence for sequence, _ in rejected)
+            publications.refused_receipts = refused.intersection(one.sequence for one in state.received.values())
         self._counters["rejected"] += len(rejected)
         self._recent.rejected(publisher_of(session.client_id), rejected)
         not_kept = [(sequence, why) for sequence, why in publications.not_kept if sequence <= publications.acknowledged]
