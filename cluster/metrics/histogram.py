@@ -15,19 +15,19 @@ AGES_MAX = 2000
 class Histogram:
     """`counts[i]` covers (bounds[i - 1], bounds[i]], and the last count covers all larger values."""
 
-    __slots__ = ("_ages", "_array", "bounds", "counts", "sum")
+    __slots__ = ("_ages", "_array", "_counts", "_sum", "bounds")
 
     def __init__(self, bounds: Sequence[int]) -> None:
         self.bounds = tuple(bounds)
         assert list(self.bounds) == sorted(set(self.bounds)), "bounds ascend"
-        self.counts = [0] * (len(self.bounds) + 1)
-        self.sum = 0.0
-        self._ages: list[int] = []  # those that `counts` and `sum` do not include yet
+        self._counts = [0] * (len(self.bounds) + 1)
+        self._sum = 0.0
+        self._ages: list[int] = []  # those that `_counts` and `_sum` do not include yet
         self._array = np.array(self.bounds, np.int64)
 
     def add(self, value: float, count: int = 1) -> None:
-        self.counts[bisect_left(self.bounds, value)] += count
-        self.sum += value * count
+        self._counts[bisect_left(self.bounds, value)] += count
+        self._sum += value * count
 
     def add_all(self, values: Sequence[int], counts: Sequence[int]) -> None:
         if len(values) < VECTOR:
@@ -38,8 +38,8 @@ class Histogram:
         weights = np.array(counts, np.int64)
         places = np.searchsorted(self._array, some)
         for place, count in enumerate(np.bincount(places, weights).tolist()):
-            self.counts[place] += int(count)
-        self.sum += float(some @ weights)
+            self._counts[place] += int(count)
+        self._sum += float(some @ weights)
 
     def add_ages(self, times: Iterable[int], now: int) -> None:
         """Record the age `now - t`, at least 0, of each timestamp. Small batches are counted later, together."""
@@ -48,16 +48,26 @@ class Histogram:
             self._count_ages()
 
     def _count_ages(self) -> None:
+        if not self._ages:
+            return
         ages, self._ages = np.maximum(np.array(self._ages, np.int64), 0), []
         for place, count in enumerate(np.bincount(np.searchsorted(self._array, ages)).tolist()):
-            self.counts[place] += count
-        self.sum += float(ages.sum(dtype=np.float64))
+            self._counts[place] += count
+        self._sum += float(ages.sum(dtype=np.float64))
+
+    @property
+    def counts(self) -> list[int]:
+        self._count_ages()
+        return self._counts
+
+    @property
+    def sum(self) -> float:
+        self._count_ages()
+        return self._sum
 
     @property
     def state(self) -> list[int]:
         """The bucket counts followed by the rounded sum of all values, as sent in a metric report."""
-        if self._ages:
-            self._count_ages()
         return [*self.counts, round(self.sum)]
 
 
