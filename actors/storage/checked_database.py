@@ -186,7 +186,7 @@ class CheckedDatabase:
         return (found.st_dev, found.st_ino) != inode
 
     def _leave_directory(self, confirmed: CommitRecord) -> None:
-        """Stop writing. If the new directory is a copy, report that, and make it show which commits it lacks."""
+        """Stop writing to a replaced directory. If a copy replaced it, report that, and record the last commit."""
         self._is_directory_replaced = True
         found = read_record(self._path)
         if found is None or found.identity != confirmed.identity:

@@ -89,7 +89,7 @@ class NetEffect:
 
     def add(self, writes: Iterable[Write]) -> None:
         for write in writes:
-            # These come with every commit, and a class pattern is slower than this test.
+            # Every commit has writes of these types, and `type(write) is` is faster than a `match` statement.
             if type(write) is SaveSession:
                 self.rows += write.session not in self._states
                 self._states[write.session] = write

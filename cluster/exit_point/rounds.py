@@ -44,7 +44,7 @@ class Round(msgspec.Struct, eq=False, gc=False):
     """The number of the write to the store that the round waits for, or 0."""
     outcome: Outcome = MATCHED
     tracked: list[Waiting] | None = None
-    """The readings' own acknowledgements, once the round is split."""
+    """The pending acknowledgement of each reading, or None while the round is tracked as a whole."""
 
 
 class OpenRounds:

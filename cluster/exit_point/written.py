@@ -152,7 +152,7 @@ class Written:
         return self._next_append(Matched(epoch, rows, matched_runs, hits_of(answers)), sync=sync)
 
     def takes_round(self, runs: Sequence[Run]) -> bool:
-        """Return whether `append_round` can write these device readings: none has a watermark."""
+        """Return whether `append_round` can write these readings. It cannot if a publisher has a watermark."""
         return not self._marks or self._marks.upto.keys().isdisjoint(map(_key_of, runs))
 
     def append_round(self, runs: Sequence[Run], results: Sequence[Result]) -> AppendOutput | None:

@@ -368,7 +368,7 @@ class MqttConnection:
         return self._exchanges.begin_batch(positions, cast("list[PlainQos1]", packets))
 
     def puback(self, sequence: int) -> bytes:
-        """Acknowledge the only publication in flight, and return its PUBACK; no bytes if that needs `handle_frame`."""
+        """Return the PUBACK for the only publication in flight, or empty bytes if `handle_frame` must answer it."""
         link = self.link
         is_fast = self._is_idle and fast_paths.ENABLED
         return self._publishing.puback(sequence) if is_fast and not (link.is_over or link.to_client) else b""

@@ -61,7 +61,7 @@ class CutRequests:
         self._send(self._request)
 
     def _commit(self, first: Cut) -> None:
-        """Send the second request, now that the clocks are synced."""
+        """Ask the exit points to commit their logs, now that their clocks are synced."""
         view, (epoch, time_us) = self._membership.view, self._clocks.highest
         if self._request == first and view is not None and view.epoch == first.epoch:  # or `tick` starts again
             self.until = first.epoch, time_us if epoch == first.epoch else 0
