@@ -10,6 +10,7 @@ The public API:
     discovery        the list of announced sources
     selecting        subscriptions that keep only some sources awake
     streams          the iterators over notifications
+    events           connection events
     blocking         connect_sync and its client, for programs without an event loop
     blocking_source  the blocking version of a source
 
@@ -19,6 +20,9 @@ Its helpers:
     signatures       typed overloads for the rule keywords of `subscribe`
     filters          conversion of any filter form to the text that is sent
     loop_thread      the event loop thread of the blocking client
+    threads          work that must stay out of the event loop, and support for gevent
+    opening          the result of `subscribe`, for `await` or `async with`
+    abandonment      closes a client that has no references
     notices          log messages
 
 Networking:
@@ -51,6 +55,7 @@ from cluster.client.core.attributes import Limits, Value
 from cluster.client.core.notification import Notification
 from cluster.client.credentials import Password
 from cluster.client.discovery import Sources
+from cluster.client.events import ConnectionEvent
 from cluster.client.publisher import Acknowledge
 from cluster.client.source import Interest, Source
 from cluster.client.streams import Notifications, Policy, Stream, Subscription, SubscriptionGroup
@@ -67,6 +72,7 @@ __all__ = [
     "BlockingSubscription",
     "BlockingSubscriptionGroup",
     "Client",
+    "ConnectionEvent",
     "Connector",
     "DefinedCondition",
     "FilePath",

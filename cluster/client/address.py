@@ -19,6 +19,7 @@ from itertools import zip_longest
 from typing import Any
 from weakref import WeakValueDictionary
 
+from cluster.client.threads import in_thread
 from cluster.client.tls import Tls, refused
 from cluster.errors import ConfigError
 from cluster.helpers.loopback import EVERYWHERE, is_loopback
@@ -37,6 +38,7 @@ HANDSHAKES = 32
 Without a limit, a thousand clients in one process would progress so slowly that the broker timed most of them out.
 """
 DEFAULT_URL = f"{SCHEME}127.0.0.1:{DEFAULT_PORT}"
+URL_VARIABLE = "KITTIWAKE_URL"
 
 ProtocolFactory = Callable[[], asyncio.Protocol]
 Connector = Callable[[ProtocolFactory], Awaitable[asyncio.Transport]]
@@ -44,6 +46,13 @@ Connector = Callable[[ProtocolFactory], Awaitable[asyncio.Transport]]
 Ways = tuple[list[Connector], Callable[[str], Connector]]
 """A connect function for each host of a URL, and a factory that makes one for an address the broker redirects to."""
 _AddressInfo = tuple[int, int, int, str, tuple[Any, ...]]
+
+
+class _OmittedUrl(str):
+    """Distinguishes an omitted argument from the default address that a program passes explicitly."""
+
+
+OMITTED_URL: str = _OmittedUrl(DEFAULT_URL)
 
 
 def whole_url(url: str) -> str:
@@ -251,7 +260,7 @@ async def _reached(host: str, port: int) -> socket.socket:
     The attempts overlap as in RFC 8305, so an unresponsive address only delays the next one. asyncio's
     `happy_eyeballs_delay` does the same, but uvloop does not support it.
     """
-    untried = deque(_interleaved(await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)))
+    untried = deque(_interleaved(await in_thread(lambda: socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))))
     attempts: list[asyncio.Task[socket.socket]] = []
     troubles = []
     try:

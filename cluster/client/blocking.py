@@ -12,24 +12,29 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import random
+import weakref
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
-from cluster.client.address import DEFAULT_URL, Connector
+from cluster.client.address import OMITTED_URL, Connector
 from cluster.client.blocking_source import BlockingSource
-from cluster.client.client import Client, Leftover, connect
+from cluster.client.channel import closed
+from cluster.client.client import Client, Leftover, checked_seconds, connect
 from cluster.client.core.attributes import AttributePacker, Limits, Value
 from cluster.client.core.notification import Notification
 from cluster.client.credentials import Password
-from cluster.client.loop_thread import Crossing, LoopThread, closed
+from cluster.client.events import ConnectionEvent
+from cluster.client.loop_thread import Crossing, LoopThread
 from cluster.client.publisher import Acknowledge
 from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Policy, Stream, Subscription, SubscriptionGroup
+from cluster.client.threads import CallbackThread
 from cluster.client.tls import FilePath
-from cluster.errors import ConnectionLostError
+from cluster.errors import ConfigError, ConnectionLostError
 from cluster.helpers.duration import Duration, seconds_of
 from cluster.wire.frames import DefinedCondition
 
@@ -51,7 +56,7 @@ Unless durable, they then count as consumed.
 
 
 def connect_sync(
-    url: str = DEFAULT_URL,
+    url: str = OMITTED_URL,
     *,
     user: str | None = None,
     password: Password | None = None,
@@ -74,11 +79,23 @@ def connect_sync(
     first_sequence: int = 1,
     burst: bool | None = None,
     flatten_lists: bool = False,
+    wait: bool = True,
+    on_connection: Callable[[ConnectionEvent], object] | None = None,
+    offline_buffer: int = 0,
+    timeout_s: Duration | None = None,
 ) -> BlockingClient:
     """Connect to a cluster and return a blocking client, for use as `with connect_sync(...) as client`.
 
     The arguments and exceptions are those of `connect`. A custom `connector` runs in the client's background thread.
+    `on_connection` must be a plain function. It runs in another thread, and may call the client.
+
+    Args:
+        timeout_s: How long a call waits for the broker before it raises TimeoutError; `publish_many` waits that long
+            for each batch. None sets no limit. The limit does not apply to waiting for notifications.
     """
+    if on_connection is not None and (inspect.iscoroutinefunction(on_connection) or not callable(on_connection)):
+        raise ConfigError(f"on_connection is {on_connection!r}, it must be a plain function")
+    seconds = _timeout_s(timeout_s)
     client = connect(
         url,
         user=user,
@@ -102,17 +119,27 @@ def connect_sync(
         first_sequence=first_sequence,
         burst=burst,
         flatten_lists=flatten_lists,
+        wait=wait,
+        on_connection=None if on_connection is None else lambda event: callbacks.call(lambda: on_connection(event)),
+        offline_buffer=offline_buffer,
     )
-    thread = LoopThread()
+    client._channel.timeout_s = seconds
+    thread = LoopThread(seconds)
+    callbacks: CallbackThread = thread.callbacks  # a reference to `thread` would keep an abandoned client open
     try:
-
-        async def start() -> Client:
-            return await client
-
-        return BlockingClient(thread.run(start()), thread)
+        thread.serve(client)
     except BaseException:
         thread.stop()
         raise
+    return BlockingClient(client, thread)
+
+
+def _timeout_s(timeout: Duration | None) -> float | None:
+    if timeout is None:
+        return None
+    if (seconds := checked_seconds(timeout, "timeout_s", may_be_infinite=True)) < 0:
+        raise ConfigError(f"timeout_s is {timeout}, it must not be negative")
+    return seconds
 
 
 class BlockingClient:
@@ -158,6 +185,11 @@ class BlockingClient:
     def closed(self) -> bool:
         """Whether the client has ended permanently, through `close` or an error."""
         return self._client.closed
+
+    @property
+    def stopped(self) -> bool:
+        """Whether `stop` has been called."""
+        return self._client.stopped
 
     @property
     def reconnections(self) -> int:
@@ -231,10 +263,23 @@ class BlockingClient:
         return self._client.not_kept
 
     def publish(
-        self, attributes: Mapping[str, Any], *, ack: Acknowledge = "matched", valid_for: Duration = 0, key: str = ""
+        self,
+        attributes: Mapping[str, Any],
+        *,
+        ack: Acknowledge = "matched",
+        valid_for: Duration = 0,
+        key: str = "",
+        timeout_s: Duration | None = None,
     ) -> int:
-        """Publish one reading and return its sequence number; see `Client.publish`."""
-        return self._thread.run(self._client.publish(attributes, ack=ack, valid_for=valid_for, key=key))
+        """Publish one reading and return its sequence number; see `Client.publish`.
+
+        Raises:
+            TimeoutError: `timeout_s` has passed, which defaults to that of `connect_sync`. The reading may still be
+                delivered, unless the client was disconnected during the whole call.
+        """
+        return self._thread.run(
+            self._client.publish(attributes, ack=ack, valid_for=valid_for, key=key), _timeout_s(timeout_s)
+        )
 
     def unpublish(
         self, sequence: int | None = None, *, instance: int | Literal["any"] | None = None, key: str | None = None
@@ -374,10 +419,14 @@ class BlockingClient:
 
         return BlockingStream(self._thread, self._thread.run(open_stream()))
 
+    def stop(self) -> None:
+        """End all loops over this client's streams gracefully. Safe in a signal handler; see `Client.stop`."""
+        self._client.stop()
+
     def close(self, timeout_s: Duration = 5.0, *, end_session: bool = False) -> None:
         """Disconnect as in `Client.close`, and stop the background thread. A second call does nothing."""
         try:
-            self._thread.run(self._client.close(timeout_s, end_session=end_session))
+            self._thread.wait(self._client.close(timeout_s, end_session=end_session))
         except ConnectionLostError:
             return
         finally:
@@ -407,6 +456,8 @@ class BlockingStream(Generic[StreamT]):
         self._unreported: deque[list[Notification]] = deque()
         """The durable notifications that each call has returned, of which the event loop has not been informed yet."""
         self._report_due = False
+        self._channel = stream._channel
+        weakref.finalize(self, self._channel.call_threadsafe, stream._abandon).atexit = False
 
     @property
     def dropped(self) -> Mapping[str, int]:
@@ -423,6 +474,11 @@ class BlockingStream(Generic[StreamT]):
         """Whether the stream has ended. An ended stream may still have queued notifications."""
         return self._stream.closed
 
+    @property
+    def pending(self) -> int:
+        """The number of notifications that have arrived in the client and have not been read."""
+        return self._stream.pending
+
     def __iter__(self) -> Self:
         return self
 
@@ -438,9 +494,7 @@ class BlockingStream(Generic[StreamT]):
         Raises:
             TimeoutError: Nothing arrived within `timeout_s`. No notification is lost.
         """
-        if not self._taken:
-            self._fetch(1, timeout_s)
-        if not self._taken:
+        if not self._fetch(1, timeout_s):
             return None
         notification = self._taken.popleft()
         if notification.position:
@@ -455,23 +509,27 @@ class BlockingStream(Generic[StreamT]):
         """
         if limit < 1:
             raise ValueError(f"limit is {limit}, at least 1 is needed")
-        if not self._taken:
-            self._fetch(limit, timeout_s)
+        if not self._fetch(limit, timeout_s):
+            return []
         taken = [self._taken.popleft() for _ in range(min(limit, len(self._taken)))]
         if durable := [notification for notification in taken if notification.position]:
             self._hand(durable, any(notification.redelivered for notification in durable))
         return taken
 
-    def _fetch(self, limit: int, timeout_s: Duration | None) -> None:
+    def _fetch(self, limit: int, timeout_s: Duration | None) -> bool:
+        """Wait until `_taken` has a notification for the reader. Return False at the end of the stream."""
+        if self._taken and not self._channel.stopped:
+            return True
         seconds = None if timeout_s is None else seconds_of(timeout_s, "timeout_s")
         try:
-            self._thread.run(self._take(limit, seconds))
+            self._thread.wait(self._take(limit, seconds))
         except ConnectionLostError:
             if not self._thread.stopped:
                 raise
             # The event loop has stopped, so read its remaining queue directly.
             self._thread.stop()
             self._taken.extend(self._stream._rest())
+        return bool(self._taken) and not self._channel.stopped
 
     def _hand(self, notifications: list[Notification], redelivered: bool) -> None:
         """Inform the event loop that the program received these notifications, before it handles any later call."""
@@ -481,7 +539,7 @@ class BlockingStream(Generic[StreamT]):
         self._report_due = True
         with contextlib.suppress(ConnectionLostError):  # after a close, the broker redelivers the notifications
             if redelivered:
-                self._thread.run(self._report())  # wait, because processing them may crash the program again
+                self._thread.wait(self._report())  # wait, because processing them may crash the program again
             else:
                 self._thread.submit(self._report())
 
@@ -493,7 +551,7 @@ class BlockingStream(Generic[StreamT]):
 
     def close(self) -> None:
         """Close the stream and discard its queued notifications."""
-        self.__exit__(None, None, None)
+        self._end(self._stream.close)
 
     async def _take(self, limit: int, timeout_s: float | None) -> None:
         # Fetch what was reported in advance first. Otherwise a slow reader's buffer would grow with each fetch.
@@ -505,12 +563,13 @@ class BlockingStream(Generic[StreamT]):
         return self
 
     def __exit__(self, *exception: object) -> None:
+        self._end(lambda: self._stream.__aexit__(*exception))
+
+    def _end(self, end: Callable[[], Awaitable[None]]) -> None:
         async def close_stream() -> None:
             await self._report()  # an interrupt may have prevented the last report
-            unread = [notification for notification in self._taken.copy() if notification.position]
-            self._taken.clear()
-            self._stream._queue.extendleft(reversed(unread))  # so that closing keeps them, or releases their credit
-            await self._stream.__aexit__(*exception)
+            self._stream._unfetch()
+            await end()
 
         try:
             self._thread.run(close_stream())
@@ -546,7 +605,7 @@ class BlockingSubscription(BlockingStream[Subscription]):
 
     def caught_up(self) -> list[Notification]:
         """Wait for the retained messages of `initial="valid"` and return them; see `Subscription.caught_up`."""
-        self._taken.extend(self._thread.run(self._stream.caught_up()))
+        self._taken.extend(self._thread.wait(self._stream.caught_up()))
         valid = []
         while self._taken and self._taken[0].initial:
             valid.append(self._taken.popleft())
@@ -558,7 +617,7 @@ class BlockingSubscription(BlockingStream[Subscription]):
 
     def awake(self, timeout: Duration = 40) -> None:
         """Block until every announced source sends what this subscription matches; see `Subscription.awake`."""
-        self._thread.run(self._stream.awake(timeout))
+        self._thread.wait(self._stream.awake(timeout))
 
     def current(self) -> None:
         """Ask the subscription's rule to resend its state, such as active alarms; see `Subscription.current`."""

@@ -55,7 +55,7 @@ class BlockingSource:
             async with asyncio.timeout(seconds):
                 await self._source.until_wanted()
 
-        self._thread.run(wait())
+        self._thread.wait(wait())
 
     def publish(
         self,
@@ -86,7 +86,7 @@ class BlockingSource:
     def __iter__(self) -> Iterator[Interest]:
         last = None
         try:
-            while (last := self._thread.run(self._source._next(last))) is not None:
+            while (last := self._thread.wait(self._source._next(last))) is not None:
                 yield last
         except ConnectionLostError as error:
             if error.code != "closed":

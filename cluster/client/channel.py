@@ -6,6 +6,8 @@ Writes are buffered until the next iteration of the event loop, so concurrent `p
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
 from collections.abc import Callable
 
 from cluster.client.core.inbox import Inbox
@@ -28,6 +30,17 @@ class Channel:
         """Call this before a request that a partner cluster cannot serve; see `ClientConnection._stay_home`."""
         self.requeued: Callable[[Inbox], None] = lambda _: None  # call this after `ClientProtocol.keep`
         self.closing = False
+        self.stopped = False
+        """Whether `Client.stop` was called. Any thread may set this."""
+        self.loop: asyncio.AbstractEventLoop | None = None
+        """The event loop in which the client has started to connect."""
+        self.start: Callable[[], object] = lambda: None  # starts to connect
+        self.client: Callable[[], object] = lambda: None
+        """Returns the client, for an object that must keep it from closing itself (`abandonment.py`)."""
+        self.readers: set[asyncio.Future[None]] = set()
+        """The futures on which tasks wait for notifications. Nothing else may keep those tasks alive."""
+        self.timeout_s: float | None = None  # how long `publish_many` waits without progress
+        self._pid = os.getpid()
         self.failure: ConnectionLostError | None = None
         """Why the client has ended, or None while it is running."""
         self._drained = asyncio.Event()
@@ -41,6 +54,35 @@ class Channel:
     def check_open(self) -> None:
         if self.failure is not None or self.closing:
             raise self.closed_error()
+        if asyncio._get_running_loop() is not self.loop:  # saves a call per publication
+            self.check_loop()
+
+    def bind(self) -> None:
+        """Tie the client to the running event loop and to this process."""
+        self.loop, self._pid = asyncio.get_running_loop(), os.getpid()
+
+    def check_loop(self) -> None:
+        """Raise ConnectionLostError if the caller is outside the client's event loop, where it would wait forever."""
+        if self.loop is None:
+            if self.failure is None:
+                self.start()  # the program has not awaited `connect`
+        elif asyncio._get_running_loop() is not self.loop:
+            if os.getpid() != self._pid:
+                raise forked(self._pid)
+            raise wrong_loop("has ended" if self.loop.is_closed() else "is not the caller's")
+
+    @property
+    def has_loop(self) -> bool:
+        """Whether the client's event loop can still run in this process."""
+        return self.loop is not None and not self.loop.is_closed() and os.getpid() == self._pid
+
+    def call_threadsafe(self, callback: Callable[[], object]) -> bool:
+        """Schedule a callback, and return whether it can run. Takes no lock, so signal handlers may call it."""
+        if self.loop is not None and self.has_loop:
+            with contextlib.suppress(RuntimeError):  # the loop has just closed
+                self.loop.call_soon_threadsafe(callback)
+                return True
+        return False
 
     def closed_error(self) -> KittiwakeError:
         """Return the exception for a call that cannot complete because the client is closing or has ended."""
@@ -79,7 +121,7 @@ class Channel:
             frames = self.protocol.take_output()
             if frames:
                 self.link.write(frames)
-        if self.closing and self.protocol.publishing.drained:
+        if self.closing and self.protocol.publishing.drained and not self.protocol.publishing.unacknowledged:
             self._drained.set()
 
     def flush_soon(self) -> None:
@@ -108,10 +150,11 @@ class Channel:
 
     def _report_soon(self) -> None:
         if self._report_handle is None and self.failure is None:
+            self.check_loop()
             self._report_handle = asyncio.get_running_loop().call_soon(self.report_consumed)
 
     async def drain(self) -> None:
-        """Refuse new calls, and wait until all publications are sent and the requested acknowledgements are in."""
+        """Refuse new calls, and wait until the broker has acknowledged all publications."""
         self.closing = True
         self.flush()
         await self._drained.wait()
@@ -129,6 +172,20 @@ class Channel:
             if request.settled is not None:
                 request.settled(request)
         self._drained.set()
+
+
+def closed() -> ConnectionLostError:
+    return ConnectionLostError("the client is closed", reason_code="closed")
+
+
+def forked(pid: int) -> ConnectionLostError:
+    return ConnectionLostError(f"the client belongs to process {pid}; connect again after a fork", reason_code="forked")
+
+
+def wrong_loop(problem: str) -> ConnectionLostError:
+    advice = "connect in the loop that uses the client, or use connect_sync, which any thread may call"
+    reason = f"the event loop in which the client connected {problem}; {advice}"
+    return ConnectionLostError(reason, reason_code="wrong_loop")
 
 
 def copy_error(error: KittiwakeError) -> KittiwakeError:

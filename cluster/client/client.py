@@ -7,17 +7,22 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import functools
 import math
+import os
 import random
 import secrets
+import weakref
 from collections.abc import Callable, Generator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Literal
 
+from cluster.client.abandonment import close_abandoned, weakly
 from cluster.client.address import (
     DEFAULT_URL,
+    OMITTED_URL,
     TLS_SCHEME,
+    URL_VARIABLE,
     Connector,
     Ways,
     address_connector,
@@ -27,7 +32,7 @@ from cluster.client.address import (
     tls_ways,
     whole_url,
 )
-from cluster.client.channel import Channel
+from cluster.client.channel import Channel, closed
 from cluster.client.connection import Bursting, Callbacks, ClientConnection
 from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.client.core.protocol import ClientProtocol, Durable, publication_limits
@@ -39,23 +44,21 @@ from cluster.client.credentials import (
     from_environment,
 )
 from cluster.client.definer import DefiningClient
+from cluster.client.events import ConnectionEvent, ConnectionEvents
 from cluster.client.notices import Notices
 from cluster.client.source import AdvertisingClient, ClientSources
 from cluster.client.subscriber import SubscribingClient
 from cluster.client.tls import FilePath, Tls
-from cluster.errors import ConfigError, ConnectionLostError
+from cluster.errors import ConfigError
 from cluster.helpers.duration import Duration, seconds_of
-from cluster.helpers.timeouts import time_limit
 from cluster.wire.frames import Welcome
 
 Leftover = Literal["keep", "close"]
 """Whether to keep or close the durable subscriptions that an earlier program opened and this one does not."""
-FLUSH_TIMEOUT_S = 0.25
-"""The minimum time that `close` allows for its last writes to be sent."""
 
 
 def connect(
-    url: str = DEFAULT_URL,
+    url: str = OMITTED_URL,
     *,
     user: str | None = None,
     password: Password | None = None,
@@ -78,6 +81,9 @@ def connect(
     first_sequence: int = 1,
     burst: bool | None = None,
     flatten_lists: bool = False,
+    wait: bool = True,
+    on_connection: Callable[[ConnectionEvent], object] | None = None,
+    offline_buffer: int = 0,
 ) -> Client:
     """Create a client for the cluster at `url`, for use as `async with connect(...) as client` or `await connect(...)`.
 
@@ -85,7 +91,7 @@ def connect(
 
     Args:
         url: `kittiwake://host:port[,host:port...]`, or `kittiwakes://...` for TLS. The hosts are tried in turn, and the
-            scheme may be omitted.
+            scheme may be omitted. Without this argument, the environment variable KITTIWAKE_URL applies if it is set.
         user: The user name. Without `certificate`, the user name defaults to the environment variable KITTIWAKE_USER.
         password: A secret, password or token, or a function that returns one for each connection. A synchronous
             function runs in a thread. Without `certificate`, the password defaults to the environment variable
@@ -102,7 +108,7 @@ def connect(
         reconnect: Whether to reconnect after losing the connection. If False, a lost connection ends the client.
             "migrate" is like False, but the client still moves off a connection point that is being removed, which
             loses nothing.
-        connect_timeout_s: How long to keep trying to establish the first connection.
+        connect_timeout_s: How long to keep trying to establish the first connection. `math.inf` sets no limit.
         backoff_s: The initial and the maximum delay between connection attempts. For 15 s after a connection is lost,
             the delay does not grow beyond 0.5 s.
         durable: Whether the broker keeps the subscriptions and their notifications across disconnects, program restarts
@@ -130,12 +136,19 @@ def connect(
         burst: Whether an overloaded cluster may send this client to a partner cluster; see `Client.partner`. Use True
             only if the client never publishes. None allows it if the user's role cannot publish. A durable client
             always stays.
+        wait: With False, return at once and connect in the background, without `connect_timeout_s`. Until then, calls
+            wait as they do during an outage.
+        on_connection: A function or coroutine function that is called with each `ConnectionEvent`.
+        offline_buffer: How many publications with `ack="none"`, up to 64 MiB, the client buffers while it has no
+            connection. Beyond that, `publish` waits for the connection.
 
     Raises:
         ConfigError: An argument is invalid, or the password would be sent to another machine without TLS.
         ConnectionLostError: When awaited, if there is no connection in time (code `unreachable`) or the broker refuses
             the client.
     """
+    if url is OMITTED_URL:
+        url = os.environ.get(URL_VARIABLE) or DEFAULT_URL
     url = whole_url(url)
     hosts = parse_url(url)
     # This names the password in the error that refuses to send it without TLS. It is chosen before the environment is
@@ -167,7 +180,7 @@ def connect(
     # The certificate identifies the user only at the broker, which must therefore add the user name to the id.
     if client_id is None and certificate is not None and not durable:
         client_id = drawn_client_id(user or "", known_later=True)
-    return Client(
+    client = Client(
         connectors,
         url=url,
         user=user,
@@ -188,7 +201,12 @@ def connect(
         instance=instance,
         first_sequence=first_sequence,
         bursting=None if stays else Bursting(bool(burst), partner_ways),
+        wait=wait,
+        on_connection=on_connection,
+        offline_buffer=offline_buffer,
     )
+    client._channel.client = weakref.ref(client)
+    return client
 
 
 class Client(AdvertisingClient, SubscribingClient, DefiningClient):
@@ -227,9 +245,16 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
         instance: int | None = None,
         first_sequence: int = 1,
         bursting: Bursting | None = None,
+        wait: bool = True,
+        on_connection: Callable[[ConnectionEvent], object] | None = None,
+        offline_buffer: int = 0,
     ) -> None:
-        expires = None if expires is None else math.ceil(_seconds(expires, "expires"))
-        connect_timeout_s = _seconds(connect_timeout_s, "connect_timeout_s")
+        expires = None if expires is None else math.ceil(checked_seconds(expires, "expires"))
+        connect_timeout_s = checked_seconds(connect_timeout_s, "connect_timeout_s", may_be_infinite=True)
+        if not isinstance(offline_buffer, int) or offline_buffer < 0:
+            raise ConfigError(f"offline_buffer is {offline_buffer!r}, it must be a number of publications")
+        if not (on_connection is None or callable(on_connection)):
+            raise ConfigError(f"on_connection is {on_connection!r}, it must be a function")
         for name, value in (("expires", expires), ("max_deliver", max_deliver)):
             if value is not None and not 1 <= value < 2**31:
                 raise ConfigError(f"{name} is {value}, it must be from 1 to 2**31 - 1")
@@ -269,11 +294,12 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
         self._packer = AttributePacker(flatten_lists=flatten_lists)
         self._sources = ClientSources(self._channel)
         self._url = url
-        self._connect_timeout_s = connect_timeout_s
+        self._waits = wait
+        self._publishing.offline_buffer = offline_buffer
         self._connection = ClientConnection(
             self._channel,
             self._notices,
-            Callbacks(self._opened, self._arrived, self._answered, self._end_streams),
+            Callbacks(weakly(self._opened), weakly(self._arrived), weakly(self._answered), weakly(self._end_streams)),
             connectors,
             resolve,
             credentials,
@@ -282,6 +308,13 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
             rng=rng if rng is not None else random.Random(),
             bursting=bursting,
         )
+        self._connection.events = ConnectionEvents(on_connection)
+        self._channel.start = functools.partial(self._connection.start, connect_timeout_s if wait else math.inf, url)
+        self._channel.client = lambda: self  # `connect` makes this reference weak
+
+    def __del__(self) -> None:
+        if hasattr(self, "_connection") and self._channel.is_open:  # an invalid argument leaves no connection
+            close_abandoned(self._channel, lambda: asyncio.create_task(self.close()))
 
     # Properties
 
@@ -327,6 +360,11 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
     def closed(self) -> bool:
         """Whether the client has ended permanently, through `close` or an error."""
         return self._channel.failure is not None
+
+    @property
+    def stopped(self) -> bool:
+        """Whether `stop` has been called."""
+        return self._channel.stopped
 
     @property
     def reconnections(self) -> int:
@@ -406,39 +444,37 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
 
     # Lifecycle
 
+    def stop(self) -> None:
+        """End all loops over this client's streams gracefully. Safe in a signal handler and in any thread.
+
+        Each loop finishes its current notification, acknowledges it as usual, and ends. Durable subscriptions keep the
+        other notifications for the next run, also when the program then leaves `async with subscription`. The call
+        returns at once, and the client can publish and acknowledge until `close`. A client that has never connected
+        is closed.
+        """
+        self._channel.stopped = True
+        self._channel.call_threadsafe(self._wake_stopped)
+
+    def _wake_stopped(self) -> None:
+        for stream in list(self._streams.values()):
+            stream._wake()
+        self._sources._check_soon()
+        if not self._connection.count:
+            self._connection.stop(closed())
+
     async def close(self, timeout_s: Duration = 5.0, *, end_session: bool = False) -> None:
-        """Send pending publications, wait for the requested acknowledgements, and disconnect.
+        """Send pending publications, wait for their acknowledgements, and disconnect.
 
         Streams end after yielding their queued notifications. A second call to `close` is safe, and cancelling the call
-        disconnects immediately.
+        disconnects immediately. To end a durable session's loops without repeats, call `stop` first.
 
         Args:
-            timeout_s: How long to wait. Publish calls that are still unacknowledged then raise ConnectionLostError.
+            timeout_s: How long to wait. Publish calls that are still unacknowledged then raise ConnectionLostError,
+                and a warning gives the number of unconfirmed publications with `ack="none"`.
             end_session: Whether to also delete the durable session with its subscriptions and notifications. If the
                 client is disconnected at that moment, the session remains until it expires.
         """
-        connection, channel = self._connection, self._channel
-        error = ConnectionLostError("the client is closed", reason_code="closed")
-        if connection.supervisor is None:
-            connection.stop(error)
-            return
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + seconds_of(timeout_s, "timeout_s")
-        link = channel.link
-        try:
-            with contextlib.suppress(TimeoutError):
-                async with time_limit(deadline - loop.time()):
-                    await channel.drain()
-        finally:
-            link = channel.link or link
-            connection.stop(error, goodbye=True, end_session=end_session)
-        if link is not None:
-            try:
-                async with time_limit(max(deadline - loop.time(), FLUSH_TIMEOUT_S)):
-                    await asyncio.shield(link.gone)
-            except TimeoutError:
-                link.abort()
-        await asyncio.wait([connection.supervisor])
+        await self._connection.close(seconds_of(timeout_s, "timeout_s"), end_session=end_session)
 
     def __await__(self) -> Generator[Any, Any, Client]:
         return self._start().__await__()
@@ -454,35 +490,27 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
         super()._opened(welcome)
 
     async def _start(self) -> Client:
-        """Start connecting unless already started, and wait for the first connection."""
+        """Start connecting unless already started, and wait for the first connection unless `wait` is False."""
         connection = self._connection
-        if connection.supervisor is None and not self.closed:
-            first, supervisor = connection.start()
-            timeout_s = self._connect_timeout_s
-            try:
-                async with time_limit(timeout_s):
-                    await asyncio.shield(first)
-            except TimeoutError:
-                reason = f"no connection to {self._url} within {timeout_s:g} s: {connection.trouble}"
-                failure = ConnectionLostError(reason, reason_code="unreachable")
-                failure.__cause__ = connection.password_error
-                connection.stop(failure)
-            except BaseException:
-                connection.stop(ConnectionLostError("the client is closed", reason_code="closed"))
-                raise
-            if self._channel.failure is not None:
-                await asyncio.wait([supervisor])
-        elif connection.first is not None:
-            await asyncio.shield(connection.first)
-        if self._channel.failure is not None:
-            raise self._channel.closed_error()
+        is_first = connection.supervisor is None
+        self._channel.check_loop()
+        try:
+            if self._waits:
+                await self._logged_in()
+        except BaseException:
+            if is_first and not self.closed:
+                connection.stop(closed())
+            elif is_first and connection.supervisor is not None:
+                await asyncio.wait([connection.supervisor])
+            raise
         return self
 
 
-def _seconds(duration: Duration, name: str) -> float:
+def checked_seconds(duration: Duration, name: str, *, may_be_infinite: bool = False) -> float:
+    """Convert an argument of `connect` to seconds. Raises ConfigError."""
     try:
         seconds = seconds_of(duration, name)
-        if math.isfinite(seconds):
+        if math.isfinite(seconds) or (may_be_infinite and seconds > 0):
             return seconds
         raise ValueError(f"{name} is {duration}, it must be a number of seconds")
     except (TypeError, ValueError) as error:

@@ -14,6 +14,8 @@ happens in transport callbacks.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import math
 import random
 from collections.abc import Callable, Iterable, Sequence
 from typing import Literal, NamedTuple
@@ -29,7 +31,7 @@ from cluster.client.address import (
     parse_url,
     trouble_of,
 )
-from cluster.client.channel import Channel
+from cluster.client.channel import Channel, closed, wrong_loop
 from cluster.client.core.backoff import Backoff
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored, Warned
@@ -37,10 +39,12 @@ from cluster.client.core.protocol import ClientProtocol
 from cluster.client.core.publishing import Offer
 from cluster.client.core.requests import Request
 from cluster.client.credentials import Credentials
+from cluster.client.events import ConnectionEvents
 from cluster.client.link import Link
 from cluster.client.notices import Notices
 from cluster.client.tls import TlsError
 from cluster.errors import ConfigError, ConnectionLostError
+from cluster.helpers.timeouts import time_limit
 from cluster.wire.frames import Referral, TokenRenewed, Welcome
 
 ATTEMPT_TIMEOUT_S = 5.0
@@ -56,6 +60,9 @@ AVOIDED_S = 10.0
 """How long a client with several hosts skips the one that has stopped responding."""
 FORMER_S = 60.0
 """How long a client that is moving to another connection point waits for its old connection to drain."""
+CLOSE_TIMEOUT_S = 5.0
+FLUSH_TIMEOUT_S = 0.25
+"""The minimum time that `close` allows for its last writes to be sent."""
 REDIRECTS_MAX = 3
 """Maximum consecutive redirects that the client follows before it backs off."""
 
@@ -116,6 +123,7 @@ class ClientConnection:
             channel.stay_home = self._stay_home
         self._notices = notices
         self._callbacks = callbacks
+        self.events = ConnectionEvents()
         self._given = self._connectors = connectors  # `learn` adds the broker's addresses to `_connectors` only
         self._resolve = resolve
         self._credentials = credentials
@@ -129,6 +137,7 @@ class ClientConnection:
         self.first: asyncio.Future[None] | None = None
         """Resolved when the first login succeeds or the client ends."""
         self.supervisor: asyncio.Task[None] | None = None
+        self._logs_first_attempts = False  # set if no timeout will report why the first connection fails
         self.trouble: str = "no attempt was made"
         """Why the last connection ended or could not be opened."""
         self.error: Exception | None = None
@@ -152,18 +161,58 @@ class ClientConnection:
         self._former_handle: asyncio.TimerHandle | None = None
         self._renewal: asyncio.Task[None] | None = None
 
-    def start(self) -> tuple[asyncio.Future[None], asyncio.Task[None]]:
+    def start(self, timeout_s: float = math.inf, url: str = "") -> tuple[asyncio.Future[None], asyncio.Task[None]]:
+        """Start connecting, and end the client unless it has logged in to `url` within `timeout_s`."""
         loop = asyncio.get_running_loop()
+        self._channel.bind()
         self.first = loop.create_future()
         self.supervisor = loop.create_task(self._supervise(), name=f"kittiwake client {self._protocol.client_id}")
         self.supervisor.add_done_callback(self._supervisor_done)
+        self._logs_first_attempts = bool(url) and timeout_s == math.inf
+        if timeout_s < math.inf:
+            timer = loop.call_later(timeout_s, self._give_up, f"no connection to {url} within {timeout_s:g} s")
+            self.first.add_done_callback(lambda _: timer.cancel())
         return self.first, self.supervisor
+
+    def _give_up(self, reason: str) -> None:
+        if not self.count:
+            failure = ConnectionLostError(f"{reason}: {self.trouble}", reason_code="unreachable")
+            failure.__cause__ = self.password_error
+            self.stop(failure)
+
+    async def close(self, timeout_s: float = CLOSE_TIMEOUT_S, *, end_session: bool = False) -> None:
+        """Wait for the pending publications, and disconnect; see `Client.close`."""
+        channel, loop = self._channel, asyncio.get_running_loop()
+        if self.supervisor is None:
+            self.stop(closed())
+            return
+        if loop is not channel.loop and (channel.failure is not None or not channel.has_loop):
+            return
+        channel.check_loop()
+        deadline = loop.time() + timeout_s
+        link = channel.link
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with time_limit(timeout_s):
+                    await channel.drain()
+        finally:
+            link = channel.link or link
+            self.stop(closed(), goodbye=True, end_session=end_session)
+        if link is not None:
+            try:
+                async with time_limit(max(deadline - loop.time(), FLUSH_TIMEOUT_S)):
+                    await asyncio.shield(link.gone)
+            except TimeoutError:
+                link.abort()
+        await asyncio.wait([self.supervisor])
 
     def _fail(self, error: ConnectionLostError) -> None:
         """End the client permanently, and pass the error to every pending call and every stream."""
         if self._channel.failure is not None:
             return
+        self._notices.unconfirmed(error.reason)
         self._channel.fail(error)
+        self.events.emit("closed", error.reason)
         if self._former_handle is not None:
             self._former_handle.cancel()
         former, self._former = self._former, None
@@ -235,9 +284,11 @@ class ClientConnection:
                 code = "tls" if isinstance(self.error, TlsError) else ConfigError.code
                 self._fail(ConnectionLostError(self.trouble, reason_code=code))
                 return
+            if self._former is None:
+                self.events.emit("disconnected", self.trouble)
             if opened and self._channel.is_open:
                 self._notices.lost(self.trouble, reconnect=self.reconnect)
-            elif self.count and self._channel.is_open:
+            elif (self.count or self._logs_first_attempts) and self._channel.is_open:
                 self._notices.not_connected(self.trouble)
             # `reconnect` applies only after the first login. Until then, the attempts go on until the connect timeout.
             # A migration is also tried again while the old connection is open.
@@ -394,7 +445,10 @@ class ClientConnection:
         self.stop(failure)
 
     def _supervisor_done(self, supervisor: asyncio.Task[None]) -> None:
-        if not supervisor.cancelled() and (error := supervisor.exception()) is not None:
+        if supervisor.cancelled():
+            if self._channel.failure is None:  # `asyncio.run` cancels all tasks when it ends
+                self.stop(wrong_loop("has ended, or has cancelled the client's task"))
+        elif (error := supervisor.exception()) is not None:
             self._broken(error)
 
     # LinkListener
@@ -460,6 +514,7 @@ class ClientConnection:
             elif self._bursting is not None and self.partner is None:
                 self._protocol.referral = None  # only new subscribers are referred
             self._callbacks.opened(outcome.welcome)
+            self.events.emit("connected")
             self._plan_renewal(outcome.welcome.ends_in_ms)
             link.start_heartbeat(outcome.welcome.heartbeat_ms / 1000)
             if not link.opened.done():

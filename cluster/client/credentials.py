@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import os
 import secrets
 from collections.abc import Awaitable, Callable
 
+from cluster.client.threads import in_thread
 from cluster.errors import ConfigError
 
 Password = str | Callable[[], str | Awaitable[str]]
@@ -45,7 +45,7 @@ class Credentials:
             found = await self._password()
         else:
             # Run it in a thread, because it may block on a server or a file.
-            found = await asyncio.to_thread(self._password)
+            found = await in_thread(self._password)
             if inspect.isawaitable(found):
                 found = await found
         return _checked(found)

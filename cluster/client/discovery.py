@@ -33,6 +33,7 @@ class Sources:
         from cluster.interest.directory import DirectoryCopy  # loads the parser, which most clients never need
 
         self._channel = channel
+        self._client = channel.client()  # keeps the client open
         self._copy = DirectoryCopy(form)
 
     async def changes(self) -> list[SourceChange]:
@@ -55,7 +56,7 @@ class Sources:
 
     async def __aiter__(self) -> AsyncIterator[SourceChange]:
         try:
-            while True:
+            while not self._channel.stopped:
                 for change in await self.changes():
                     yield change
                 await asyncio.sleep(POLL_S)

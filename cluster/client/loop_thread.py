@@ -3,13 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
+import logging
 import os
 import threading
+import time
+import weakref
 from collections.abc import AsyncIterator, Coroutine
 from concurrent.futures import CancelledError, Future
 from typing import Any, TypeVar
 
+from cluster.client.abandonment import close_abandoned
+from cluster.client.channel import closed, forked
+from cluster.client.client import Client
+from cluster.client.connection import CLOSE_TIMEOUT_S
 from cluster.client.core.publishing import CHUNK_BYTES_MAX, CHUNK_COUNT_MAX
+from cluster.client.notices import LOG
+from cluster.client.threads import CallbackThread, isolate_greenlet
 from cluster.errors import ConnectionLostError
 
 T = TypeVar("T")
@@ -17,33 +27,41 @@ T = TypeVar("T")
 GATHERED_MAX = 4 * CHUNK_COUNT_MAX
 GATHERED_BYTES_MAX = 4 * CHUNK_BYTES_MAX
 """The capacity of the queue from the caller's thread to the event loop, in publications and in bytes."""
+CALLBACKS_S = 1.0
+"""How long `stop` waits for the last log records and events. Its caller may hold a lock that they need."""
+
+_current = threading.local()  # in an event loop's thread, `callbacks` is that loop's CallbackThread
+_clients: weakref.WeakSet[Client] = weakref.WeakSet()
 
 
 class LoopThread:
-    """Runs an event loop in a daemon thread until `stop` is called."""
+    """Runs an event loop in a daemon thread, until `stop` is called or this object has no references.
 
-    def __init__(self) -> None:
+    A blocking client, its streams and its sources all reference this object, and the thread does not.
+
+    Args:
+        timeout_s: The default time limit of `run`.
+    """
+
+    def __init__(self, timeout_s: float | None = None) -> None:
+        self._timeout_s = timeout_s
         self._loop = asyncio.new_event_loop()
         self._pid = os.getpid()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # reentrant, because a signal handler may call the client
         self._stopping = False
         """Set by `stop`. No coroutine may be submitted afterwards, because it would never run."""
-        self._thread = threading.Thread(target=self._main, name="kittiwake client", daemon=True)
+        for logger in (LOG, logging.getLogger("asyncio")):
+            logger.addFilter(_log_elsewhere)
+        self.callbacks = CallbackThread()
+        arguments = self._loop, self.callbacks
+        self._thread = threading.Thread(target=_main, args=arguments, name="kittiwake client", daemon=True)
         self._thread.start()
 
-    def _main(self) -> None:
-        loop = self._loop
-        asyncio.set_event_loop(loop)
-        try:
-            loop.run_forever()
-        finally:
-            tasks = asyncio.all_tasks(loop)
-            for task in tasks:
-                task.cancel()
-            if tasks:
-                loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
-            loop.run_until_complete(loop.shutdown_asyncgens())
-            loop.close()
+    def serve(self, client: Client) -> None:
+        """Connect the client, and take care of it if the program does not close it."""
+        self.wait(client._start())
+        _clients.add(client)
+        weakref.finalize(self, _abandon, client, self._loop).atexit = False
 
     @property
     def stopped(self) -> bool:
@@ -51,18 +69,31 @@ class LoopThread:
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Schedule a coroutine on the event loop. Raises ConnectionLostError after `stop` or a fork."""
-        if os.getpid() != self._pid:  # a forked child has no loop thread, and would wait forever
+        try:
+            if os.getpid() != self._pid:  # a forked child has no loop thread, and would wait forever
+                raise forked(self._pid)
+            if threading.current_thread() is self._thread:
+                raise RuntimeError("a blocking call in the client's own thread would wait forever")
+            with self._lock:
+                if self._stopping:
+                    raise closed()
+                return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        except Exception:
             coroutine.close()
-            reason = f"the client belongs to process {self._pid}; call connect_sync again after a fork"
-            raise ConnectionLostError(reason, reason_code="forked")
-        assert threading.current_thread() is not self._thread, "a blocking call inside the client's own thread"
-        with self._lock:
-            if self._stopping:
-                coroutine.close()
-                raise closed()
-            return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+            raise
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run(self, coroutine: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
+        """Like `wait`, but cancel the coroutine and raise TimeoutError after `timeout_s`, or the default limit."""
+        seconds = self._timeout_s if timeout_s is None else timeout_s
+        if seconds is None:
+            return self.wait(coroutine)
+        try:
+            return self.wait(_limited(coroutine, seconds))
+        except ConnectionLostError:
+            coroutine.close()  # it may not have started
+            raise
+
+    def wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the event loop and return its result. Interrupting the caller cancels the coroutine."""
         future = self.submit(coroutine)
         try:
@@ -82,10 +113,63 @@ class LoopThread:
                 self._stopping = True
                 self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
+        self.callbacks.join(CALLBACKS_S)
 
 
-def closed() -> ConnectionLostError:
-    return ConnectionLostError("the client is closed", reason_code="closed")
+def _main(loop: asyncio.AbstractEventLoop, callbacks: CallbackThread) -> None:
+    isolate_greenlet()
+    _current.callbacks = callbacks
+    try:
+        loop.run_forever()
+    finally:
+        while tasks := asyncio.all_tasks(loop):
+            for task in tasks:
+                task.cancel()
+            loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
+        loop.run_until_complete(loop.shutdown_asyncgens())
+        loop.close()
+
+
+async def _limited(coroutine: Coroutine[Any, Any, T], seconds: float) -> T:
+    try:
+        async with asyncio.timeout(seconds):
+            return await coroutine
+    except TimeoutError:
+        raise TimeoutError(f"no reply from the broker within {seconds:g} s; the call may still take effect") from None
+
+
+def _abandon(client: Client, loop: asyncio.AbstractEventLoop) -> None:
+    """Close a client without references, and then end its thread. The garbage collector must not wait for either."""
+
+    def close() -> None:
+        loop.create_task(client.close()).add_done_callback(lambda _: loop.stop())
+
+    close_abandoned(client._channel, close)
+
+
+@atexit.register
+def _flush_at_exit() -> None:
+    """Let unclosed clients send what is pending. They stay open, because later exit handlers may still use them."""
+    deadline_s = time.monotonic() + CLOSE_TIMEOUT_S
+    for client in list(_clients):
+        channel, flushed = client._channel, threading.Event()
+        if channel.is_open and channel.call_threadsafe(channel.report_consumed):
+            channel.call_threadsafe(flushed.set)
+            flushed.wait(deadline_s - time.monotonic())
+            while client.unacknowledged and channel.is_open and time.monotonic() < deadline_s:
+                time.sleep(0.005)
+            client._notices.unconfirmed("the program exits")
+
+
+def _log_elsewhere(record: logging.LogRecord) -> bool:
+    """Pass the records of an event loop's thread to its callback thread.
+
+    A log handler may publish, and so hold its lock while it waits for the event loop.
+    """
+    callbacks = getattr(_current, "callbacks", None)
+    if callbacks is not None:
+        callbacks.call(lambda: logging.getLogger(record.name).handle(record))
+    return callbacks is None
 
 
 class Crossing:

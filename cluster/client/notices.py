@@ -33,6 +33,12 @@ class Notices:
             then = "trying to connect again" if reconnect else "the client ends"
             LOG.warning("%s: connection lost: %s; %s", self._protocol.client_id, reason, then)
 
+    def unconfirmed(self, reason: str) -> None:
+        """Warn that the client ends with publications whose loss no exception reports."""
+        if count := self._protocol.publishing.unawaited:
+            text = "%s: %s, and %d publications with ack='none' are unconfirmed and may be lost"
+            LOG.warning(text, self._protocol.client_id, reason, count)
+
     def migration_interrupted(self) -> None:
         LOG.warning("%s: connection lost during a migration; notifications may be missed", self._protocol.client_id)
         if self._protocol.state != "open" and self._lost_at is None:  # `opened` reports the end of this outage

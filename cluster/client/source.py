@@ -20,7 +20,7 @@ from cluster.client.channel import Channel
 from cluster.client.core.requests import refusal
 from cluster.client.notices import LOG
 from cluster.client.publisher import Acknowledge, PublishingClient
-from cluster.errors import KittiwakeError, RefusedError, RejectedError
+from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError, RejectedError
 from cluster.helpers.duration import Duration, seconds_of
 from cluster.helpers.timeouts import time_limit
 from cluster.wire.frames import LEASE_MS_MAX, Advertise, InterestChanged
@@ -106,6 +106,8 @@ class Source:
         """
         self._check_open()
         while not self.wanted and (left_s := self._fresh_due_s - _clock()) > 0:
+            if self._channel.stopped:
+                raise ConnectionLostError("the client has been stopped", reason_code="closed")
             try:
                 async with time_limit(None if left_s == math.inf else left_s):
                     await self._changed.wait()
@@ -222,7 +224,8 @@ class Source:
 
     async def _next(self, last: Interest | None) -> Interest | None:
         """Wait until the interest differs from `last`, and return it. Return None once the source is closed."""
-        while not self.closed:
+        while not self.closed and not self._channel.stopped:
+            self._channel.check_loop()
             if self.interest != last:
                 return self.interest
             await self._changed.wait()

@@ -1,13 +1,14 @@
 """The asynchronous iterators over the notifications of one subscription, of a group, or of the whole client.
 
-While notifications are queued, `async for` does not suspend, so it is as cheap as a callback. Close streams that you do
-not read. An unread stream is eventually set aside so that it cannot block the others (`core/unread.py`).
+While notifications are queued, `async for` suspends only every few milliseconds, so it is as cheap as a callback.
+An unread stream is eventually set aside so that it cannot block the others (`core/unread.py`).
 """
 
 from __future__ import annotations
 
 import abc
 import asyncio
+import time
 from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Literal
@@ -18,6 +19,7 @@ from cluster.client.channel import Channel, copy_error
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.notification import Notification
 from cluster.client.core.requests import Request
+from cluster.client.core.unread import QUIET_LOOKS
 from cluster.client.definer import retire_device
 from cluster.client.filters import THEN, filter_text, has_names, has_past, has_rule, lifetime_s, split_rule
 from cluster.client.notices import LOG
@@ -43,10 +45,13 @@ else:
 
 LIFETIME_CHECK_S = 0.5
 """How often a subscription whose lifetime is over checks whether a lost connection has kept it from ending."""
+TURN_NS = 5_000_000
+"""How long a reader may work through a backlog before other tasks run."""
 MAX_DELIVER = 20  # the broker's default
 DISCARDING = (
     "%s: closing %r discards %d unread notifications and any at the broker; to keep them, close only the client"
 )
+STOPPED = "%s: %r is not durable, so the stop discards %d unread notifications"
 
 Initial = Literal["none", "valid"]
 """Whether a new subscription first receives the retained ("valid") publications that match it."""
@@ -55,12 +60,13 @@ Initial = Literal["none", "valid"]
 class Stream(abc.ABC):
     """An asynchronous iterator over notifications, in the broker's order.
 
-    Iteration stops when the stream or the client is closed. `async with` closes the stream on exit. Several tasks may
-    read one stream, and each notification goes to one of them.
+    Iteration stops when the stream or the client is closed, and after `Client.stop`. `async with` closes the stream on
+    exit. Several tasks may read one stream, and each notification goes to one of them.
 
     In a durable session, a notification is acknowledged when the next one is requested, so one that was being processed
     during a crash is redelivered. Use `manual_ack` if several tasks read the stream. An exception or a cancellation
-    that ends `async with` acknowledges nothing, and leaves the subscriptions and their queue in `Client.held`.
+    that ends `async with` acknowledges nothing, and leaves the subscriptions and their queue in `Client.held`. After
+    `Client.stop`, leaving the block keeps them too.
 
     Raises:
         ConnectionLostError: After the queued notifications, if the client ended other than by `close`.
@@ -69,6 +75,10 @@ class Stream(abc.ABC):
 
     def __init__(self, channel: Channel, streams: dict[Inbox, Stream], policy: Policy = "block") -> None:
         self._channel = channel
+        self._client = channel.client()  # a client stays open while the application has one of its streams
+        self._turn_ends_ns = 0
+        self._is_in_turn = False  # whether the event loop has not run since the turn began
+        self._is_abandoned = False
         self._streams = streams
         """The client's open streams, from which this one removes itself when it closes."""
         self._inbox = Inbox(policy)
@@ -105,6 +115,11 @@ class Stream(abc.ABC):
         """Whether the stream has ended. An ended stream may still have queued notifications."""
         return self._end is not None
 
+    @property
+    def pending(self) -> int:
+        """The number of notifications that have arrived in the client and have not been read."""
+        return len(self._queue) + len(self._inbox.fetched)
+
     def __aiter__(self) -> Self:
         return self
 
@@ -112,8 +127,8 @@ class Stream(abc.ABC):
         if self._handed:
             self._acknowledge_previous()
         queue = self._queue
-        while not queue:
-            await self._arrival()
+        if not queue or self._channel.stopped or time.monotonic_ns() > self._turn_ends_ns:
+            await self._readable()
         notification = queue.popleft()
         if notification.position:  # only durable notifications have one
             self._hand((notification,))
@@ -145,8 +160,7 @@ class Stream(abc.ABC):
             self._acknowledge_previous()
         queue = self._queue
         try:
-            while not queue:
-                await self._arrival()
+            await self._readable()
         except StopAsyncIteration:
             return []
         delivery = self._delivery
@@ -197,12 +211,30 @@ class Stream(abc.ABC):
 
     async def __aexit__(self, *exception: object) -> None:
         protocol = self._channel.protocol
-        if exception and exception[0] is not None and protocol.durable is not None and self._end is None:
-            self._requeue(protocol.durable.max_deliver or MAX_DELIVER)
-            protocol.keep(self._inbox)
-            self._channel.report_consumed()  # so that each attempt counts towards max_deliver
-            self._channel.requeued(self._inbox)
+        has_failed = bool(exception) and exception[0] is not None
+        if (has_failed or self._channel.stopped) and protocol.durable is not None and self._end is None:
+            self._channel.check_loop()
+            if not has_failed:
+                self._acknowledge_previous()
+            self._keep()
         await self.close()
+
+    def _keep(self) -> None:
+        """Return the durable subscriptions and their unacknowledged notifications to the session."""
+        protocol = self._channel.protocol
+        assert protocol.durable is not None
+        self._requeue(protocol.durable.max_deliver or MAX_DELIVER)
+        protocol.keep(self._inbox)
+        self._channel.report_consumed()  # so that each attempt counts towards max_deliver
+        if not self._channel.stopped:
+            self._channel.requeued(self._inbox)
+
+    def _unfetch(self) -> None:
+        """Take back what a blocking stream has fetched but not returned, so that closing treats it as unread."""
+        fetched = self._inbox.fetched.copy()
+        self._inbox.fetched.clear()
+        # Only durable notifications still hold credit.
+        self._queue.extendleft(one if one.position else replace(one, _holders=0) for one in reversed(fetched))
 
     def _requeue(self, max_deliver: int) -> None:
         """Put the returned but unacknowledged notifications back at the front of the queue."""
@@ -214,20 +246,40 @@ class Stream(abc.ABC):
                 one._holders += one._positions.manual  # `_hand` has released this stream's hold
                 self._queue.appendleft(one)
 
+    async def _readable(self) -> None:
+        """Wait until the reader may take a notification from the queue. Raise if the stream has ended."""
+        if self._is_in_turn and self._queue and time.monotonic_ns() > self._turn_ends_ns:
+            # The event loop needs one iteration to notice a signal, and another to run the signal's handler.
+            for _ in range(3):
+                await asyncio.sleep(0)
+        while not self._queue or self._channel.stopped:
+            await self._arrival()
+        if (now_ns := time.monotonic_ns()) > self._turn_ends_ns:
+            if self._end is None:
+                self._channel.check_loop()
+            self._turn_ends_ns, self._is_in_turn = now_ns + TURN_NS, True
+            asyncio.get_running_loop().call_soon(setattr, self, "_is_in_turn", False)
+
     async def _arrival(self) -> None:
         """Wait until notifications may have arrived. Raise if the stream has ended."""
         if self._end is not None:
             if isinstance(self._end, KittiwakeError):
                 raise copy_error(self._end)
             raise StopAsyncIteration
+        self._channel.check_loop()
+        if self._channel.stopped:
+            self._channel.report_consumed()
+            raise StopAsyncIteration
         if self._inbox.aside:
             self._channel.protocol.read_again(self._inbox)
             self._channel.flush_soon()
         waiter = asyncio.get_running_loop().create_future()
         self._waiters.append(waiter)
+        self._channel.readers.add(waiter)
         try:
             await waiter
         finally:
+            self._channel.readers.discard(waiter)
             if waiter in self._waiters:
                 self._waiters.remove(waiter)
 
@@ -239,6 +291,13 @@ class Stream(abc.ABC):
         if not rest and isinstance(self._end, KittiwakeError):
             raise copy_error(self._end)
         return rest
+
+    def _abandon(self) -> None:
+        """Record that the application has dropped its last reference to this stream."""
+        self._is_abandoned = True
+
+    def _close_if_abandoned(self) -> None:  # noqa: B027
+        """Close an abandoned stream that fills the receive window."""
 
     def _discard(self) -> None:
         self._delivery.close(self._inbox)
@@ -257,6 +316,8 @@ class Stream(abc.ABC):
         """Let the stream end once its queue is empty."""
         if self._end is None:
             self._end = end
+            if self._channel.stopped and self.pending and (first := self._inbox.first) and not first.position:
+                LOG.warning(STOPPED, self._channel.protocol.client_id, self, self.pending)
         self._wake()
 
 
@@ -287,6 +348,8 @@ class _Subscribed(Stream):
         In a durable session, this also deletes the subscription's queue at the broker, and warns of unread
         notifications. Cancelling the call does not undo the unsubscribe.
         """
+        if self._channel.failure is None:
+            self._channel.check_loop()
         if self._gone is None:
             delivery, inbox = self._delivery, self._inbox
             has_backlog = inbox.queue or inbox.aside or (delivery.crowded and delivery.wide is None)
@@ -294,7 +357,18 @@ class _Subscribed(Stream):
                 LOG.warning(DISCARDING, self._channel.protocol.client_id, self, len(inbox.queue))
             self._unsubscribe()
         assert self._gone is not None
-        await asyncio.shield(self._gone)
+        # An ordinary session ends with its client anyway, and an outage must not hold up a program that is stopping.
+        if not self._channel.stopped or self._delivery.positions is not None:
+            await asyncio.shield(self._gone)
+
+    def _close_if_abandoned(self) -> None:
+        # Programs also drop a subscription in order to read it through `Client.notifications`, so it stays open until
+        # it is in the way. A durable subscription is set aside instead, because closing it would delete its queue.
+        if self._is_abandoned and self._inbox.idle >= QUIET_LOOKS and self._delivery.positions is None:
+            LOG.warning(
+                "%s: closing %r, which the program no longer references", self._channel.protocol.client_id, self
+            )
+            self._unsubscribe()
 
     def _unsubscribe(self) -> None:
         """End the stream and send the unsubscribe requests, without waiting for replies."""
@@ -532,9 +606,17 @@ class Notifications(Stream):
         Queued notifications are discarded. In a durable session, the broker redelivers the discarded notifications on
         the next connection.
         """
-        self._finish("closed")
         self._acknowledge_previous()
+        self._finish("closed")
         self._discard()
+
+    def _abandon(self) -> None:
+        if self._end is None:
+            self._unfetch()
+            if self._channel.protocol.durable is not None:
+                self._keep()
+            self._finish("closed")
+            self._discard()
 
 
 async def check_fit(channel: Channel, number: int) -> Fit:

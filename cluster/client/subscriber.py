@@ -10,13 +10,16 @@ from collections.abc import Iterable, Iterator, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, cast
 
+from cluster.client.abandonment import weakly
 from cluster.client.channel import Channel, copy_error
+from cluster.client.connection import ClientConnection
 from cluster.client.core.attributes import Value
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.requests import Request
 from cluster.client.discovery import Sources, form_in_context
 from cluster.client.filters import filter_text, has_names, has_past, has_rule, has_shared_rule, without_start
 from cluster.client.notices import Notices
+from cluster.client.opening import opening
 from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Notifications, Policy, Stream, Subscription, SubscriptionGroup, check_fit
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError, RefusedError
@@ -40,10 +43,12 @@ class SubscribingClient:
         closes_held: Whether to close an earlier program's durable subscriptions that this one does not resume.
     """
 
+    _connection: ClientConnection
+
     def __init__(self, channel: Channel, notices: Notices, *, closes_held: bool) -> None:
         self._channel = channel
         self._protocol = channel.protocol
-        channel.requeued = self._requeued
+        channel.requeued = weakly(self._requeued)
         self._notices = notices
         self._streams: dict[Inbox, Stream] = {}
         self._closes_held = closes_held
@@ -51,6 +56,7 @@ class SubscribingClient:
         self._report_handle: asyncio.TimerHandle | None = None
 
     @with_rule_keywords
+    @opening
     async def subscribe(
         self,
         filter: FilterLike = "true",
@@ -63,8 +69,9 @@ class SubscribingClient:
         """Open a subscription that receives every matching publication that is published after the call returns.
 
         In a durable session, a subscription in `held` with the same filter and policy is resumed instead. With
-        `initial="valid"`, that applies only to a rule that is not shared: otherwise a new subscription delivers the
-        retained messages, and the earlier one stays in `held`. Cancelling the call leaves no subscription behind.
+        `initial="valid"`, that applies only to this client's own subscriptions and to a rule that is not shared:
+        otherwise a new subscription delivers the retained messages, and the earlier one stays in `held`. Cancelling the
+        call leaves no subscription behind. Await the call, or use it in `async with`.
 
         The policy applies when this client is too slow and its queue (`flow.queue_messages`, `flow.queue_bytes`) fills
         up. Losses are counted in `dropped` and `disconnections`. If several subscriptions match, the policy that comes
@@ -129,6 +136,7 @@ class SubscribingClient:
             RefusedError: The broker refused the subscription, for example at a limit.
             ConnectionLostError: The client has ended.
         """
+        await self._logged_in()
         if "sources" in rule:
             from cluster.client.selecting import SelectingSubscription  # loads the parser
 
@@ -188,6 +196,7 @@ class SubscribingClient:
             raise RefusedError("this cluster is too old for set_context", code="unknown")
         await self._channel.call(self._protocol.requests.set_context({name: checked.get(name) for name in given}))
 
+    @opening
     async def take_up(self, id: int) -> Subscription:
         """Resume and return a durable subscription that an earlier program left open. `held` lists their ids.
 
@@ -195,6 +204,7 @@ class SubscribingClient:
             RefusedError: `held` has no such subscription.
             ConnectionLostError: The client has ended.
         """
+        await self._logged_in()
         self._channel.check_open()
         held = self._protocol.left_behind.get(id)
         if held is None:
@@ -230,10 +240,12 @@ class SubscribingClient:
         Raises:
             ConnectionLostError: The client has ended.
         """
+        await self._logged_in()
         self._channel.check_open()
         if self._protocol.left_behind:
             await self._close_held(tuple(self._protocol.left_behind)).close()
 
+    @opening
     async def subscribe_many(
         self, filters: Iterable[FilterLike], *, policy: Policy = "block", initial: Initial = "none", wakes: bool = True
     ) -> SubscriptionGroup:
@@ -251,6 +263,7 @@ class SubscribingClient:
         texts = [filter_text(filter) for filter in filters]
         if len(texts) > 1 and any(past is not None and past.before for _, past in map(split_past, texts)):
             raise FilterError("a group ends with its first subscription, so 'before' needs a stream of its own")
+        await self._logged_in()
         group = SubscriptionGroup(self._channel, self._streams, policy)
         await self._open(group, texts, policy, initial, wakes)
         return group
@@ -274,6 +287,14 @@ class SubscribingClient:
         self._streams[stream._inbox] = stream
         self._channel.flush_soon()
         return stream
+
+    async def _logged_in(self) -> None:
+        """Wait for the first login, which reveals the subscriptions that a durable session already has."""
+        self._channel.check_loop()
+        if self._connection.first is not None:
+            await asyncio.shield(self._connection.first)
+        if self._channel.failure is not None:
+            raise self._channel.closed_error()
 
     async def _open(
         self,
@@ -355,9 +376,12 @@ class SubscribingClient:
             (without_start(filter), kept): number for number, (filter, kept) in self._protocol.left_behind.items()
         }
         for text in filters:
+            number = left_behind.pop((without_start(text), policy), None) if left_behind else None
             # Resume a rule even with initial="valid": reopening it would lose state that includes those publications.
-            takes_up = left_behind and (not valid or (has_rule(text) and not has_shared_rule(text)))
-            yield text, left_behind.pop((without_start(text), policy), None) if takes_up else None
+            # A subscription that an exception has interrupted has already given them to this program.
+            if valid and number is not None and number not in self._protocol.interrupted:
+                number = number if has_rule(text) and not has_shared_rule(text) else None
+            yield text, number
 
     def _undo_open(
         self, stream: Subscription | SubscriptionGroup, numbers: list[int], taken_up: dict[int, tuple[str, str]]
@@ -380,6 +404,9 @@ class SubscribingClient:
         # Only a subscription with a cursor (`since`) catches up on what was published while disconnected.
         misses = any(not inbox.numbers or not all(map(cursor_of, inbox.numbers)) for inbox in inboxes)
         self._notices.opened(welcome.resumed, has_streams=misses)
+        for inbox in inboxes:
+            if inbox.overflows:  # the broker has disconnected the client as slow
+                self._notices.unread(inbox)
         if self._protocol.left_behind:
             self._schedule_held_check()
 
@@ -417,7 +444,7 @@ class SubscribingClient:
         """Schedule a check in HELD_S seconds for an earlier program's subscriptions that are still not resumed."""
         if self._held_handle is not None:
             self._held_handle.cancel()
-        self._held_handle = asyncio.get_running_loop().call_later(HELD_S, self._held_unread)
+        self._held_handle = asyncio.get_running_loop().call_later(HELD_S, weakly(self._held_unread))
 
     def _held_unread(self) -> None:
         self._held_handle = None
@@ -446,6 +473,8 @@ class SubscribingClient:
             waiting = {inbox for inbox, stream in self._streams.items() if stream._waiters}
             for inbox in self._protocol.set_aside_unread(waiting):
                 self._notices.unread(inbox)
+            for stream in list(self._streams.values()):
+                stream._close_if_abandoned()
 
     def _end_streams(self, error: ConnectionLostError) -> None:
         """Stop the timers, and let each stream end after its queued notifications."""
@@ -462,7 +491,7 @@ class SubscribingClient:
     def _report_later(self) -> None:
         """Schedule a consumption report, which repeats while notifications are unread or unreported."""
         if self._report_handle is None and self._channel.failure is None:
-            self._report_handle = asyncio.get_running_loop().call_later(REPORT_S, self._report)
+            self._report_handle = asyncio.get_running_loop().call_later(REPORT_S, weakly(self._report))
 
     def _report(self) -> None:
         self._report_handle = None

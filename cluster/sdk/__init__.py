@@ -58,6 +58,7 @@ __all__ = [
     "Client",
     "CodecError",
     "ConfigError",
+    "ConnectionEvent",
     "ConnectionLostError",
     "Connector",
     "DefinedCondition",

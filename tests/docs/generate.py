@@ -302,7 +302,7 @@ TOPICS = {
         Topic("functions", "Connecting, and other functions", "Functions"),
         Topic("subscribing", "Subscribing", r"Client\.(subscribe\w*|notifications|\w*context|take_up|fit|close_held)"),
         Topic("sources", "Sources", r"Client\.(advertise|sources)|Interest|Source\w*|BlockingSource"),
-        Topic("client", "The client and publishing", "Client|DefinedCondition|Limits"),
+        Topic("client", "The client and publishing", "Client|ConnectionEvent|DefinedCondition|Limits"),
         Topic("notifications", "Subscriptions and notifications", r"Notifications?|Origin|Stream|Subscription\w*"),
         Topic("filters", "Filters", r"Explanation|Expression|Filter|FilterLimits|Fit|Misfit"),
         Topic("blocking", "The blocking client", r"Blocking\w+"),

@@ -198,12 +198,12 @@ class Delivery:
     def _reset_routes(self) -> None:
         self._routes_stale = False
         self._routes.clear()
-        self._sole_inbox = self.wide
+        self._sole_inbox = None if self.wide is None or self.wide.aside else self.wide
         self._sole_numbers = None
         numbers = self._inboxes
         if self._closing_numbers:  # their notifications must be discarded, so every number has to be looked up
             return
-        if self._sole_inbox is None and numbers:
+        if self.wide is None and numbers:
             first = next(iter(numbers.values()))
             if len(first.numbers) == len(numbers) and not first.aside:
                 self._sole_inbox = first
@@ -509,8 +509,6 @@ class Delivery:
             else:
                 key = frame.numbers[ids_start:ids_end]
                 ids, inboxes, _ = self._routes.get(key) or self._cache_route(key)
-                if self.wide is not None:
-                    inboxes = (self.wide,)
                 payload = frame.payload[start:end]
                 notification = Notification(
                     run,
@@ -651,8 +649,7 @@ class Delivery:
                 self.pass_over(counted)
                 return set()
             numbers = struct.pack(f"<{len(new)}I", *new)
-        ids, inboxes, _ = self._cache_route(numbers)
-        chosen = list(inboxes) if self.wide is None else [self.wide]
+        ids, chosen, _ = self._cache_route(numbers)
         holders = sum(not inbox.aside for inbox in chosen) if counted else 0
         if not holders:
             self.taken += counted
@@ -678,6 +675,8 @@ class Delivery:
         ids = decode_numbers(key)
         # A dict serves as an ordered set, which keeps the delivery order deterministic.
         inboxes = dict.fromkeys(inbox for inbox in map(self._inboxes.get, ids) if inbox is not None)
+        if self.wide is not None:
+            inboxes = {self.wide: None}
         if len(self._routes) >= _ROUTES_KEPT:
             self._routes.clear()
         route = self._routes[key] = (ids, tuple(inboxes), sum(not inbox.aside for inbox in inboxes))

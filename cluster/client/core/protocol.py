@@ -386,6 +386,8 @@ class ClientProtocol:
         elif bye.code == "login" and self.state == "greeting" and self.welcome is not None:
             self._refused_logins += 1
             reconnect = self._refused_logins <= LOGIN_RETRIES
+        elif bye.code == "slow":
+            self._unread.disconnected_as_slow()
         elif bye.code == "too_large" and self.state == "greeting":
             reason += "; for a long password or token client_limits.first_frame_bytes may be up to 8192"
         self.state = "ended"

@@ -6,7 +6,8 @@
     settled    acknowledged and removed from the buffer
 
 Sequence numbers are assigned in order, without gaps, and only while there is a connection and window space. The buffer
-therefore holds at most one window, or one offer that is larger than the window. After a lost connection, sent
+therefore holds at most one window, or one offer that is larger than the window. Only offers that need no
+acknowledgement are also admitted without a connection, up to `offline_buffer`. After a lost connection, sent
 publications are retransmitted under the same numbers and the broker drops duplicates.
 
 Consecutive offers with the same acknowledgement level and validity are merged into a chunk, which becomes one Publish
@@ -25,6 +26,7 @@ from cluster.wire.frames import ACKNOWLEDGE_NONE, Acknowledged, Original, Publis
 
 CHUNK_COUNT_MAX = 1024
 CHUNK_BYTES_MAX = 64 * 1024
+OFFLINE_BYTES_MAX = 64 * 1024 * 1024
 # An upper bound on the bytes of a Publish frame other than its lengths and payload.
 FRAME_OVERHEAD = 64
 
@@ -142,7 +144,8 @@ class Publishing:
     def __init__(self, first_sequence: int = 1) -> None:
         self.window = 0
         self.window_bytes = 0
-        self.frame_bytes = 0
+        self.frame_bytes = CHUNK_BYTES_MAX  # until the broker announces its limit
+        self.offline_buffer = 0  # the window while there is no connection, for ACKNOWLEDGE_NONE only
         self.next_sequence = first_sequence
         self.acknowledged = first_sequence - 1
         """All publications up to this sequence number are acknowledged. Always below `next_sequence`."""
@@ -164,6 +167,11 @@ class Publishing:
     @property
     def unacknowledged(self) -> int:
         return self.next_sequence - 1 - self.acknowledged
+
+    @property
+    def unawaited(self) -> int:
+        """The number of unacknowledged publications for which no call has asked for an acknowledgement."""
+        return sum(chunk.count for chunk in (*self._sent, *self._unsent) if chunk.acknowledge == ACKNOWLEDGE_NONE)
 
     @property
     def waiting_bytes(self) -> int:
@@ -307,7 +315,11 @@ class Publishing:
 
     def _fits_window(self, offer: Offer) -> bool:
         if not self._connected:
-            return False
+            return (
+                offer.acknowledge == ACKNOWLEDGE_NONE
+                and self.unacknowledged + len(offer.packed) <= self.offline_buffer
+                and self._admitted_bytes + offer.size <= OFFLINE_BYTES_MAX
+            )
         unacknowledged = self.next_sequence - 1 - self.acknowledged
         # An offer larger than the whole window is admitted alone, and sent in parts.
         return unacknowledged == 0 or (

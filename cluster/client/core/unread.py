@@ -10,7 +10,7 @@ streams periodically. When unread notifications use half the window, it sets idl
                       of them, and then applies the subscription's policy (`Inbox.shed`).
 
 To tolerate slow readers, a durable stream gets more time (LONG_LOOKS) if it has ever been read, or if no other stream
-is being read. In other sessions, a client's only stream is never set aside.
+is being read. In other sessions, a client's only stream is set aside only when the broker disconnects it as slow.
 
 A full, unread stream with the policy `block` blocks publishers for at most FORGOTTEN_LOOKS or LONG_LOOKS inspections.
 After that, its oldest notifications are dropped and counted as "unread" until it is read again.
@@ -22,7 +22,7 @@ from collections.abc import Collection
 
 from cluster.client.core.delivery import Delivery
 from cluster.client.core.inbox import Inbox
-from cluster.language.queue_policy import DISCONNECT
+from cluster.language.queue_policy import BLOCK, DISCONNECT
 
 QUIET_LOOKS = 5
 """A stream from which nothing is read during this many periodic checks counts as unread."""
@@ -42,6 +42,15 @@ class Unread:
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery
 
+    def disconnected_as_slow(self) -> None:
+        """Keep the unread streams of an ordinary session from blocking publishers again, until they are read."""
+        delivery = self._delivery
+        if delivery.positions is None:
+            for inbox in delivery.inboxes if delivery.wide is None else [delivery.wide]:
+                if inbox.policy == BLOCK and inbox.first is not None and not inbox.aside:
+                    inbox.head, inbox.idle, inbox.overflows = inbox.first, LONG_LOOKS, True
+                    delivery.set_aside(inbox)
+
     def look(self, waiting: Collection[Inbox]) -> list[Inbox]:
         """Detect the streams that the application is not reading, and return their inboxes.
 
@@ -52,9 +61,10 @@ class Unread:
         """
         delivery = self._delivery
         crowded = delivery.crowded
-        if delivery.wide is not None or not (crowded or delivery.set_aside_any):
+        wide = delivery.wide
+        if (wide is not None and not wide.aside) or not (crowded or delivery.set_aside_any):
             return []
-        inboxes = delivery.inboxes
+        inboxes = delivery.inboxes if wide is None else [wide]
         for inbox in inboxes:
             self._track_progress(inbox)
         if delivery.positions is not None:

@@ -22,12 +22,14 @@ class Program:
     def submit(self, coroutine):
         return self.loop.create_task(coroutine)
 
-    def run(self, awaitable):
+    def run(self, awaitable, timeout_s=None):
         async def bounded():
             async with deadline():
                 return await awaitable
 
         return self.loop.run_until_complete(bounded())
+
+    wait = run
 
     def stop(self):
         pass

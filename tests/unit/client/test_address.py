@@ -38,7 +38,7 @@ async def test_a_silent_address_of_a_name_does_not_hide_the_others(secure, tmp_p
     port = server.sockets[0].getsockname()[1]
     sock_connect, silent = loop.sock_connect, []
 
-    async def resolve(*_, **__):
+    def resolve(*_, **__):
         hosts = ("127.0.0.2", "127.0.0.3", "127.0.0.1")  # silent, refusing, listening
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port)) for host in hosts]
 
@@ -48,7 +48,7 @@ async def test_a_silent_address_of_a_name_does_not_hide_the_others(secure, tmp_p
             await asyncio.Event().wait()
         await sock_connect(opened, address)
 
-    monkeypatch.setattr(loop, "getaddrinfo", resolve)
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
     monkeypatch.setattr(loop, "sock_connect", connect_socket)
     monkeypatch.setattr(address, "NEXT_ADDRESS_S", 0.01, raising=False)
     transport = await TcpConnector("broker.example", port, Tls(authority.file) if secure else None)(asyncio.Protocol)

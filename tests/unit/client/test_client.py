@@ -12,7 +12,6 @@ import msgspec
 import pytest
 
 from cluster.client import Client, Notification, connect
-from cluster.client import client as client_module
 from cluster.client import connection as connection_module
 from cluster.errors import (
     ConfigError,
@@ -258,6 +257,7 @@ def test_publish_returns_with_the_acknowledgement() -> None:
             with pytest.raises(RefusedError, match="no matched output"):
                 await client.publish({}, ack="stored")
 
+            broker.link.acknowledge()  # `close` waits for this
     run(main)
 
 
@@ -1084,7 +1084,7 @@ def test_closing_does_not_wait_for_ever() -> None:
 
 def test_closing_does_not_wait_for_a_peer_that_does_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
-        monkeypatch.setattr(client_module, "FLUSH_TIMEOUT_S", 0.001)
+        monkeypatch.setattr("cluster.client.connection.FLUSH_TIMEOUT_S", 0.001)
         broker = Broker()
         client = await broker.client()
         broker.stuck = True

@@ -24,7 +24,7 @@ def test_it_has_all_that_the_packages_behind_it_offer():
 
 
 def test_what_its_functions_take_and_return_can_be_named():
-    others = {"Any", "AsyncIterable", "Iterable", "Literal", "Mapping", "None", "Random"}
+    others = {"Any", "AsyncIterable", "Callable", "Iterable", "Literal", "Mapping", "None", "Random"}
     others |= {"Unpack", "AnyRuleKeywords"}  # types of keyword arguments, which callers never instantiate
     others |= {"LatestPerKey"}  # callers name it as `Policy`
     missing = set()

@@ -1,0 +1,57 @@
+"""The result of `subscribe`, which a program can await or use in `async with`."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import sys
+from collections.abc import Callable, Coroutine, Generator
+from typing import Any, ParamSpec, TypeVar
+
+from cluster.client.streams import Stream
+
+P = ParamSpec("P")
+Stream_co = TypeVar("Stream_co", bound=Stream, covariant=True)
+
+
+class Opening(Coroutine[Any, Any, Stream_co]):
+    """A coroutine that opens a stream. `async with opening` means `async with await opening`."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, Stream_co]) -> None:
+        self._coroutine = coroutine
+
+    def send(self, value: Any) -> Any:
+        return self._coroutine.send(value)
+
+    def throw(self, *exception: Any) -> Any:
+        return self._coroutine.throw(*exception)
+
+    def close(self) -> None:
+        self._coroutine.close()
+
+    def __await__(self) -> Generator[Any, None, Stream_co]:
+        return self._coroutine.__await__()
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._coroutine, name)  # AnyIO and debuggers inspect a task's `cr_frame` and `cr_running`
+
+    async def __aenter__(self) -> Stream_co:
+        self._stream = await self._coroutine
+        return await self._stream.__aenter__()
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self._stream.__aexit__(*exception)
+
+
+def opening(method: Callable[P, Coroutine[Any, Any, Stream_co]]) -> Callable[P, Opening[Stream_co]]:
+    """Make a coroutine method return an `Opening`. It remains a coroutine function for `inspect` and for mocks."""
+
+    def wrapper(*arguments: P.args, **keywords: P.kwargs) -> Opening[Stream_co]:
+        return Opening(method(*arguments, **keywords))
+
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(wrapper)
+    else:  # in Python 3.11, the flag does not change how a function runs
+        wrapper.__code__ = wrapper.__code__.replace(co_flags=wrapper.__code__.co_flags | inspect.CO_COROUTINE)
+    functools.update_wrapper(wrapper, method)
+    return wrapper
