@@ -50,12 +50,21 @@ class CodecError(KittiwakeError):
     code = "malformed"
 
 
+class DecodeError(KittiwakeError):
+    """A notification's attributes do not fit the application's class. The message names the field."""
+
+    code = "decode"
+
+
 class RejectedError(KittiwakeError):
     """The cluster rejected a publication. It was not delivered, unless only retaining or storing it failed.
 
     Attributes:
         sequence: The publication's sequence number, if it had one.
         reason: The cause, such as the offending attribute and the limit.
+        rows: After `publish_many`, the reason for each rejected row, by its position in the input from 0.
+        published: After `publish_many`, the number of rows that were sent and not rejected. The rows from position
+            `published + len(rows)` on were not sent.
     """
 
     code = "rejected"
@@ -63,6 +72,8 @@ class RejectedError(KittiwakeError):
     def __init__(self, reason: str, *, sequence: int | None = None) -> None:
         self.reason = reason
         self.sequence = sequence
+        self.rows: dict[int, str] = {}
+        self.published = 0
         super().__init__(reason)
 
 

@@ -170,9 +170,9 @@ def _parse(lines: list[tuple[int, bytes]], counts: LineCounts) -> Iterator[Publi
 def _refused(counts: LineCounts, error: RejectedError) -> None:
     if error.sequence is None:
         counts.refused_here += 1
-        click.echo(f"{counts.unit} {counts.line}: {error}", err=True)
+        click.echo(f"{counts.unit} {counts.line}: {error.reason}", err=True)
     else:
-        click.echo(f"{counts.unit} {counts.line} or an earlier one: {error}", err=True)
+        click.echo(f"{counts.unit} {counts.line} or an earlier one: {error.reason}", err=True)
 
 
 async def _once(lines: list[tuple[int, bytes]]) -> AsyncIterator[list[tuple[int, bytes]]]:

@@ -15,6 +15,7 @@ from typing import Any, Literal
 from cluster.client.channel import Channel
 from cluster.client.core.attributes import AttributePacker
 from cluster.client.core.publishing import CHUNK_BYTES_MAX, CHUNK_COUNT_MAX, Offer
+from cluster.client.core.tables import pack_rows
 from cluster.client.progress import Progress, rejected
 from cluster.errors import RefusedError, RejectedError
 from cluster.helpers.duration import Duration, seconds_of
@@ -49,9 +50,9 @@ class PublishingClient:
         """Publish one reading, waiting first if the publish window is full or the client is reconnecting.
 
         Args:
-            attributes: Maps names to bool, int, float, str or None. Nested mappings are flattened with dots, and so
-                are lists if the client has `flatten_lists`. A datetime becomes Unix seconds (UTC if it has no time
-                zone), a date text, and a Decimal a number.
+            attributes: A mapping, a dataclass, a msgspec Struct or a pydantic model. Nested ones are flattened with
+                dots, and so are lists if the client has `flatten_lists`. Values are bool, int, float, str or None, or
+                are converted (docs/reference/sdk-types.md): a datetime to Unix seconds (UTC if it has no time zone).
             ack: When to return. "none": as soon as the publication is queued for sending; rejections are then only
                 counted, in `rejected` and `not_kept`. "matched": when the broker has queued the publication for all its
                 subscribers. "stored": when the publication is also on disk in the matched output, which includes
@@ -169,7 +170,8 @@ class PublishingClient:
 
         Args:
             publications: An iterable, which is read in batches as fast as the publish window allows. An asynchronous
-                iterable is read item by item, and pending items are sent whenever it suspends.
+                iterable is read item by item, and pending items are sent whenever it suspends. A pandas, Polars or
+                Arrow table gives one publication per row, with NaN and other gaps as null.
             ack: As in `publish`. The call returns when all publications have reached this level.
             valid_for: As in `publish`, for each publication.
 
@@ -178,16 +180,15 @@ class PublishingClient:
 
         Raises:
             RejectedError: Immediately for a publication that the client finds invalid, or at the end with the count and
-                the first reason for those that the cluster rejected.
+                the first reason for those that the cluster rejected. `rows` and `published` have the details.
             ConnectionLostError: The client has ended.
         """
-        progress = Progress(self._channel, self._check_level(ack), _valid_for_ms(valid_for))
-        try:
+        async with Progress(self._channel, self._check_level(ack), _valid_for_ms(valid_for)) as progress:
             if isinstance(publications, AsyncIterable):
                 async for attributes in publications:
                     await progress.add([self._packer.pack(attributes)])
             else:
-                iterator = iter(publications)
+                iterator = pack_rows(publications, self._packer)
                 more = True
                 while more:
                     batch, more, trouble = self._pack_batch(iterator)
@@ -197,23 +198,16 @@ class PublishingClient:
                         raise trouble
                     # Yield to the event loop. Otherwise, if the window never fills, acknowledgements are never read.
                     await asyncio.sleep(0)
-        except Exception:
-            await progress.settle()
-            raise
-        await progress.settle()
-        progress.raise_rejected()
         return progress.count
 
-    def _pack_batch(self, publications: Iterator[Mapping[str, Any]]) -> tuple[list[bytes], bool, Exception | None]:
-        """Encode up to one frame of publications. Return them, whether more may follow, and any exception raised."""
+    def _pack_batch(self, publications: Iterator[bytes]) -> tuple[list[bytes], bool, Exception | None]:
+        """Take up to one frame of publications. Return them, whether more may follow, and any exception raised."""
         publishing = self._channel.protocol.publishing
         capacity = CHUNK_COUNT_MAX if publishing.window >= WHOLE_BATCH_WINDOW else max(1, publishing.window // 4)
         free_bytes = min(CHUNK_BYTES_MAX, max(1, publishing.window_bytes // 4))
-        pack = self._packer.pack
         batch: list[bytes] = []
         try:
-            for attributes in publications:
-                packed = pack(attributes)
+            for packed in publications:
                 batch.append(packed)
                 free_bytes -= len(packed)
                 if len(batch) >= capacity or free_bytes <= 0:
@@ -226,11 +220,9 @@ class PublishingClient:
         self, batches: AsyncIterable[list[bytes]], ack: Acknowledge, valid_for: Duration = 0
     ) -> int:
         """Like `publish_many`, for batches of already encoded publications."""
-        progress = Progress(self._channel, self._check_level(ack), _valid_for_ms(valid_for))
-        async for batch in batches:
-            await progress.add(batch)
-        await progress.settle()
-        progress.raise_rejected()
+        async with Progress(self._channel, self._check_level(ack), _valid_for_ms(valid_for)) as progress:
+            async for batch in batches:
+                await progress.add(batch)
         return progress.count
 
     async def _publish_each(

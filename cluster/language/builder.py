@@ -10,16 +10,14 @@ Python's `and`, `or`, `not`, `in` and chained comparisons cannot be overloaded, 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import date
-from decimal import Decimal
 from typing import NoReturn
 
-from cluster.helpers.values import plain_value
+from cluster.helpers.values import ValueLike
 from cluster.language import tree
 from cluster.language.printer import name_text, text_of
 from cluster.language.tree import Tree
 
-Operand = float | str | date | Decimal
+Operand = ValueLike
 
 
 class Expression:
@@ -95,13 +93,13 @@ class Attribute:
 
     def between(self, low: Operand, high: Operand) -> Expression:
         """Match values from `low` to `high`, inclusive."""
-        return Expression(tree.between(self._name, plain_value(low), plain_value(high)))
+        return Expression(tree.between(self._name, low, high))
 
     def in_(self, values: Iterable[Operand]) -> Expression:
         """Match if the attribute equals one of the values."""
         if isinstance(values, str):
             raise TypeError("in_ takes a list of values; for a part of a string there is contains()")
-        return Expression(tree.member_of(self._name, map(plain_value, values)))
+        return Expression(tree.member_of(self._name, values))
 
     def not_in(self, values: Iterable[Operand]) -> Expression:
         """Match if the attribute equals none of the values but has the same type as at least one of them."""
@@ -185,7 +183,7 @@ class Attributes:
     ) -> Expression:
         """Match locations inside a bounding box given in degrees. If west > east, the box crosses the date line."""
         names = _name_of(latitude), _name_of(longitude)
-        return Expression(tree.within(*names, *map(plain_value, (south, west, north, east))))
+        return Expression(tree.within(*names, south, west, north, east))
 
     def within_polygon(self, latitude: Attribute | str, longitude: Attribute | str, area: object) -> Expression:
         """Match locations inside an area or on its boundary.
@@ -206,7 +204,7 @@ class Attributes:
     ) -> Expression:
         """Match locations whose great-circle distance from the centre is at most `metres`."""
         names = _name_of(latitude), _name_of(longitude)
-        return Expression(tree.near(*names, *map(plain_value, (centre_latitude, centre_longitude, metres))))
+        return Expression(tree.near(*names, centre_latitude, centre_longitude, metres))
 
     def __repr__(self) -> str:
         return "F"
@@ -222,4 +220,4 @@ def _name_of(attribute: Attribute | str) -> str:
 def _operand(value: object) -> object:
     if isinstance(value, Attribute | Expression):
         raise TypeError("an attribute is compared with a value, not with another attribute or expression")
-    return plain_value(value)
+    return value

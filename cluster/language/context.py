@@ -16,6 +16,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from cluster.errors import FilterError
+from cluster.helpers.values import plain_value
 from cluster.language import tree
 from cluster.language.tree import (
     EVERYTHING,
@@ -81,7 +82,7 @@ def changed_context(context: Context, changes: Mapping[str, object]) -> dict[str
     for name, value in changes.items():
         if not isinstance(name, str) or not CONTEXT_NAME.fullmatch(name):
             raise FilterError(f"{name!r:.40} is no context name: write ASCII letters, digits and _, without the $")
-        if value is None:
+        if plain_value(value) is None:
             result.pop(name, None)
             continue
         try:

@@ -16,6 +16,7 @@ from typing import NamedTuple, TypedDict
 from cluster.errors import FilterError
 from cluster.helpers.duration import Duration, seconds_of
 from cluster.helpers.timestamps import iso_text
+from cluster.helpers.values import warn_naive
 
 Moment = Duration | datetime
 """A point in time: "now", a duration before now such as "24h", a datetime, or ISO 8601 text (UTC without a zone)."""
@@ -138,6 +139,8 @@ def _is_iso(moment: str) -> bool:
 
 def _moment_text(moment: Moment, name: str) -> str:
     if isinstance(moment, datetime):
+        if moment.tzinfo is None:
+            warn_naive("local time")
         return iso_text(round(moment.timestamp() * 1e6))
     text = moment if isinstance(moment, str) else f"{seconds_of(moment, name):f}"
     return _canonical_moment(text or " ", name)  # "" would pass as a missing moment, while a blank is refused

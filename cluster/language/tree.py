@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import msgspec
 
 from cluster.errors import FilterError
+from cluster.helpers.values import plain_value
 from cluster.language import patterns
 from cluster.language.limits import FilterLimits
 from cluster.language.polygon_input import canonical_area
@@ -139,16 +140,17 @@ def attribute_name(name: object) -> str:
 
 
 def literal(value: object) -> Scalar:
-    """Validate and return a literal: a bool, a 64-bit integer, a finite float or a string."""
+    """Convert a value to a valid literal: a bool, a 64-bit integer, a finite float or a string."""
+    value = plain_value(value)
     if isinstance(value, bool) or (type(value) is int and INTEGER_LOWEST <= value <= INTEGER_HIGHEST):
         return value
     if isinstance(value, str):
         _check_encodable(value)
-        return str(value)
+        return value
     if isinstance(value, float):
         if not math.isfinite(value):
             raise FilterError("NaN and infinities are refused")
-        return float(value)
+        return value
     if value is None:
         raise FilterError("null cannot be compared; ask for it with 'is null'")
     try:
@@ -196,12 +198,13 @@ def member_of(attribute: object, values: Iterable[object]) -> Membership:
 def string_match(attribute: object, operator: str, text: object) -> StringMatch:
     """Build a validated starts_with, ends_with, contains, like or matches predicate."""
     assert operator in patterns.OPERATORS, operator
+    text = plain_value(text)
     if not isinstance(text, str):
         raise FilterError(f"{operator} needs a string")
     if not text.isascii():
         _check_encodable(text)
     patterns.check_pattern(operator, text)
-    return StringMatch(attribute_name(attribute), operator, str(text))
+    return StringMatch(attribute_name(attribute), operator, text)
 
 
 def kind_test(attribute: object, kind: str) -> KindTest:

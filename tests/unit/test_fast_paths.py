@@ -9,9 +9,11 @@ from functools import cache
 from pathlib import Path
 
 import numpy as np
+import pyarrow as pa
 
 from actors.storage import checksums
 from cluster.client.core.attributes import AttributePacker
+from cluster.client.core.tables import pack_rows
 from cluster.config import MqttSettings
 from cluster.config.listeners import MqttPayload
 from cluster.connection_point.delivery.queue.chunk import Chunk
@@ -38,6 +40,7 @@ DELIVERY = f"{POINT}/delivery"
 PATHS = {
     # Reading
     "SDK attributes": ("cluster/client/core/attributes.py", "packed = self._encode(attributes)"),
+    "SDK table": ("cluster/client/core/tables.py", "yield map(encode, "),
     "PUBLISH decoder": ("cluster/mqtt/plain_reading.py", "return PublishPacket("),
     "PUBLISH without a frame": (f"{POINT}/publishing/publication_intake.py", "state.unacknowledged.append(taken)"),
     "several PUBACKs": ("cluster/mqtt/plain_reading.py", "packet_ids = struct.unpack("),
@@ -148,6 +151,7 @@ def sdk_publication():
     permission = Permission("user", "role", Role(publish="all", set={"owner": "{user}"}))
     for _ in range(2):
         permission.published(packer.pack({"a": 1}), payloads, is_mqtt=False)
+    list(pack_rows(pa.table({"a": [1]}), packer))
     payloads.describe("t", b'{"a": 1}')
 
 

@@ -5,6 +5,8 @@ outcomes       the events that it returns
 backoff        the delay before the next connection attempt
 publishing     sequence numbers, the publish window and retransmission
 attributes     validation and encoding of a publication
+models         conversion from and to dataclasses, msgspec Structs and pydantic models
+tables         encoding of pandas, Polars and Arrow tables
 requests       subscriptions and pending requests, restored after a reconnect
 sources        announcements, the interest in them, and its lease
 delivery       dispatch of notifications to inboxes, and receive credit

@@ -4,6 +4,7 @@ A publication is a flat map from names to bool, int64, uint64, finite float, str
 rejected:
 
     nested mappings     flattened with dots: {"wind": {"speed": 3.5}} -> {"wind.speed": 3.5}
+    models              as mappings of their fields (`models.py`)
     lists, tuples       with `flatten_lists`, as in an MQTT payload: {"power": [20, 0]} -> {"power.0": 20, "power.1": 0}
     other values        converted by `plain_value`, or rejected
 
@@ -18,6 +19,7 @@ from typing import Any
 
 import msgspec
 
+from cluster.client.core.models import Publishable, unpack_model
 from cluster.errors import RejectedError
 from cluster.helpers import fast_paths
 from cluster.helpers.values import PLAIN_TYPES, plain_value
@@ -50,13 +52,15 @@ class AttributePacker:
         self._has_list = False
         """Whether `_flatten` has found a list in the current publication."""
 
-    def pack(self, attributes: Mapping[str, Any]) -> bytes:
+    def pack(self, attributes: Publishable) -> bytes:
         """Encode a publication's attributes as msgpack.
 
         Raises:
             RejectedError: An attribute is invalid or a limit is exceeded. The message names it.
         """
         limits = self.limits
+        if type(attributes) is not dict:
+            attributes = reading_of(attributes)
         is_small_dict = type(attributes) is dict and len(attributes) <= limits.attributes
         if fast_paths.ENABLED and is_small_dict and self._plain(attributes):
             packed = self._encode(attributes)
@@ -90,8 +94,6 @@ class AttributePacker:
         return True
 
     def _flattened(self, attributes: Mapping[str, Any]) -> dict[str, Value]:
-        if not isinstance(attributes, Mapping):
-            raise RejectedError(f"a publication is a mapping of names to values, not a {_kind(attributes)}")
         flat: dict[str, Value] = {}
         self._has_list = False
         document = self._flatten(attributes.items(), "", 0, flat)
@@ -125,7 +127,7 @@ class AttributePacker:
                 raise RejectedError(f"attribute name {_shown(key)} is a {_kind(key)}; names are strings")
             key = str.__str__(key)
             name = prefix + key
-            if type(value) not in PLAIN_TYPES and isinstance(value, (Mapping, list, tuple)):
+            if type(value) not in PLAIN_TYPES and isinstance(value := unpack_model(value), (Mapping, list, tuple)):
                 if value and len(name) > NAME_BYTES:  # each member would copy it
                     _check_name(name)
                 if isinstance(value, Mapping):
@@ -173,8 +175,16 @@ class AttributePacker:
             return value
         raise RejectedError(
             f"attribute {_shown(name)} is a {_kind(value)}; values are bool, int, float, str, None, datetime, date, "
-            "Decimal, or a mapping of these"
+            "time, timedelta, Decimal, UUID, Enum, or a mapping or model of these"
         )
+
+
+def reading_of(publication: Publishable) -> Mapping[str, Any]:
+    """Return a mapping unchanged, or a model's fields. Raises RejectedError for anything else."""
+    reading = unpack_model(publication)
+    if not isinstance(reading, Mapping):
+        raise RejectedError(f"a publication is a mapping of names to values, not a {_kind(reading)}")
+    return reading
 
 
 def _utf8_bytes(value: str, limit: int) -> int:

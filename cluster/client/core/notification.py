@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import math
 import struct
-from typing import Any
+from typing import Any, TypeVar, cast
 
 import msgspec
 
 from cluster.client.core.attributes import Value
+from cluster.client.core.models import decoder_of
 from cluster.client.core.positions import Positions
 from cluster.errors import SessionError
 from cluster.helpers.duration import Duration, seconds_of
@@ -18,6 +19,8 @@ from cluster.wire.content import CONTENT, Content, has_content, take_content
 from cluster.wire.frames import Facts
 from cluster.wire.origin import Origin, origin_of
 from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, take_facts
+
+T = TypeVar("T")
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Value])
 _encode = msgspec.msgpack.Encoder().encode
@@ -76,6 +79,15 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
                 self._facts = take_facts(self._run[0], self.sequence, decoded)
             self._decoded = decoded
         return decoded
+
+    def decode(self, model: type[T]) -> T:
+        """Return the attributes as an instance of a dataclass, a msgspec Struct or a pydantic model.
+
+        Raises:
+            DecodeError: The attributes do not fit the class.
+            TypeError: The class is not supported.
+        """
+        return cast(T, decoder_of(cast(type, model))(self.attributes))
 
     @property
     def content(self) -> bytes | None:
@@ -252,8 +264,14 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     def _of_session(self) -> Positions:
         if self._positions is None:
+            if self.position:
+                raise SessionError("this is a pickled copy; acknowledge the original, in the process that received it")
             raise SessionError("only a durable session's notifications are acknowledged one by one")
         return self._positions
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle everything but the durable session, which belongs to this process."""
+        return Notification, msgspec.structs.astuple(msgspec.structs.replace(self, _positions=None))
 
     def __repr__(self) -> str:
         if self._rule_facts is not None:

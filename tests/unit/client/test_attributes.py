@@ -107,6 +107,7 @@ def test_subclasses_and_numpy_become_plain() -> None:
         (Decimal(2**63 + 1), 2**63 + 1),
     ],
 )
+@pytest.mark.filterwarnings("ignore:a datetime without a time zone")
 def test_times_and_decimals_are_converted_also_in_lists(value: Any, expected: Any) -> None:
     assert packed({"a": value, "b": (value,)}) == {"a": expected, "b.0": expected}
 

@@ -1,0 +1,178 @@
+"""Convert between attributes and the application's classes (models): dataclasses, msgspec Structs and pydantic models.
+
+Attributes are flat, so decoding first restores the nesting. The class decides how, because the names alone are
+ambiguous: `power.0` can be a list's element, a dict's item, or a field with that alias. msgspec or pydantic then
+validates and converts the values.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import typing
+from collections.abc import Callable, Collection, Mapping
+from enum import Enum
+from functools import lru_cache
+from types import UnionType
+from typing import Annotated, Any, ClassVar, Protocol
+
+import msgspec
+
+from cluster.errors import DecodeError
+from cluster.helpers.values import imported
+
+CLASSES_CACHED = 1024
+
+
+class _Dataclass(Protocol):
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+class _PydanticModel(Protocol):
+    def model_dump(self) -> dict[str, Any]: ...
+
+
+Publishable = Mapping[str, Any] | msgspec.Struct | _Dataclass | _PydanticModel
+"""A reading: a mapping of names to values, a dataclass, a msgspec Struct or a pydantic model."""
+
+
+def unpack_model(value: Any) -> Any:
+    """Return a model's fields by their published names, and any other value unchanged."""
+    unpack = _unpacker(value.__class__)
+    return value if unpack is None else unpack(value)
+
+
+@lru_cache(CLASSES_CACHED)
+def _unpacker(kind: Any) -> Callable[[Any], Any] | None:
+    if issubclass(kind, Mapping | str | int | float):  # these are published as such, even if they are models too
+        return None
+    if hasattr(kind, "__pydantic_serializer__"):
+        return lambda model: kind.__pydantic_serializer__.to_python(model, by_alias=True)
+    if issubclass(kind, msgspec.Struct):
+        names = list(zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True))
+        config = kind.__struct_config__
+        tag = {} if config.tag is None else {config.tag_field: config.tag}
+    elif dataclasses.is_dataclass(kind):
+        names, tag = [(field.name, field.name) for field in dataclasses.fields(kind)], {}
+    else:
+        return None
+    unset = msgspec.UNSET
+    return lambda model: tag | {name: one for name, field in names if (one := getattr(model, field)) is not unset}
+
+
+@lru_cache(CLASSES_CACHED)
+def decoder_of(model: type) -> Callable[[dict[str, Any]], Any]:
+    """Return a function that builds an instance of the class from flat attributes, or raises DecodeError.
+
+    Raises:
+        TypeError: Nothing could ever be decoded into the class.
+    """
+    if _fields(model) is None:
+        raise TypeError(f"{model!r} is not a dataclass, a msgspec Struct or a pydantic model")
+    is_pydantic = hasattr(model, "__pydantic_validator__")
+    if not is_pydantic:
+        msgspec.msgpack.Decoder(model)  # raises for an unsupported annotation
+    shape = _shape(model, {})
+
+    def decode(attributes: dict[str, Any]) -> Any:
+        try:
+            document = _nested(attributes, shape)
+            if is_pydantic:
+                return _validate_pydantic(model, document)
+            # Without `strict`, numbers become datetimes and timedeltas again.
+            return msgspec.convert(document, model, strict=False, dec_hook=_validate_pydantic)
+        except Exception as error:  # the class's own validators can raise anything
+            raise DecodeError(f"the attributes do not fit {model.__name__}: {_reason(error)}") from error
+
+    return decode
+
+
+def _validate_pydantic(kind: Any, value: Any) -> Any:
+    """Convert a value to a class that msgspec does not know. msgspec rejects a result of another type."""
+    return kind.__pydantic_validator__.validate_python(value) if hasattr(kind, "__pydantic_validator__") else value
+
+
+def _reason(error: Any) -> str:
+    if isinstance(error, imported("pydantic_core", "ValidationError") or ()):  # its own text has many lines
+        return "; ".join(f"{'.'.join(map(str, one['loc']))}: {one['msg']}" for one in error.errors())
+    return str(error) if isinstance(error, msgspec.ValidationError) else repr(error)
+
+
+class _Shape(msgspec.Struct):
+    """How the attributes of a model, a dict or a list are nested. None is the shape of a single value."""
+
+    fields: dict[str, _Shape | None] = {}
+    others: _Shape | None = None
+    """The shape of the members that are not in `fields`."""
+    is_list: bool = False
+    required: list[str] = []
+    """The fields without a default."""
+
+
+_ANY = _Shape()
+_ANY.others = _ANY
+
+
+def _fields(kind: Any) -> list[tuple[str, Any, bool]] | None:
+    """Return each field's published name, its annotation and whether it is required, or None if this is no model."""
+    if not isinstance(kind, type):
+        return None
+    if hasattr(kind, "model_rebuild"):
+        kind.model_rebuild()  # resolves forward references
+    if (named := getattr(kind, "__pydantic_fields__", None)) is not None:
+        return [(one.alias or name, one.annotation, one.is_required()) for name, one in named.items()]
+    if issubclass(kind, msgspec.Struct):
+        return [(one.encode_name, one.type, one.required) for one in msgspec.structs.fields(kind)]
+    if dataclasses.is_dataclass(kind):
+        hints, fields, missing = typing.get_type_hints(kind), dataclasses.fields(kind), dataclasses.MISSING
+        return [(one.name, hints[one.name], one.default is one.default_factory is missing) for one in fields]
+    return None
+
+
+def _shape(annotation: Any, known: dict[type, _Shape]) -> _Shape | None:
+    """Return an annotation's shape. `known` has the models seen so far, because a model may contain itself."""
+    kind, arguments = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+    if kind is Annotated:
+        return _shape(arguments[0], known)
+    if kind in (UnionType, typing.Union):
+        shapes = [shape for one in arguments if (shape := _shape(one, known))]
+        return _ANY if len(shapes) > 1 else next(iter(shapes), None)
+    if kind in known:
+        return known[kind]
+    if (fields := _fields(kind)) is not None:
+        if getattr(kind, "__pydantic_root_model__", False):  # published as its only field's value
+            return _ANY
+        shape = known[kind] = _Shape(required=[name for name, _, is_required in fields if is_required])
+        shape.fields = {name: _shape(hint, known) for name, hint, _ in fields}
+        return shape
+    if kind is Any or not isinstance(kind, type):
+        return _ANY
+    if issubclass(kind, Mapping):
+        return _Shape(others=_shape(arguments[-1], known) if arguments else _ANY)
+    if issubclass(kind, Collection) and not issubclass(kind, str | bytes | Enum):
+        items = [_shape(one, known) for one in arguments if one is not ...] or [_ANY]
+        return _Shape({str(index): one for index, one in enumerate(items)}, items[0], is_list=True)
+    return None
+
+
+def _nested(flat: dict[str, Any], shape: _Shape | None) -> Any:
+    assert shape is not None, "a single value has no members"
+    members: dict[str, Any] = {}
+    groups: dict[str, dict[str, Any]] = {}
+    for name, value in flat.items():
+        if name not in shape.fields:
+            head, dot, rest = name.partition(".")
+            if dot and shape.fields.get(head, shape.others):
+                groups.setdefault(head, {})[rest] = value
+                continue
+        members[name] = value
+    for name, group in groups.items():
+        members[name] = _nested(group, shape.fields.get(name, shape.others))
+    for name in shape.required:  # an empty list or dict is published as no attribute at all
+        if name not in members and (inner := shape.fields[name]) and inner is not _ANY:
+            members[name] = [] if inner.is_list else {}
+    if (shape.is_list or shape is _ANY) and "0" in members:
+        # A list of name and value pairs also has an attribute for each name, which only repeats an element.
+        count = sum(map(str.isdecimal, members)) if shape.is_list else len(members)
+        if all(str(index) in members for index in range(count)):
+            return [members[str(index)] for index in range(count)]
+    return members
