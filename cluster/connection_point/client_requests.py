@@ -189,6 +189,9 @@ class ClientRequests:
             case frames.RenewToken(token):
                 connection.allowance -= TURN_US
                 parts.login.renew(connection, session, token)
+            case frames.GroupHeartbeat():
+                connection.allowance -= TURN_US
+                parts.groups.heartbeat(session, frame)
             case frames.Pong():
                 parts.connections.pong(connection, session)
             case frames.Progress():

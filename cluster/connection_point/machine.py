@@ -437,6 +437,7 @@ class ConnectionPoint:
         parts.durable_sessions.deadlines.select(now_ms)
         parts.durable_sessions.publish_wills()
         parts.held_wills.publish_due()
+        parts.groups.report()
         parts.client_moves.follow_sockets(one.connection for one in self._forwarded.endpoints.values())
         parts.client_departure.schedule_check()  # a restarted coordinator has lost the requests for a barrier
         parts.publication_intake.credit.drop_idle_budgets()

@@ -22,6 +22,7 @@ from cluster.connection_point.delivery.notification_writer import NotificationWr
 from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable.durable_sessions import DurableSessions
+from cluster.connection_point.durable.groups import GroupRelay
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.interest.tracker import InterestTracker
 from cluster.connection_point.migration.client_departure import ClientDeparture
@@ -407,6 +408,7 @@ class Parts:
             filter_parsing=self.filter_parsing,
             permissions=receive_permissions,
         )
+        self.groups = GroupRelay(table, out, self.resident_sessions, self.durable_sessions)
         self.filter_checker = FilterChecker(clock, table, out)
         self.initial_delivery = InitialDelivery(
             config=config,

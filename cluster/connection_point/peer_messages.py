@@ -84,6 +84,7 @@ from cluster.messages import (
     slot_of,
 )
 from cluster.messages.conditions import DividePart
+from cluster.messages.groups import EndPartition, ToMember
 from cluster.messages.handover import AboutOffer, ExpectClients, OfferClient
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.interest import AboutInterest
@@ -185,6 +186,8 @@ class PeerMessages:
                 parts.retirement.retire_for_coordinator(message)
             case ConditionAnswer():
                 parts.condition_requests.answered(message)
+            case ToMember() | EndPartition():
+                parts.groups.handle(message)
             case Users():
                 parts.receive_permissions.install(parts.authentication.install(message))
                 # Not left to the next tick, because the next list may have a removed name again.

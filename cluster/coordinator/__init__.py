@@ -41,6 +41,7 @@
     retirements        asks the connection points to delete a device's rule state
     divisions          spreads the keys of divided conditions over the connection points
     conditions         distributes and starts conditions, and expires leases
+    groups             leases the partitions of worker groups to their members
     users              distributes the user list
     reloads            keeps and distributes the changes to the configuration
     referrals          divides the capacity of partner clusters among the connection points

@@ -34,6 +34,7 @@ from cluster.coordinator.attributes import AttributeQueries
 from cluster.coordinator.balancing import Balancing
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.drains import Drains
+from cluster.coordinator.groups import GroupLeases
 from cluster.coordinator.health import HealthWatch
 from cluster.coordinator.leavers import Leavers
 from cluster.coordinator.logins import Logins
@@ -118,6 +119,7 @@ from cluster.messages import (
 )
 from cluster.messages.conditions import PartReport
 from cluster.messages.documents import ClusterStatus
+from cluster.messages.groups import FromMember, PartitionsStored
 from cluster.messages.rebalancing import ClientsChosen, LoadMeasured
 from cluster.metrics.observed import Observed
 
@@ -157,6 +159,7 @@ class Coordinator:
         roster = self._roster = Roster(shared, placement, sharing)
         queries = self._queries = Queries()
         self._logins = Logins(shared)
+        self._groups = GroupLeases(shared)
         self._attributes = AttributeQueries(shared)
         waves = Waves(shared)
         newcomers = Newcomers(shared, roster)
@@ -303,6 +306,7 @@ class Coordinator:
                 if self._balancing is not None:
                     self._balancing.tick()
                 self._conditions.tick()
+                self._groups.tick()
                 self._rebalancing.tick()
                 if shared.view is not None and shared.view.epoch == self._stale_epoch and self._operations.is_idle:
                     self._steps.flush()
@@ -354,6 +358,8 @@ class Coordinator:
                 self._logins.route(message)
             case ConditionRequest() | ConditionReport() | DefinitionsInForce() | DeviceRetired() | PartReport():
                 self._conditions.handle(peer, message)
+            case FromMember() | PartitionsStored():
+                self._groups.handle(peer, message)
             case UsersInForce():
                 self._users.in_force(peer, message)
             case PasswordsVerified():
@@ -429,6 +435,8 @@ class Coordinator:
         document["drains"] = self.drains.all_progress()
         if sinks := self.sinks.answer()["sinks"]:
             document["sinks"] = sinks
+        if groups := self._groups.status():
+            document["groups"] = groups
         if (pipeline := self.pipeline.latest()) is not None:
             document["pipeline"] = msgspec.to_builtins(pipeline)
         if loads := self.service_loads.latest():

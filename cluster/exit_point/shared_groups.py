@@ -11,6 +11,7 @@ of a split message rank the members alike, so that one member gets the message.
 A group with a key (`per`) ranks its members by the publication's key instead, so a key stays with one member for as
 long as the members do. A *divided* condition runs in several parts, which do not compete: each receives the keys in its
 hash buckets (`rules/keys.py`). While a key moves, two parts have its bucket, and both need its readings.
+The partitions of a worker group have buckets too. If the group has no key, the draw selects the bucket.
 
 A *hit* is one match of a publication and a subscription. The *draw* is the hash of the publication or its key. Among
 equally preferred members, the one with the highest hash of the draw and its own name wins.
@@ -34,7 +35,7 @@ from cluster.exit_point.matched import Found
 from cluster.language import decode_normal
 from cluster.language.holds import normal_matches
 from cluster.messages import SUBSCRIPTION_BITS, GroupMember, Result, Run
-from cluster.rules.keys import Key, Per, bucket_bit
+from cluster.rules.keys import BUCKETS, Key, Per, bucket_bit
 from cluster.rules.parser import parse_key
 from cluster.wire.columns import U64, UINT32, Column, pack, unpack
 from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
@@ -91,7 +92,9 @@ def _choose(
                 keys[member.per] = key_of(parse_key(member.per))
             if member is not None and member.buckets is None:  # it competes within its group
                 groups[member.group].append((client, number, member))
-            elif member is None or (member.buckets or 0) & _bucket_mask(keys[member.per]):
+            elif member is None or (member.buckets or 0) & (
+                _bucket_mask(keys[member.per]) if member.per else 1 << draw % BUCKETS
+            ):
                 kept[client].append(number)
     for matching in groups.values():
         _, _, first_member = matching[0]
@@ -138,6 +141,9 @@ def chosen_hits(
     if len(of_parts):  # the parts of a divided condition do not compete
         buckets = np.array([one.buckets or 0 for one in listed], U64)[row[of_parts]]
         key_masks = _keys_of_hits(listed, runs, run_of, payloads, row[of_parts], place[of_parts], _bucket_mask)
+        if not key_masks.all():  # some belong to a worker group without a key
+            draw = _draws(runs, run_of, sequence_of, place[of_parts])
+            key_masks = np.where(key_masks, key_masks, np.uint64(1) << draw % BUCKETS)
         kept[of_parts] = buckets & key_masks != 0
     if len(competing):
         kept[competing] = _winners(listed, runs, run_of, sequence_of, payloads, row[competing], place[competing])
@@ -165,11 +171,7 @@ def _winners(
         for hit, payload in zip(hits, payloads(place[is_result]), strict=True):
             if not _accepts_result(listed[row[hit]], _attributes(payload)):
                 rank[hit] -= 2
-    sequence = sequence_of[place].astype(U64)
-    if any(one.split for one in runs):  # all readings of a split message draw with its first sequence
-        firsts = np.array([one.first_sequence if one.split else 0 for one in runs], U64)[run]
-        sequence = np.where(firsts, firsts, sequence)
-    draw = _mixed(np.array([_seed(one) for one in runs], U64)[run] + sequence)
+    draw = _draws(runs, run_of, sequence_of, place)
     if any(one.per and one.buckets is None for one in listed):
         # Bit 32 distinguishes a key whose CRC is 0 from a missing key, which keeps its draw.
         keyed = partial(_keys_of_hits, listed, runs, run_of, payloads)
@@ -181,6 +183,16 @@ def _winners(
     score = _mixed(draw ^ name)
     wins: Column = score == _greatest(np.where(rank == _greatest(rank, contest), score, 0), contest)
     return wins
+
+
+def _draws(runs: list[Run], run_of: Column, sequence_of: Column, place: Column) -> Column:
+    """Return the hash of the publication at each of these batch positions."""
+    run, sequence = run_of[place], sequence_of[place].astype(U64)
+    if any(one.split for one in runs):  # all readings of a split message draw with its first sequence
+        firsts = np.array([one.first_sequence if one.split else 0 for one in runs], U64)[run]
+        sequence = np.where(firsts, firsts, sequence)
+    draw: Column = _mixed(np.array([_seed(one) for one in runs], U64)[run] + sequence)
+    return draw
 
 
 def _keys_of_hits(

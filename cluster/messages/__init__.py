@@ -24,6 +24,7 @@
     users           distribution of users and permissions
     reload          distribution of a reloaded configuration
     conditions      distribution and control of defined conditions
+    groups          the members and partitions of worker groups; import these from their module
     events          the inputs of state machines
     instructions    their outputs
 
@@ -107,6 +108,7 @@ from cluster.messages.events import (
     WritesWait,
 )
 from cluster.messages.forwarded import AboutClient, FromClient, ToClient
+from cluster.messages.groups import GroupMessage
 from cluster.messages.handover import (
     AboutHandover,
     AboutOffer,
@@ -328,6 +330,7 @@ AnyMessage = (
     | SubscriptionMessage
     | MembershipMessage
     | RebalancingMessage
+    | GroupMessage
     | ReportMessage
     | SessionMessage
     | OperatorMessage

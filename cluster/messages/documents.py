@@ -95,6 +95,19 @@ class MatcherGrid(TypedDict):
     copies: int
 
 
+class GroupStatus(TypedDict):
+    """A worker group."""
+
+    name: str
+    user: str
+    filter: str
+    per: str
+    durable: bool
+    partitions: int
+    backlog: int  # the unacknowledged notifications
+    members: list[Document]  # each has `client_id` and its `partitions`
+
+
 class ClusterStatus(TypedDict):
     """The result of `Admin.status`."""
 
@@ -119,6 +132,7 @@ class ClusterStatus(TypedDict):
     users: NotRequired[Document]
     drains: NotRequired[list[Document]]
     sinks: NotRequired[dict[str, Document]]
+    groups: NotRequired[list[GroupStatus]]
     pipeline: NotRequired[Document]
     service_loads: NotRequired[dict[str, float]]
     """The share of one core that each process uses which does not scale."""

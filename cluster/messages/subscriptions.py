@@ -31,7 +31,7 @@ class GroupMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
     per: str = ""
     """The key that chooses the member, as it is written after `per`; "" if any member may get any publication."""
     buckets: int | None = None
-    """For a part of a condition: the buckets of the keys that it receives, whatever the other parts receive."""
+    """For a part of a condition, or a partition of a worker group: the buckets of the keys that it receives."""
 
 
 class SubscriptionChange(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):

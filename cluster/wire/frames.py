@@ -38,6 +38,8 @@ element is the frame's tag. `codec.py` encodes and decodes frames.
                                      <-   LeaseRenewed
     AwaitSources                     ->                             wait until a subscription's sources are awake
                                      <-   Done | Refused
+    GroupHeartbeat                   ->                             join, stay in, leave or delete a worker group
+                                     <-   GroupAssignment
     RenewToken                       ->                             extend the login
                                      <-   TokenRenewed
     Goodbye                          ->                             close cleanly
@@ -540,6 +542,42 @@ class AwaitSources(Frame, frozen=True, array_like=True, tag=26, gc=False):
     """After this time the request is refused with the code `timeout`."""
 
 
+class GroupDefinition(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What all members of a worker group must agree on."""
+
+    filter: str = ""
+    """The filter and rule. Beyond 200 characters: the first 180, "... ", and the 8-byte BLAKE2b digest in hex."""
+    per: str = ""
+    """The key that selects a publication's partition, or "" if any partition will do."""
+    partitions: int = 1
+    """The number of partitions, up to 48."""
+    durable: bool = False
+    """Whether the group outlives its last member."""
+    policy: str = "block"
+    """The slow-consumer policy: "block" or "drop_oldest"."""
+    wakes: bool = True
+    """As in Subscribe."""
+
+
+class GroupHeartbeat(Frame, frozen=True, array_like=True, tag=40, gc=False):
+    """Join a worker group, or renew a member's lease for 10 s. Requires `Welcome.groups`. The reply can be lost."""
+
+    member: int
+    """The member's number within its client."""
+    serial: int
+    """Counts the member's heartbeats from 1. The member must ignore the replies to all but the latest."""
+    group: str
+    """The group's name."""
+    action: Literal["work", "pause", "leave", "delete"]
+    """`pause` asks for no partitions, `leave` has no reply, and `delete` ends a group without members."""
+    definition: GroupDefinition = GroupDefinition()
+    """The group as this member expects it."""
+    held: list[int] = []
+    """The partitions that the member is opening, reading or finishing."""
+    ready: list[int] = []
+    """Those of them that have their subscription."""
+
+
 # Frames sent by the connection point
 
 
@@ -612,6 +650,8 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """Whether the Define frame supports `severity` and `if_revision`."""
     places: bool = False
     """Whether the Define frame supports `place`."""
+    groups: bool = False
+    """Whether the broker supports worker groups."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):
@@ -1003,6 +1043,29 @@ class LeaseRenewed(Frame, frozen=True, array_like=True, tag=88, gc=False):
     """The reply to RenewLease."""
 
 
+class GroupAssignment(Frame, frozen=True, array_like=True, tag=100, gc=False):
+    """The reply to GroupHeartbeat.
+
+    Partition I of N is the durable session `GROUP_ID/I`. Its one subscription has the policy
+    `POLICY partition I/N[ temporary][ per KEY]`.
+    """
+
+    member: int
+    """The member's number within its client."""
+    serial: int
+    """The heartbeat that this frame answers. 0 only asks for a heartbeat."""
+    group_id: str = ""
+    """The prefix of the partitions' client ids."""
+    partitions: list[int] | None = None
+    """The partitions that the member should hold, or None if the member must ask again."""
+    share: int = 0
+    """How many partitions the member will have once the others have released theirs."""
+    is_complete: bool = False
+    """Whether all partitions have their subscription. For `delete`, whether all are deleted."""
+    refusal: str = ""
+    """Why the request has failed, or ""."""
+
+
 # Frames for MQTT connections only; SDK clients may not send them
 
 
@@ -1110,6 +1173,7 @@ ClientFrame = (
     | InterestHeard
     | RenewLease
     | AwaitSources
+    | GroupHeartbeat
 )
 ServerFrame = (
     Welcome
@@ -1135,6 +1199,7 @@ ServerFrame = (
     | TokenRenewed
     | InterestChanged
     | LeaseRenewed
+    | GroupAssignment
 )
 
 RECONNECT_CODES = frozenset({"shutdown", "timeout", "slow", "moved", "too_many", "redirect", "unavailable"})

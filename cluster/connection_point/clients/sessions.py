@@ -129,6 +129,7 @@ class SessionFactory:
                 retires=True,
                 revises=True,
                 places=True,
+                groups=True,
                 interest=True,
                 rejects=True,
                 cluster=self._membership.cluster,

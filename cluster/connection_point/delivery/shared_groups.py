@@ -26,6 +26,7 @@ from cluster.mqtt.subscription_text import SHARED
 from cluster.rules.parser import parse_key
 from cluster.rules.subscription import read_subscription
 from cluster.wire.frames import SHARED_POLICY
+from cluster.wire.groups import KEY_CHARACTERS, partition_in
 from cluster.wire.results import NAME_ATTRIBUTE
 
 REMEMBERED = 50_000
@@ -37,10 +38,14 @@ NAME_LENGTH = 1024
 def split_policy(asked: str, role: str) -> tuple[str, str]:
     """Convert a subscription's requested policy to (overflow policy, policy text to store).
 
-    The two differ only for shared subscriptions. The user's role is part of a group's identity; otherwise any user
-    could join a group and steal its publications. The stored policy is `shared(DIGEST) NAME`: a digest of role and
-    name, followed by the name for `follow_role`.
+    The two differ only for shared subscriptions and for the partitions of worker groups (`wire/groups.py`).
+
+    The user's role is part of a shared group's identity; otherwise any user could join a group and steal its
+    publications. The stored policy is `shared(DIGEST) NAME`: a digest of role and name, followed by the name for
+    `follow_role`.
     """
+    if (partition := partition_in(asked)) is not None:
+        return partition.policy, asked
     if not asked.startswith(SHARED_POLICY):
         return asked, asked
     group, name = f"{SHARED_POLICY}{_digest(f'{role} {asked}'):016x})", asked[len(SHARED_POLICY) : -1]
@@ -48,7 +53,10 @@ def split_policy(asked: str, role: str) -> tuple[str, str]:
 
 
 def check_group(asked: str) -> None:
-    """Raise PolicyError if a requested policy names a key that the stored policy would lose."""
+    """Raise PolicyError if a requested policy names a key that is invalid, or that the stored policy would lose."""
+    per = partition.per if (partition := partition_in(asked)) else ""
+    if per and (len(per) > KEY_CHARACTERS or parse_key(per) is None):
+        raise PolicyError(f"{per[:32]!r} is not a valid key for a partition")
     name = asked[len(SHARED_POLICY) : -1] if asked.startswith(SHARED_POLICY) else ""
     if len(name) > NAME_LENGTH and _key_in(name):
         raise PolicyError(f"a shared subscription with 'per' has at most {NAME_LENGTH} characters")
@@ -87,6 +95,8 @@ def group_member(session: Session, number: int) -> GroupMember | None:
         rule = read_subscription(held.filter, WIDEST_LIMITS)[1]
         assert rule is not None, "a condition has a rule"
         return GroupMember(group=0, name=0, is_connected=True, per=str(rule.per), buckets=buckets)
+    if (partition := partition_in(held.policy)) is not None:
+        return GroupMember(group=0, name=0, is_connected=True, per=partition.per, buckets=partition.buckets)
     if not held.policy.startswith(SHARED_POLICY):
         return None
     session.subscriptions.shared_any = True

@@ -38,6 +38,7 @@ Each file uses only those above it:
     resident_sessions  the durable sessions of one connection point
     deadlines          which of them to check for expiry in each second
     durable_sessions   their lifecycle: create, restore, attach, detach, end
+    groups             relays the heartbeats of worker groups, whose partitions are durable sessions
     operator_requests  resends dead letters, and ends the sessions of removed sinks
 """
 

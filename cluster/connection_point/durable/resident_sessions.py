@@ -15,6 +15,7 @@ from cluster.connection_point.journal import EndSession, Journal, Recovered
 from cluster.connection_point.state.counters import decrement
 from cluster.helpers.quota import may_take, with_reserve
 from cluster.users.names import owner_of, sharer_of
+from cluster.wire.groups import group_of
 
 
 class ResidentSessions:
@@ -26,6 +27,8 @@ class ResidentSessions:
         self.usage = SharedUsage()
         self.refused = 0
         """How many logins were refused for lack of space for a session."""
+        self.partitions: dict[str, DurableSession] = {}
+        """The sessions that belong to worker groups."""
         self._config = config
         self._sessions: dict[str, DurableSession] = {}
         self._arriving: dict[str, DurableSession] = {}
@@ -57,6 +60,8 @@ class ResidentSessions:
 
     def _add(self, session: DurableSession) -> None:
         self._sessions[session.client_id] = session
+        if group_of(session.client_id):
+            self.partitions[session.client_id] = session
         self._by_owner[owner_of(session.client_id)] += 1
         self._by_sharer[sharer_of(session.client_id)] += 1
 
@@ -108,6 +113,7 @@ class ResidentSessions:
         """End a session, and delete it from disk with the journal's current batch."""
         if self._sessions.get(session.client_id) is session:
             del self._sessions[session.client_id]
+            self.partitions.pop(session.client_id, None)
             decrement(self._by_owner, owner_of(session.client_id))
             decrement(self._by_sharer, sharer_of(session.client_id))
         else:

@@ -202,7 +202,7 @@ class SubscriptionIntake:
         check_group(frame.policy)
         queue_policy, stored_policy = split_policy(frame.policy, session.permission.role)
         policy = policy_of(queue_policy, limits)
-        if not frame.wakes and stored_policy == queue_policy:  # the two differ for a shared subscription
+        if not frame.wakes and stored_policy == frame.policy:  # the two differ for a shared subscription
             stored_policy += PASSIVE  # this suffix stores that the subscription wakes no sources
         if not frame.wakes and self._table.is_mqtt(session):
             # This subscription matches nothing. It only records that the client has asked for a source's wanted flag.

@@ -1,0 +1,45 @@
+"""The messages about worker groups between the connection points and the coordinator. Any of them may be lost."""
+
+from __future__ import annotations
+
+import msgspec
+
+from cluster.messages.base import Message
+
+
+class FromMember(Message, frozen=True, array_like=True, tag=210, gc=False):
+    """Connection point to coordinator: a client's heartbeat for the group with this id."""
+
+    group_id: str
+    client_id: str
+    instance: int
+    heartbeat: bytes  # the GroupHeartbeat frame as MessagePack
+
+
+class ToMember(Message, frozen=True, array_like=True, tag=211, gc=False):
+    """Coordinator to connection point: pass this frame to the client."""
+
+    client_id: str
+    instance: int
+    assignment: bytes  # the GroupAssignment frame as MessagePack
+
+
+class StoredPartition(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    filter: str  # abridged
+    policy: str  # "" until the session has its subscription
+    backlog: int  # the unacknowledged notifications
+
+
+class PartitionsStored(Message, frozen=True, array_like=True, tag=212, gc=False):
+    """Connection point to coordinator, every second: the partitions that it stores, by client id."""
+
+    partitions: dict[str, StoredPartition]
+
+
+class EndPartition(Message, frozen=True, array_like=True, tag=213, gc=False):
+    """Coordinator to connection point: delete this durable session. It is repeated until the session has ended."""
+
+    client_id: str
+
+
+GroupMessage = FromMember | ToMember | PartitionsStored | EndPartition
