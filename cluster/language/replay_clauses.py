@@ -10,7 +10,7 @@ clause is found without parsing them, and `since` and `warm` remain valid attrib
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime, timedelta
 from typing import NamedTuple, TypedDict
 
 from cluster.errors import FilterError
@@ -18,12 +18,16 @@ from cluster.helpers.duration import Duration, seconds_of
 from cluster.helpers.timestamps import iso_text
 from cluster.helpers.values import warn_naive
 
-Moment = Duration | datetime
-"""A point in time: "now", a duration before now such as "24h", a datetime, or ISO 8601 text (UTC without a zone)."""
+Moment = Duration | datetime | date
+"""A point in time: "now", a duration before now such as "24h", a datetime, or ISO 8601 text (UTC without a zone).
+
+A date means its local midnight. A number is a duration in seconds up to ten years, and Unix seconds above that.
+"""
 
 NOW = "now"
 DURATION_S_MAX = 3650 * 86_400
 
+_UNIX_SECONDS = re.compile(r"\d{9,10}(?:\.\d+)?")  # until the year 2286, so that milliseconds are refused
 _DURATION = r"\d++(?:\.\d++)?\s*+(?:ms|min|[smhdw])"
 _MOMENT = rf"""(?:now|{_DURATION}(?:\s*+{_DURATION}){{0,5}}|\d{{4}}-[\w:.+-]++|"[^"\\]*+"|'[^']*+')(?![\w.])"""
 _CLAUSE = re.compile(
@@ -142,7 +146,14 @@ def _moment_text(moment: Moment, name: str) -> str:
         if moment.tzinfo is None:
             warn_naive("local time")
         return iso_text(round(moment.timestamp() * 1e6))
-    text = moment if isinstance(moment, str) else f"{seconds_of(moment, name):f}"
+    if isinstance(moment, date):
+        return _moment_text(datetime(moment.year, moment.month, moment.day).astimezone(), name)
+    try:
+        text = moment if isinstance(moment, str) else f"{seconds_of(moment, name):f}"
+    except (TypeError, ValueError):
+        raise FilterError(f"{name}: a {type(moment).__name__} is neither a time nor a duration") from None
+    if not isinstance(moment, timedelta) and _UNIX_SECONDS.fullmatch(text) and float(text) > DURATION_S_MAX:
+        return iso_text(round(float(text) * 1e6))
     return _canonical_moment(text or " ", name)  # "" would pass as a missing moment, while a blank is refused
 
 

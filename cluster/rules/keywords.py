@@ -167,9 +167,8 @@ def query_of(**keywords: Any) -> ParsedRule:
     given = {name: value for name, value in keywords.items() if value is not None and value is not False}
     for name in given:
         if name not in RULES and name not in OPTION_WORDS:
-            raise FilterError(
-                f"unknown keyword {name!r}, known are {', '.join(dict.fromkeys((*RULES, *OPTION_WORDS)))}"
-            )
+            known = dict.fromkeys((*RULES, *OPTION_WORDS, *PastKeywords.__annotations__))
+            raise FilterError(f"unknown keyword {name!r}, known are {', '.join(known)}")
     # `silent` and `every` are both rules and options, so choose the first rule that accepts the others as options.
     rules = [rule for rule in RULES if rule in given]
     rule = next((one for one in rules if all(other == one or other in OPTIONS[one] for other in rules)), None)
