@@ -16,12 +16,11 @@ import click
 from actors.startup.addresses import client_addresses
 from actors.startup.run_files import Running, running, running_at
 from actors.startup.starting import starting
-from cluster.client.address import DEFAULT_URL, has_tls, join_url, parse_address, parse_url
+from cluster.client.address import DEFAULT_URL, URL_VARIABLE, has_tls, join_url, parse_address, parse_url
 from cluster.config import Config, load_config
 from cluster.errors import ConfigError, KittiwakeError
 
 CONFIG_VARIABLE = "KITTIWAKE_CONFIG"
-URL_VARIABLE = "KITTIWAKE_URL"
 
 
 def given_config(path: str | None) -> str | None:

@@ -11,6 +11,7 @@ from typing import Self
 from cluster.client.channel import Channel
 from cluster.client.core.publishing import Offer
 from cluster.errors import OverloadedError, RejectedError
+from cluster.helpers.timeouts import time_limit
 from cluster.wire.frames import ACKNOWLEDGE_NONE, OVERLOADED
 
 
@@ -23,6 +24,7 @@ class Progress:
         self._valid_for_ms = valid_for_ms
         self._unsettled = 0
         self._lost = False
+        self._has_timed_out = False
         self._waiter: asyncio.Future[None] | None = None
         self._waits_for: Callable[[], bool] = lambda: True
         self._rejected: list[tuple[int, int, str]] = []
@@ -55,7 +57,7 @@ class Progress:
 
     async def settle(self) -> None:
         """Wait until every submitted batch is acknowledged, if an acknowledgement was requested."""
-        await self._wait(lambda: self._unsettled == 0)
+        await self._wait(lambda: self._unsettled == 0 or self._has_timed_out)
 
     async def __aenter__(self) -> Self:
         return self
@@ -91,12 +93,20 @@ class Progress:
         return text + (f", except {len(self._rejected)} that the cluster rejected" if self._rejected else "")
 
     async def _wait(self, condition: Callable[[], bool]) -> None:
+        publishing = self._channel.protocol.publishing
         while not condition():
             if self._lost:
                 raise self._channel.closed_error()
             self._waits_for = condition
             self._waiter = asyncio.get_running_loop().create_future()
-            await self._waiter
+            acknowledged = publishing.acknowledged
+            try:
+                async with time_limit(seconds := self._channel.timeout_s):
+                    await self._waiter
+            except TimeoutError:
+                if publishing.acknowledged == acknowledged:  # otherwise the broker is only slow
+                    self._has_timed_out = True
+                    raise TimeoutError(f"no reply from the broker within {seconds:g} s") from None
 
     def _changed(self, first_row: int, offer: Offer) -> None:
         if offer.settled:

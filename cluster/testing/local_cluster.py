@@ -16,18 +16,18 @@ modelled. Requires the `testing` extra.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from secrets import token_hex
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 import msgspec
 
 from cluster.admin import Admin, Question
 from cluster.client import Client
-from cluster.client.address import Connector
+from cluster.client.address import SCHEME, Connector
+from cluster.client.loop_thread import LoopThread
 from cluster.config import Config, Layers
 from cluster.errors import KittiwakeError
 from cluster.messages import (
@@ -45,16 +45,17 @@ from cluster.messages import (
 from cluster.messages.documents import ClusterStatus
 from cluster.readings.devices import with_devices
 from cluster.testing.assembly import Assembly
+from cluster.testing.sockets import Ports
 from cluster.testing.users import LocalUsers, local_users
 from cluster.users.document import encode
 
 TICK_S = 0.05
-LINGER_S = 2.0
-"""How long an MQTT client has to close its socket after the broker has ended the connection."""
+
+T = TypeVar("T")
 
 
 class LocalCluster:
-    """A cluster that runs on the current event loop. Use it as an async context manager.
+    """A cluster for tests. `async with` runs it on the current event loop, and `with` in a background thread.
 
     Args:
         config: A full configuration, for example to set limits. It overrides the layer sizes.
@@ -84,8 +85,7 @@ class LocalCluster:
         )
         self._sockets: dict[tuple[Peer, int], _Transport] = {}
         self._next_connection = 1
-        self._servers: list[asyncio.Server] = []
-        self._mqtt_sockets: set[asyncio.Transport] = set()
+        self._thread: LoopThread | None = None
         self._pump_due = False
         self._ticker: asyncio.TimerHandle | None = None
         self._closed = False
@@ -94,6 +94,7 @@ class LocalCluster:
 
     async def __aenter__(self) -> Self:
         self._loop = asyncio.get_running_loop()
+        self._ports = Ports(self._accept)
         self._assembly = Assembly(
             with_devices(self._config), self._client_output, lambda: time.time_ns() // 1000, token_hex(4)
         )
@@ -112,18 +113,57 @@ class LocalCluster:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._closed = True
-        for server in self._servers:
-            server.close()
         if self._ticker is not None:
             self._ticker.cancel()
         for transport in list(self._sockets.values()):
             transport.cut()
-        await asyncio.sleep(0)
-        for socket in list(self._mqtt_sockets):  # the event loop may end before a lingering socket closes
-            socket.abort()
-        await asyncio.sleep(0)
+        await self._ports.close()
         # A matcher's index reserves a lot of address space, so release it now rather than at garbage collection.
         self._assembly.roles.clear()
+
+    def __enter__(self) -> Self:
+        async def start() -> None:
+            await self.__aenter__()
+            self._ports.sdk_address()  # so that other threads only read it
+
+        self._thread = LoopThread()
+        try:
+            self._thread.wait(start())
+        except BaseException:
+            self._thread.stop()
+            raise
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        assert self._thread is not None
+        try:
+            self.run(self.__aexit__(None, None, None))
+        finally:
+            self._thread.stop()
+
+    def run(self, call: Coroutine[Any, Any, T]) -> T:
+        """Complete a call to a cluster in a `with` block: `cluster.run(cluster.admin.scale(matchers=2))`."""
+        if self._thread is None:
+            call.close()
+            raise RuntimeError("run is for `with LocalCluster()`; inside `async with`, await the call")
+        return self._thread.wait(call)
+
+    @property
+    def url(self) -> str:
+        """A loopback URL for `connect`, `connect_sync` and other processes. Users need their passwords there."""
+        return SCHEME + self._ports.sdk_address()
+
+    def _accept(self, slot: int | None, protocol: asyncio.Protocol, speaks: str) -> asyncio.Transport:
+        first = min(self._assembly.serving, default=Peer(CONNECTION_POINT, 0))
+        return self._open(first if slot is None else Peer(CONNECTION_POINT, slot), protocol, speaks=speaks)
+
+    @property
+    def _is_in_other_thread(self) -> bool:
+        return self._thread is not None and asyncio._get_running_loop() is not self._loop
+
+    def _check_thread(self) -> None:
+        if self._is_in_other_thread:
+            raise RuntimeError("this cluster runs in its own thread: connect to cluster.url, or use cluster.run(call)")
 
     def connect(self, client_id: str | None = None, *, connection_point: int = 0, **options: Any) -> Client:
         """Return a client of this cluster. Takes the same options as `kittiwake.connect`.
@@ -132,6 +172,7 @@ class LocalCluster:
             connection_point: The index of the connection point, from 0. If it is removed, the client uses the first
                 one.
         """
+        self._check_thread()
         chosen = self._assembly.connection_points()[connection_point]
         certified = str(options.get("user") or "") if not options.get("password") else ""
 
@@ -158,11 +199,8 @@ class LocalCluster:
             port: The port to listen on; 0 picks a free one.
             connection_point: The index of the connection point that serves the clients, from 0.
         """
-        peer = self._assembly.connection_points()[connection_point]
-        server = await self._loop.create_server(lambda: _MqttSocket(self, peer), "127.0.0.1", port)
-        self._servers.append(server)
-        number: int = server.sockets[0].getsockname()[1]
-        return number
+        self._check_thread()
+        return self._ports.listen_mqtt(self._assembly.connection_points()[connection_point].slot, port)
 
     def _resolve(self, address: str, certified: str) -> Connector:
         peer = Peer(CONNECTION_POINT, int(address.rpartition(":")[2]))
@@ -174,9 +212,16 @@ class LocalCluster:
 
     def status(self) -> ClusterStatus:
         """Return the coordinator's status document."""
+
+        async def read() -> ClusterStatus:
+            return self.status()
+
+        if self._is_in_other_thread:
+            return self.run(read())
         return self._assembly.coordinator.status()
 
     async def _ask(self, question: Question) -> Answer | Status:
+        self._check_thread()
         if self._closed:
             raise KittiwakeError("the local cluster is closed")
         answer = self._assembly.request(question)
@@ -310,50 +355,3 @@ class _Transport(asyncio.Transport):
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         """Do nothing, because writes are never buffered."""
-
-
-class _MqttSocket(asyncio.Protocol):
-    """Bridges an MQTT client's TCP socket to an in-process connection."""
-
-    def __init__(self, cluster: LocalCluster, peer: Peer) -> None:
-        self._cluster = cluster
-        self._peer = peer
-        self._inner: asyncio.Transport | None = None
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport), "TCP"
-        self._socket = transport
-        self._cluster._mqtt_sockets.add(transport)
-        try:
-            self._inner = self._cluster._open(self._peer, _ToSocket(transport), speaks="mqtt")
-        except ConnectionRefusedError:
-            transport.abort()
-
-    def data_received(self, data: bytes) -> None:
-        if self._inner is not None:
-            self._inner.write(data)
-
-    def connection_lost(self, error: Exception | None) -> None:
-        self._cluster._mqtt_sockets.discard(self._socket)
-        if self._inner is not None:
-            self._inner.close()
-
-
-class _ToSocket(asyncio.Protocol):
-    """Writes the cluster's output to an MQTT client's socket."""
-
-    def __init__(self, socket: asyncio.Transport) -> None:
-        self._socket = socket
-
-    def data_received(self, data: bytes) -> None:
-        self._socket.write(data)
-
-    def connection_lost(self, error: Exception | None) -> None:
-        """Half-close the client's socket, and close it fully after a delay.
-
-        An immediate close would reset a client that is still sending, before it has read the disconnect reason.
-        """
-        if not self._socket.is_closing():
-            with contextlib.suppress(OSError):  # the socket is already closed
-                self._socket.write_eof()
-            asyncio.get_running_loop().call_later(LINGER_S, self._socket.close)

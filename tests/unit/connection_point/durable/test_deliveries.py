@@ -8,7 +8,6 @@ import pytest
 from cluster import connect_sync
 from cluster.connection_point.durable import delivery_progress
 from cluster.testing import LocalCluster
-from cluster.testing.local_cluster import _MqttSocket, _ToSocket
 from tests.support.cluster.durable import HOME, durable, take
 from tests.support.cluster.faults import (
     crash,
@@ -37,8 +36,7 @@ def dead_letters(local):
 
 async def run_blocking(local, job, **options):
     """Run `job(client)` in a thread, with a blocking client of the durable session."""
-    server = await asyncio.get_running_loop().create_server(lambda: Relay(local, HOME), "127.0.0.1", 0)
-    url = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    url = local.url
 
     def run():
         with connect_sync(url, client_id="lab", durable=True, **options) as client:
@@ -47,15 +45,7 @@ async def run_blocking(local, job, **options):
     try:
         return await asyncio.to_thread(run)
     finally:
-        server.close()
         await until(lambda: gauge(local, "connections") == 0)
-
-
-class Relay(_MqttSocket):
-    """Bridges a socket to a connection point, using the SDK's protocol."""
-
-    def connection_made(self, transport):
-        self._inner = self._cluster._open(HOME, _ToSocket(transport))
 
 
 @conversation
