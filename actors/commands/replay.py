@@ -170,7 +170,7 @@ class ReplayOutcome:
 def _report_outcome(report: ReadingsReport, outcome: ReplayOutcome, seconds: float) -> None:
     show_troubles(report)
     for refusal in outcome.refused[:TROUBLES_KEPT]:
-        click.echo(f"refused: {refusal}", err=True)
+        click.echo(f"refused: {refusal.reason}", err=True)
     if report.trouble_count or report.values != report.published or outcome.rejected:
         click.echo(f"{describe_report(report)}; {plural(outcome.rejected, 'reading')} refused", err=True)
     published = outcome.handed - outcome.rejected

@@ -11,6 +11,7 @@ The public API:
     selecting        subscriptions that keep only some sources awake
     streams          the iterators over notifications
     events           connection events
+    decoding         streams of the application's classes, and columns
     blocking         connect_sync and its client, for programs without an event loop
     blocking_source  the blocking version of a source
 
@@ -52,14 +53,18 @@ from cluster.client.blocking import (
 from cluster.client.blocking_source import BlockingSource
 from cluster.client.client import Client, connect
 from cluster.client.core.attributes import Limits, Value
+from cluster.client.core.models import Publishable
 from cluster.client.core.notification import Notification
+from cluster.client.core.tables import Table
 from cluster.client.credentials import Password
+from cluster.client.decoding import BlockingDecodedStream, Columns, DecodedStream
 from cluster.client.discovery import Sources
 from cluster.client.events import ConnectionEvent
 from cluster.client.publisher import Acknowledge
 from cluster.client.source import Interest, Source
 from cluster.client.streams import Notifications, Policy, Stream, Subscription, SubscriptionGroup
 from cluster.client.tls import FilePath
+from cluster.helpers.values import ValueLike
 from cluster.language.queue_policy import latest_per_key
 from cluster.wire.frames import DefinedCondition
 from cluster.wire.origin import Origin
@@ -67,13 +72,16 @@ from cluster.wire.origin import Origin
 __all__ = [
     "Acknowledge",
     "BlockingClient",
+    "BlockingDecodedStream",
     "BlockingSource",
     "BlockingStream",
     "BlockingSubscription",
     "BlockingSubscriptionGroup",
     "Client",
+    "Columns",
     "ConnectionEvent",
     "Connector",
+    "DecodedStream",
     "DefinedCondition",
     "FilePath",
     "Interest",
@@ -83,12 +91,15 @@ __all__ = [
     "Origin",
     "Password",
     "Policy",
+    "Publishable",
     "Source",
     "Sources",
     "Stream",
     "Subscription",
     "SubscriptionGroup",
+    "Table",
     "Value",
+    "ValueLike",
     "connect",
     "connect_sync",
     "latest_per_key",

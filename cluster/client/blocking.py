@@ -18,15 +18,18 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from concurrent.futures import CancelledError
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast
 
 from cluster.client.address import OMITTED_URL, Connector
 from cluster.client.blocking_source import BlockingSource
 from cluster.client.channel import closed
 from cluster.client.client import Client, Leftover, checked_seconds, connect
 from cluster.client.core.attributes import AttributePacker, Limits, Value
+from cluster.client.core.models import Publishable
 from cluster.client.core.notification import Notification
+from cluster.client.core.tables import Table, library_of
 from cluster.client.credentials import Password
+from cluster.client.decoding import BlockingDecodedStream, Columns, T
 from cluster.client.events import ConnectionEvent
 from cluster.client.loop_thread import Crossing, LoopThread
 from cluster.client.publisher import Acknowledge
@@ -36,6 +39,7 @@ from cluster.client.threads import CallbackThread
 from cluster.client.tls import FilePath
 from cluster.errors import ConfigError, ConnectionLostError
 from cluster.helpers.duration import Duration, seconds_of
+from cluster.helpers.values import ValueLike
 from cluster.wire.frames import DefinedCondition
 
 if TYPE_CHECKING:
@@ -264,7 +268,7 @@ class BlockingClient:
 
     def publish(
         self,
-        attributes: Mapping[str, Any],
+        attributes: Publishable,
         *,
         ack: Acknowledge = "matched",
         valid_for: Duration = 0,
@@ -288,23 +292,25 @@ class BlockingClient:
         self._thread.run(self._client.unpublish(sequence, instance=instance, key=key))
 
     def publish_many(
-        self, publications: Iterable[Mapping[str, Any]], *, ack: Acknowledge = "matched", valid_for: Duration = 0
+        self, publications: Iterable[Publishable] | Table, *, ack: Acknowledge = "matched", valid_for: Duration = 0
     ) -> int:
         """Publish readings in order and return their number; see `Client.publish_many`.
 
         The iterable is read in the calling thread and may block. While the iterable blocks, the client sends the items
         that were already yielded.
         """
+        if library_of(publications):  # reading a table never blocks, so its rows need not cross threads one by one
+            return self._thread.wait(self._client.publish_many(publications, ack=ack, valid_for=valid_for))
         packer = AttributePacker(self._client.limits, flatten_lists=self._client._packer.flatten_lists)
         crossing = Crossing()
         future = self._thread.submit(self._client._publish_packed(crossing.batches(), ack, valid_for))
         future.add_done_callback(lambda _: crossing.abandon())
         try:
-            for attributes in publications:
+            for attributes in cast("Iterable[Publishable]", publications):
                 if not crossing.put(packer.pack(attributes)):
                     break  # publishing has failed, and `future` holds the error
-        except Exception:
-            crossing.end()
+        except Exception as error:
+            crossing.end(error)  # the event loop adds which rows were published
             # Wait for the earlier items to be published. The iterable's exception takes precedence over theirs.
             with contextlib.suppress(CancelledError):
                 future.exception()
@@ -359,7 +365,7 @@ class BlockingClient:
         """The current values of the `$name` variables that this client's filters can use."""
         return self._client.context
 
-    def set_context(self, values: Mapping[str, Value] | None = None, /, **named: Value) -> None:
+    def set_context(self, values: Mapping[str, ValueLike | None] | None = None, /, **named: ValueLike | None) -> None:
         """Atomically set `$name` variables for all of this client's filters; see `Client.set_context`."""
         self._thread.run(self._client.set_context(values, **named))
 
@@ -386,7 +392,9 @@ class BlockingClient:
         """Remove a condition (a named rule that the cluster runs); see `Client.undefine`."""
         self._thread.run(self._client.undefine(name))
 
-    def retire(self, device: Mapping[str, Value] | None = None, /, *, condition: str = "", **named: Value) -> int:
+    def retire(
+        self, device: Mapping[str, ValueLike | None] | None = None, /, *, condition: str = "", **named: ValueLike | None
+    ) -> int:
         """Delete a device's state in all rules, or in one condition; see `Client.retire`."""
         return self._thread.run(self._client.retire(device, condition=condition, **named))
 
@@ -516,6 +524,16 @@ class BlockingStream(Generic[StreamT]):
             self._hand(durable, any(notification.redelivered for notification in durable))
         return taken
 
+    def take_columns(
+        self, limit: int = 1024, *, names: Iterable[str] | None = None, timeout_s: Duration | None = None
+    ) -> Columns:
+        """Like `take`, but return a list of values per attribute; see `Stream.take_columns`."""
+        return Columns(self.take(limit, timeout_s=timeout_s), names)
+
+    def decoded(self, model: type[T]) -> BlockingDecodedStream[T]:
+        """Read this stream as pairs of an instance of a class and its notification; see `Stream.decoded`."""
+        return BlockingDecodedStream(model, self.take, self._channel, self._stream._inbox, self._thread.wait)
+
     def _fetch(self, limit: int, timeout_s: Duration | None) -> bool:
         """Wait until `_taken` has a notification for the reader. Return False at the end of the stream."""
         if self._taken and not self._channel.stopped:
@@ -611,7 +629,7 @@ class BlockingSubscription(BlockingStream[Subscription]):
             valid.append(self._taken.popleft())
         return valid
 
-    def retire(self, device: Mapping[str, Value] | None = None, /, **named: Value) -> bool:
+    def retire(self, device: Mapping[str, ValueLike | None] | None = None, /, **named: ValueLike | None) -> bool:
         """Delete a device's state in this subscription's rule; see `Subscription.retire`."""
         return self._thread.run(self._stream.retire(device, **named))
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Self
 
+from cluster.client.core.models import Publishable
 from cluster.client.loop_thread import LoopThread
 from cluster.client.publisher import Acknowledge
 from cluster.client.source import Interest, Source
@@ -59,7 +60,7 @@ class BlockingSource:
 
     def publish(
         self,
-        attributes: Mapping[str, Any] | None = None,
+        attributes: Publishable | None = None,
         /,
         *,
         ack: Acknowledge = "matched",

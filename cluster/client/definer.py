@@ -9,12 +9,12 @@ from cluster.client.channel import Channel
 from cluster.client.filters import filter_text
 from cluster.client.notices import LOG
 from cluster.errors import RefusedError
+from cluster.helpers.values import ValueLike, plain_value
 from cluster.wire.frames import Define, DefinedCondition
 
 if TYPE_CHECKING:
     from typing import Unpack
 
-    from cluster.client.core.attributes import Value
     from cluster.language.filter import FilterLike
     from cluster.rules.keywords import AnyRuleKeywords
 
@@ -96,7 +96,9 @@ class DefiningClient:
         """
         return await self._ask_conditions(Define(0, "list"))
 
-    async def retire(self, device: Mapping[str, Value] | None = None, /, *, condition: str = "", **named: Value) -> int:
+    async def retire(
+        self, device: Mapping[str, ValueLike | None] | None = None, /, *, condition: str = "", **named: ValueLike | None
+    ) -> int:
         """Delete a device's state in all rules of the cluster, so that no rule reports or ranks the device any more.
 
         Each affected rule emits "retired". A later reading of the device creates new state.
@@ -140,6 +142,7 @@ async def retire_device(
     from cluster.conditions.definition import check_request
 
     channel.check_open()
+    device = {name: plain_value(value) for name, value in device.items()}
     frame = Define(0, "retire", condition, device=device, number=number)
     check_request(frame)
     welcome = channel.protocol.welcome

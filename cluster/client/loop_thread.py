@@ -180,6 +180,7 @@ class Crossing:
         self._gathered: list[bytes] = []
         self._size = 0
         self._ended = False
+        self._error: Exception | None = None
         self._abandoned = False
         self._waiter: asyncio.Future[None] | None = None
         """The future on which the consumer waits. It is swapped under the lock and resolved in the event loop."""
@@ -198,10 +199,10 @@ class Crossing:
             self._wake()
             return True
 
-    def end(self) -> None:
-        """Signal that the producer has no more publications."""
+    def end(self, error: Exception | None = None) -> None:
+        """Signal that the producer has no more publications. `batches` raises `error` after the last one."""
         with self._changed:
-            self._ended = True
+            self._ended, self._error = True, error
             if not self._abandoned:
                 self._wake()
 
@@ -225,6 +226,8 @@ class Crossing:
                 del self._gathered[:CHUNK_COUNT_MAX]
                 self._size -= sum(map(len, batch))
                 if not batch and self._ended:
+                    if self._error is not None:
+                        raise self._error
                     return
                 waiter = loop.create_future()
                 if batch:

@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import AsyncIterable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterable, Iterable, Iterator, Sequence
 from typing import Any, Literal
 
 from cluster.client.channel import Channel
 from cluster.client.core.attributes import AttributePacker
+from cluster.client.core.models import Publishable
 from cluster.client.core.publishing import CHUNK_BYTES_MAX, CHUNK_COUNT_MAX, Offer
-from cluster.client.core.tables import pack_rows
+from cluster.client.core.tables import Table, pack_rows
 from cluster.client.progress import Progress, rejected
 from cluster.errors import RefusedError, RejectedError
 from cluster.helpers.duration import Duration, seconds_of
@@ -45,7 +46,7 @@ class PublishingClient:
     _packer: AttributePacker
 
     async def publish(
-        self, attributes: Mapping[str, Any], *, ack: Acknowledge = "matched", valid_for: Duration = 0, key: str = ""
+        self, attributes: Publishable, *, ack: Acknowledge = "matched", valid_for: Duration = 0, key: str = ""
     ) -> int:
         """Publish one reading, waiting first if the publish window is full or the client is reconnecting.
 
@@ -159,7 +160,7 @@ class PublishingClient:
 
     async def publish_many(
         self,
-        publications: Iterable[Mapping[str, Any]] | AsyncIterable[Mapping[str, Any]],
+        publications: Iterable[Publishable] | AsyncIterable[Publishable] | Table,
         *,
         ack: Acknowledge = "matched",
         valid_for: Duration = 0,

@@ -17,12 +17,15 @@ from typing import TYPE_CHECKING, Any, Self
 import msgspec
 
 from cluster.client.channel import Channel
+from cluster.client.core.attributes import reading_of
+from cluster.client.core.models import Publishable, unpack_model
 from cluster.client.core.requests import refusal
 from cluster.client.notices import LOG
 from cluster.client.publisher import Acknowledge, PublishingClient
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError, RejectedError
 from cluster.helpers.duration import Duration, seconds_of
 from cluster.helpers.timeouts import time_limit
+from cluster.helpers.values import plain_value
 from cluster.wire.frames import LEASE_MS_MAX, Advertise, InterestChanged
 
 if TYPE_CHECKING:
@@ -117,7 +120,7 @@ class Source:
 
     async def publish(
         self,
-        attributes: Mapping[str, Any] | None = None,
+        attributes: Publishable | None = None,
         /,
         *,
         ack: Acknowledge = "matched",
@@ -144,7 +147,9 @@ class Source:
         """
         self._check_open()
         assert self._announcement is not None, "a source is announced before it is returned"
-        reading = msgspec.msgpack.decode(self._client._packer.pack({**self._fixed, **(attributes or {}), **named}))
+        given = {**({} if attributes is None else reading_of(attributes)), **named}
+        # Merged after flattening, because a nested model repeats fixed attributes such as `place.lat`.
+        reading = self._fixed | msgspec.msgpack.decode(self._client._packer.pack(given))
         if misfit := self._announcement.misfit(reading):
             raise RejectedError(f"{misfit}; the source announced {self._frame.filter}")
         if not valid_for and not key and _clock() >= self._fresh_due_s:
@@ -364,9 +369,10 @@ class AdvertisingClient(PublishingClient):
 
 
 def _flat(attributes: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
-    """Flatten nested mappings with dots, as in a publication."""
+    """Flatten nested mappings and models with dots and convert the values, as in a publication."""
     flat: dict[str, Any] = {}
     for name, value in attributes.items():
+        value = plain_value(unpack_model(value))
         flat |= _flat(value, f"{prefix}{name}.") if isinstance(value, Mapping) else {f"{prefix}{name}": value}
     return flat
 

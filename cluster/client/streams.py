@@ -20,6 +20,7 @@ from cluster.client.core.inbox import Inbox
 from cluster.client.core.notification import Notification
 from cluster.client.core.requests import Request
 from cluster.client.core.unread import QUIET_LOOKS
+from cluster.client.decoding import Columns, DecodedStream, T
 from cluster.client.definer import retire_device
 from cluster.client.filters import THEN, filter_text, has_names, has_past, has_rule, lifetime_s, split_rule
 from cluster.client.notices import LOG
@@ -32,7 +33,7 @@ from cluster.wire.frames import LEASE_MS_MAX, AwaitSources
 if TYPE_CHECKING:
     from typing import Self
 
-    from cluster.client.core.attributes import Value
+    from cluster.helpers.values import ValueLike
     from cluster.interest.cards import SourceCard
     from cluster.language import Fit
     from cluster.language.filter import FilterLike
@@ -97,7 +98,7 @@ class Stream(abc.ABC):
 
         "drop_oldest" and "drop_newest" count drops from a full queue. "latest_per_key" counts notifications replaced by
         a newer one; that policy's drops from a full queue count as "drop_oldest". "unread" counts drops from a "block"
-        stream that is never read.
+        stream that is never read. "undecodable" counts those that did not fit the class of `decoded`.
         """
         return MappingProxyType(self._inbox.dropped)
 
@@ -153,6 +154,26 @@ class Stream(abc.ABC):
         taken = await self._take_out(limit)
         self._hand([notification for notification in taken if notification.position])
         return taken
+
+    async def take_columns(self, limit: int = 1024, *, names: Iterable[str] | None = None) -> Columns:
+        """Like `take`, but return a list of values per attribute: `pd.DataFrame(await stream.take_columns())`.
+
+        Args:
+            limit: The maximum number of rows.
+            names: The attributes to return. By default, all that occur in these notifications.
+        """
+        return Columns(await self.take(limit), names)
+
+    def decoded(self, model: type[T]) -> DecodedStream[T]:
+        """Read this stream as instances of a class: `async for reading, notification in stream.decoded(Reading)`.
+
+        A notification that does not fit is skipped, logged and counted in `dropped`. In a durable session, it becomes
+        a dead letter. To handle such notifications yourself, use `Notification.decode`.
+
+        Raises:
+            TypeError: The class is not a dataclass, a msgspec Struct or a pydantic model.
+        """
+        return DecodedStream(model, self.take, self._channel, self._inbox)
 
     async def _take_out(self, limit: int) -> list[Notification]:
         """Like `take`, but the caller must pass durable notifications to `_hand` when the application gets them."""
@@ -560,7 +581,7 @@ class Subscription(_Subscribed):
             raise RefusedError(f"subscription {self.id} is closed", code="closed")
         await self._channel.call(requests.emit_state(self.id))
 
-    async def retire(self, device: Mapping[str, Value] | None = None, /, **named: Value) -> bool:
+    async def retire(self, device: Mapping[str, ValueLike | None] | None = None, /, **named: ValueLike | None) -> bool:
         """Delete a device's state in this subscription's rule: `retire(truck="T1")`. See `Client.retire`.
 
         Returns:

@@ -23,6 +23,7 @@ from cluster.client.opening import opening
 from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Notifications, Policy, Stream, Subscription, SubscriptionGroup, check_fit
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError, RefusedError
+from cluster.helpers.values import ValueLike
 from cluster.language.replay_clauses import split_past
 from cluster.wire.frames import PASSIVE, Welcome
 
@@ -170,7 +171,9 @@ class SubscribingClient:
         """The values of the filters' `$name` variables, including any that an earlier program set in the session."""
         return MappingProxyType(self._protocol.requests.context)
 
-    async def set_context(self, values: Mapping[str, Value] | None = None, /, **named: Value) -> None:
+    async def set_context(
+        self, values: Mapping[str, ValueLike | None] | None = None, /, **named: ValueLike | None
+    ) -> None:
         """Atomically set `$name` variables for all of this client's filters: `set_context(lat=40.4, limit=50)`.
 
         The new values apply to every publication that is published after `set_context` returns. A subscription with
@@ -178,7 +181,8 @@ class SubscribingClient:
         matches. If the call is cancelled, the change may still take effect; `context` shows the result.
 
         Args:
-            values: Values by name. None removes a name, and omitted names keep their values.
+            values: Values by name. None removes a name, and omitted names keep their values. Values are converted as
+                in `publish`.
             **named: More values, as keywords.
 
         Raises:

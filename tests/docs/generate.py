@@ -304,6 +304,7 @@ TOPICS = {
         Topic("sources", "Sources", r"Client\.(advertise|sources)|Interest|Source\w*|BlockingSource"),
         Topic("client", "The client and publishing", "Client|ConnectionEvent|DefinedCondition|Limits"),
         Topic("notifications", "Subscriptions and notifications", r"Notifications?|Origin|Stream|Subscription\w*"),
+        Topic("decoding", "Decoded streams and tables", r"\w*DecodedStream|Columns|Table"),
         Topic("filters", "Filters", r"Explanation|Expression|Filter|FilterLimits|Fit|Misfit"),
         Topic("blocking", "The blocking client", r"Blocking\w+"),
         Topic("errors", "Errors", r"\w+Error"),

@@ -34,7 +34,8 @@ class Table(Protocol):
     """A pandas or Polars DataFrame, or an Arrow Table or RecordBatch."""
 
     @property
-    def columns(self) -> Any: ...
+    def columns(self) -> Any:
+        """The attribute by which type checkers recognise a table."""
 
     def __len__(self) -> int: ...
 

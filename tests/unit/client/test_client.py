@@ -258,6 +258,7 @@ def test_publish_returns_with_the_acknowledgement() -> None:
                 await client.publish({}, ack="stored")
 
             broker.link.acknowledge()  # `close` waits for this
+
     run(main)
 
 

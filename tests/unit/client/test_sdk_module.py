@@ -74,11 +74,26 @@ def test_the_manual_teaches_only_its_names():
 
 PROGRAM = """\
 import asyncio
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
+from typing import assert_type
 
-from kittiwake import BlockingClient, F, Policy, latest_per_key
+from kittiwake import BlockingClient, Client, F, Policy, latest_per_key
 from kittiwake.testing import LocalCluster
+
+
+@dataclass
+class Reading:
+    t: float
+
+
+async def decode(client: Client, blocking: BlockingClient) -> None:
+    await client.set_context(start=datetime.now(UTC))
+    async for reading, notification in (await client.subscribe()).decoded(Reading):
+        await client.publish(assert_type(reading, Reading))
+        assert_type(notification.decode(Reading), Reading)
+    blocking.publish_many(assert_type(one, Reading) for one, _ in blocking.subscribe().decoded(Reading))
 
 
 def watch(client: BlockingClient, policy: Policy = "drop_newest") -> None:
