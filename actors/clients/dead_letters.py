@@ -12,6 +12,7 @@ import msgspec
 from cluster.config import Config
 from cluster.config.sinks import sink_of
 from cluster.wire.dead_letters import Letter, pending_letters
+from cluster.wire.groups import group_name, group_of
 
 if TYPE_CHECKING:
     from cluster.admin import Admin
@@ -29,7 +30,7 @@ OBSTACLES = {
 def letters_of(
     config: Config, slot: int | None = None, client: str | None = None, *, sink: str | None = None
 ) -> Iterator[bytes]:
-    """Yield the dead letters that have not been resent. `client` is a client id or a sink, and `sink` only a sink."""
+    """Yield the dead letters that have not been resent. `client` is a client id, a sink or a worker group."""
     from actors.storage.session_stores import read_dead_letters
 
     lines = list(pending_letters(read_dead_letters(config)))  # another connection point may have resent a letter
@@ -40,7 +41,9 @@ def letters_of(
         client_id = ""
         with contextlib.suppress(msgspec.DecodeError):
             client_id = msgspec.json.decode(line, type=Letter).client_id
-        if client in (None, client_id or None, sink_of(client_id)) and sink in (None, sink_of(client_id)):
+        group = group_of(client_id)
+        names = [one for one in (client_id, sink_of(client_id), group, group_name(group)) if one]
+        if client in (None, *names) and sink in (None, sink_of(client_id)):
             yield line
 
 

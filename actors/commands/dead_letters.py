@@ -51,7 +51,7 @@ def _readable(line: bytes) -> bytes:
 def list_letters(client: str | None, config_path: str | None) -> None:
     """Print the dead letters that have not been resent, as JSON lines. The cluster need not be running.
 
-    CLIENT is a client id or the name of a sink. An MQTT message has its `payload` too, or `payload_base64`.
+    CLIENT is a client id, a sink or a worker group. An MQTT message has its `payload` too, or `payload_base64`.
 
     \b
     kittiwake dead-letters list chat
@@ -63,7 +63,7 @@ def list_letters(client: str | None, config_path: str | None) -> None:
 @click.argument("client")
 @cluster_option
 def resend(client: str, config_path: str | None) -> None:
-    """Append the dead letters of CLIENT, a client id or the name of a sink, to the queue of its durable session.
+    """Append the dead letters of CLIENT, a client id, a sink or a worker group, to the queue of its durable session.
 
     No other subscriber receives them, and the user's current permission applies. Exit code 1 if some remain.
 

@@ -126,6 +126,7 @@ def overview(view: TopView, config: Config, width: int, *, color: bool = False) 
             *([] if config.ray.address is None else [*machine_lines(view.status), *loss_lines(config, view.status)]),
             *output_line(view.status, config),
             *sink_lines(view.status),
+            *group_lines(view.status),
             *pipeline_line(view.status),
             *uplink_line(config),
             *local_users_warning(config),
@@ -140,6 +141,14 @@ def sink_lines(document: ClusterStatus) -> list[str]:
         f"sink {name} {'has' if one['state'] == 'failed' else 'is'} {one['state']}; see `kittiwake sink list`"
         for name, one in document.get("sinks", {}).items()
         if one["state"] not in ("running", "disabled")
+    ]
+
+
+def group_lines(document: ClusterStatus) -> list[str]:
+    return [
+        f"{'durable ' * one['durable']}group {one['name']}{one['user'] and ' of ' + one['user']}: "
+        f"{plural(len(one['members']), 'member')}, backlog {one['backlog']:,}"
+        for one in document.get("groups", [])
     ]
 
 

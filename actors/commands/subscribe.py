@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from collections.abc import Set as AbstractSet
 
-    from cluster.client import Client, Notification, Policy
+    from cluster.client import Client, Notification, Policy, Stream
 
 BATCH = 1024
 WRITE_BYTES, WRITE_S = 4096, 0.1  # a full pipe accepts a page at a time; see `_write`
@@ -88,7 +88,8 @@ SILENT_S, SILENT_S_MAX = 5.0, 60.0
 @click.option(
     "--durable",
     is_flag=True,
-    help="Let the broker queue readings while this command is not running. Needs --client-id, which names the session.",
+    help="Let the broker queue readings while this command is not running. Needs --client-id, which names the session, "
+    "or --group.",
 )
 @click.option(
     "--expires",
@@ -97,7 +98,14 @@ SILENT_S, SILENT_S_MAX = 5.0, 60.0
     help="With --durable: how long the session is kept without a connection. Default: the session's previous value, "
     "or the broker's default (1h).",
 )
-@click.option("--end-session", is_flag=True, help="Delete the durable session of --client-id with its queue, and exit.")
+@click.option("--group", metavar="NAME", help="Share the readings with the other members of this worker group.")
+@click.option("--per", metavar="KEY", help="With --group: keep the readings with the same KEY in order, at one member.")
+@click.option("--partitions", type=int, metavar="N", help="With --group: the number of queues. Default: 12.")
+@click.option(
+    "--end-session",
+    is_flag=True,
+    help="Delete the durable session of --client-id, or the --group, with its queue, and exit.",
+)
 def sub(
     filters: tuple[str, ...],
     client: ClientOptions,
@@ -110,6 +118,9 @@ def sub(
     context_from: IO[bytes] | None,
     durable: bool,
     expires: float | None,
+    group: str | None,
+    per: str | None,
+    partitions: int | None,
     end_session: bool,
     **past: Any,
 ) -> None:
@@ -129,6 +140,7 @@ def sub(
     kittiwake sub 'exists temp then when temp > 8 lasting 10m per truck' --since 7d --before now
     kittiwake sub 'near(lat, lon, $lat, $lon, 500) and no2 > $limit' --context limit=40 --context-from gps.pipe
     kittiwake sub 'no2 > 40' --durable --client-id lab --expires 1d >> high.jsonl
+    kittiwake sub 'exists truck' --group billing --per truck --durable
 
     With --durable, a reading is acknowledged after its line has been written and flushed. The same command resumes the
     session. A command with other filters or another policy is refused until --end-session has deleted the session.
@@ -141,14 +153,20 @@ def sub(
     zero-based positions of the matching filters. The output of a rule also has "what", "per", "at", "since", "rank" and
     "number".
     """
-    if (durable or end_session) and client.client_id is None:
-        raise click.UsageError("--durable and --end-session need --client-id, which names the session")
+    if group is None and (per is not None or partitions is not None):
+        raise click.UsageError("--per and --partitions need --group")
+    if group is not None and len(filters) > 1:
+        raise click.UsageError(f"a group has one FILTER: combine the filters with `or`{_quotes_hint(filters)}")
+    if (durable or end_session) and client.client_id is None and group is None:
+        raise click.UsageError("--durable and --end-session need --client-id, which names the session, or --group")
     if expires is not None and not durable:
         raise click.UsageError("--expires needs --durable")
     if end_session:
-        run(lambda _: _end_session(client))
+        run(lambda _: _end_session(client) if group is None else _delete_group(client, group))
         return
-    session = {"durable": True, "manual_ack": True, "expires": expires} if durable else {}
+    session: dict[str, Any] = {"durable": True, "manual_ack": True, "expires": expires} if durable else {}
+    if group is not None:
+        session |= {"group": group, "per": per, "partitions": partitions, "manual_ack": True}
     filters = filters or ("true",)
     for text in filters:
         try:
@@ -217,20 +235,29 @@ async def _subscribe(
     silent = set(range(len(filters)))
     """Positions of the filters that have not matched yet."""
     left = limit if limit is not None else sys.maxsize
-    async with connected(options, burst=True, **session) as client:
+    is_member = "group" in session
+    async with connected(options, burst=not is_member, **({} if is_member else session)) as client:
         if session and client.held:  # the durable session has subscriptions from an earlier run
             _check_same_subscriptions(client, filters, policy if wake else policy + PASSIVE)
             initial = "none"  # "valid" would open the subscriptions a second time
-        if session:
+        if client.durable:
             click.echo(f"{'resuming the' if client.resumed else 'new'} durable session {client.client_id}", err=True)
         try:
             if context:
                 await client.set_context(context)
-            stream = await client.subscribe_many(filters, policy=policy, initial=initial, wakes=wake)
-            places = {number: place for place, number in enumerate(stream.ids)}  # filter positions by subscription id
+            stream: Stream
+            if is_member:
+                member = await client.subscribe(filters[0], policy=policy, initial=initial, wakes=wake, **session)
+                stream, ids = member, [member.id]
+            else:
+                several = await client.subscribe_many(filters, policy=policy, initial=initial, wakes=wake)
+                stream, ids = several, list(several.ids)
+            places = {number: place for place, number in enumerate(ids)}  # filter positions by subscription id
             click.echo("subscribed", err=True)
             explaining = (
-                asyncio.create_task(_explain_silence(client, stream.ids, filters, silent)) if _has_reader() else None
+                asyncio.create_task(_explain_silence(client, ids, filters, silent))
+                if _has_reader() and not is_member
+                else None
             )
             if context_from is not None:
                 names = {name for text in filters for name in names_in(text)}
@@ -283,6 +310,12 @@ async def _end_session(options: ClientOptions) -> None:
     async with connected(options, durable=True) as client:
         await client.close(end_session=True)
     click.echo(f"{'deleted the' if client.resumed else 'there is no'} durable session {client.client_id}", err=True)
+
+
+async def _delete_group(options: ClientOptions, group: str) -> None:
+    async with connected(options) as client:
+        await client.delete_group(group)
+    click.echo(f"there is no group {group} any more", err=True)
 
 
 def _has_reader() -> bool:

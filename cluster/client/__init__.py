@@ -9,6 +9,7 @@ The public API:
     definer          Client's methods for defined conditions
     discovery        the list of announced sources
     selecting        subscriptions that keep only some sources awake
+    groups/          subscriptions that the members of a worker group share
     streams          the iterators over notifications
     events           connection events
     decoding         streams of the application's classes, and columns

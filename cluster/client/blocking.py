@@ -356,6 +356,10 @@ class BlockingClient:
         opened = self._thread.run(self._client.subscribe(filter, policy=policy, initial=initial, wakes=wakes, **rule))
         return BlockingSubscription(self._thread, opened)
 
+    def delete_group(self, name: str) -> None:
+        """Delete a worker group and its queue; see `Client.delete_group`."""
+        self._thread.run(self._client.delete_group(name))
+
     def sources(self, filter: FilterLike = "true") -> list[SourceCard]:
         """Return the announced sources that can match a filter; see `Client.sources`."""
         return self._thread.run(self._client.sources(filter).list())
@@ -551,6 +555,8 @@ class BlockingStream(Generic[StreamT]):
 
     def _hand(self, notifications: list[Notification], redelivered: bool) -> None:
         """Inform the event loop that the program received these notifications, before it handles any later call."""
+        if not self._stream._may_prefetch:
+            return  # the fetch has informed it
         self._unreported.append(notifications)
         if self._report_due and not redelivered:
             return
@@ -574,8 +580,10 @@ class BlockingStream(Generic[StreamT]):
     async def _take(self, limit: int, timeout_s: float | None) -> None:
         # Fetch what was reported in advance first. Otherwise a slow reader's buffer would grow with each fetch.
         ahead = self._stream._delivery.reported - self._stream._delivery.taken
+        if self._stream._may_prefetch:
+            limit = max(limit, ahead if 0 < ahead < TAKE_MAX else TAKE_MAX)
         async with asyncio.timeout(timeout_s):
-            self._taken.extend(await self._stream._take_out(max(limit, ahead if 0 < ahead < TAKE_MAX else TAKE_MAX)))
+            self._taken.extend(await self._stream._take_out(limit))
 
     def __enter__(self) -> Self:
         return self

@@ -29,6 +29,8 @@ class Channel:
         self.stay_home: Callable[[], None] = lambda: None
         """Call this before a request that a partner cluster cannot serve; see `ClientConnection._stay_home`."""
         self.requeued: Callable[[Inbox], None] = lambda _: None  # call this after `ClientProtocol.keep`
+        self.dependants: list[Callable[[ConnectionLostError], None]] = []
+        """Functions that close the client's other connections when it ends. Each removes itself from this list."""
         self.closing = False
         self.stopped = False
         """Whether `Client.stop` was called. Any thread may set this."""
@@ -159,8 +161,13 @@ class Channel:
         self.flush()
         await self._drained.wait()
 
+    def end_dependants(self, error: ConnectionLostError) -> None:
+        for end in list(self.dependants):
+            end(error)
+
     def fail(self, error: ConnectionLostError) -> None:
         """End the client permanently, and fail every pending publication and request."""
+        self.end_dependants(error)
         self.failure = error
         offers, requests = self.protocol.abandon()
         for handle in (self._flush_handle, self._report_handle):

@@ -259,7 +259,8 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
             if value is not None and not 1 <= value < 2**31:
                 raise ConfigError(f"{name} is {value}, it must be from 1 to 2**31 - 1")
         if durable and client_id is None:
-            raise ConfigError("a durable session needs a client_id, by which it is found again")
+            advice = "for a worker group, pass durable=True to subscribe instead"
+            raise ConfigError(f"a durable session needs a client_id, by which it is found again; {advice}")
         if not durable and (expires is not None or max_deliver is not None or manual_ack):
             raise ConfigError("expires, max_deliver and manual_ack are for durable sessions; durable is False")
         if held not in ("keep", "close"):

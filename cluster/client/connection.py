@@ -224,6 +224,7 @@ class ClientConnection:
 
     def stop(self, error: ConnectionLostError, *, goodbye: bool = False, end_session: bool = False) -> None:
         """End the client with this error, close its connections and cancel the task that reconnects."""
+        self._channel.end_dependants(error)  # while they can still send their last frames
         link, self._channel.link = self._channel.link, None
         if goodbye and self._channel.failure is None and link is not None:
             self._protocol.leave(end_session=end_session)
@@ -238,6 +239,11 @@ class ClientConnection:
             link.end(error.reason, flush=True)
         if self.supervisor is not None and self.supervisor is not asyncio.current_task():
             self.supervisor.cancel()
+
+    def sibling(self, channel: Channel, notices: Notices, callbacks: Callbacks) -> ClientConnection:
+        """Return a connection for another session, with the same addresses and credentials, that does not reconnect."""
+        route, rng = (self._connectors, self._resolve, self._credentials), random.Random(channel.protocol.client_id)
+        return ClientConnection(channel, notices, callbacks, *route, reconnect=False, backoff_s=(0.05, 0.5), rng=rng)
 
     def url(self, given: str) -> str:
         """Return the URL `given`, extended with the addresses learned from the broker; see `Client.url`."""

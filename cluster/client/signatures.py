@@ -5,7 +5,7 @@ They let editors complete a rule's keywords, and type checkers reject invalid co
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol, Required, TypedDict, TypeVar, Unpack, overload
 
 if TYPE_CHECKING:
@@ -39,6 +39,15 @@ if TYPE_CHECKING:
 
     class _Only(_Delivery, keywords.OnlyKeywords): ...
 
+    class _Group(_Delivery, total=False):
+        group: Required[str]
+        per: str | Sequence[str] | None
+        durable: bool
+        partitions: int | None
+        manual_ack: bool
+        max_deliver: int | None
+        expires: Duration | None
+
     class _Sources(_Delivery, keywords.AnyRuleKeywords, total=False):
         sources: Required[int]
         prefer: str | None
@@ -70,6 +79,8 @@ class SubscribeMethod(Protocol[Result_co]):
     def __call__(self, filter: FilterLike = "true", **options: Unpack[_Only]) -> Result_co: ...
     @overload
     def __call__(self, filter: FilterLike = "true", **options: Unpack[_Sources]) -> Result_co: ...
+    @overload
+    def __call__(self, filter: FilterLike = "true", **options: Unpack[_Group]) -> Result_co: ...
 
 
 def with_rule_keywords(method: Callable[..., Result_co]) -> SubscribeMethod[Result_co]:

@@ -74,6 +74,8 @@ class Stream(abc.ABC):
         KittiwakeError: After the queued notifications, if the broker refused to restore the subscription.
     """
 
+    _may_prefetch = True  # whether a blocking stream may fetch more than its reader has asked for
+
     def __init__(self, channel: Channel, streams: dict[Inbox, Stream], policy: Policy = "block") -> None:
         self._channel = channel
         self._client = channel.client()  # a client stays open while the application has one of its streams

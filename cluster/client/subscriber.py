@@ -115,6 +115,14 @@ class SubscribingClient:
             rotate=    how often to choose again; 10 minutes by default
             identify=  the fixed attribute that distinguishes the sources; found automatically by default
 
+        With `group="billing"`, the client joins a worker group, whose members share the notifications
+        (docs/reference/worker-groups.md). A group has no rule, and takes these keywords:
+
+            per=         the key, such as "truck", whose notifications are handled in order by one member at a time
+            durable=     whether the group and its queue outlive the last member
+            partitions=  the number of queues, which limits the working members; 12 by default
+            manual_ack=, max_deliver=, expires=  as in `connect`, whose values are the defaults, also for `durable`
+
         Args:
             filter: The filter as text, in JSON form, or as an `F` expression. The default matches every reading. In
                 text, `$name` refers to a value set by `set_context`.
@@ -138,6 +146,12 @@ class SubscribingClient:
             ConnectionLostError: The client has ended.
         """
         await self._logged_in()
+        if (group := rule.pop("group", None)) is not None:
+            from cluster.client.groups.options import group_options  # loads the parser
+            from cluster.client.groups.stream import MemberSubscription
+
+            options = group_options(group, filter, policy, initial, wakes, rule, self._protocol.durable)
+            return await MemberSubscription(self._channel, self._connection, options)._join()
         if "sources" in rule:
             from cluster.client.selecting import SelectingSubscription  # loads the parser
 
@@ -151,6 +165,18 @@ class SubscribingClient:
         subscription = Subscription(self._channel, self._streams, policy)
         await self._open(subscription, [text], policy, initial, wakes)
         return subscription
+
+    async def delete_group(self, name: str) -> None:
+        """Delete one of the user's worker groups and its queue. It is no error if the group does not exist.
+
+        Raises:
+            RefusedError: The group has members.
+            ConnectionLostError: The client has ended.
+        """
+        from cluster.client.groups.member import delete_group
+
+        await self._logged_in()
+        await delete_group(self._channel, name)
 
     def sources(self, filter: FilterLike = "true") -> Sources:
         """Search the announced sources: `await client.sources("exists no2").list()`, or iterate to follow changes.

@@ -48,6 +48,8 @@ class Positions:
         """Whether the broker supports rejections."""
         self.manual = manual
         self.changed = changed
+        self.acknowledge_earlier: Callable[[int], None] | None = None
+        """Replaces the cumulative acknowledgement, if the application's stream merges several sessions."""
         self.over: KittiwakeError | None = None
         """The error to raise for acknowledgements after the session or the client has ended."""
         self._outstanding: OrderedDict[int, State] = OrderedDict()  # in ascending order
@@ -158,7 +160,9 @@ class Positions:
     def acknowledge(self, position: int, *, upto: bool) -> None:
         """Acknowledge one position, or with `upto` all positions up to it. Repeating this has no effect."""
         self._raise_if_over()
-        if upto:
+        if upto and self.acknowledge_earlier is not None:
+            self.acknowledge_earlier(position)
+        elif upto:
             while self._outstanding:
                 first = next(iter(self._outstanding))
                 if first > position:

@@ -19,6 +19,7 @@ After any call that can produce output, the caller must write what `take_output`
 
 from __future__ import annotations
 
+import itertools
 import struct
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
@@ -52,6 +53,8 @@ from cluster.wire.frames import (
     Dropped,
     FitChecked,
     Goodbye,
+    GroupAssignment,
+    GroupHeartbeat,
     Held,
     Hello,
     InterestChanged,
@@ -168,6 +171,9 @@ class ClientProtocol:
         self.referral: Referral | None = None
         """The referral to send with the next login, or None if the client must stay at this cluster."""
         self.byes: Counter[str] = Counter()  # the number of Bye frames, by code
+        self.group_members: dict[int, Callable[[GroupAssignment], None]] = {}
+        """The receiver of the assignments for each of the client's members of worker groups, by member number."""
+        self.member_numbers = itertools.count()
         self.asked: list[str] = []
         """The addresses of a second migration that was requested while the first was still in progress."""
 
@@ -231,6 +237,11 @@ class ClientProtocol:
         """Queue a token renewal, if the connection is open."""
         if self.state == "open":
             self._output.append(encode_frame(RenewToken(token)))
+
+    def send(self, heartbeat: GroupHeartbeat) -> None:
+        """Queue a group member's heartbeat, if the connection is open."""
+        if self.state == "open":
+            self._output.append(encode_frame(heartbeat))
 
     def leave(self, *, end_session: bool = False) -> None:
         """Queue the last acknowledgements and the Goodbye frame. `end_session` also deletes the durable session."""
@@ -372,6 +383,9 @@ class ClientProtocol:
             outcomes.append(Warned(frame.number, frame.text))
         elif isinstance(frame, InterestChanged | LeaseRenewed):
             self.sources.received(frame)
+        elif isinstance(frame, GroupAssignment):
+            if frame.member in self.group_members:
+                self.group_members[frame.member](frame)
         elif isinstance(frame, TokenRenewed):
             outcomes.append(frame)
         else:

@@ -49,6 +49,21 @@ async def test_a_second_run_prints_what_the_first_has_not_written(tmp_path, sub,
         assert await sub(broker, "--end-session") == (0, [], "there is no durable session lab\n")
 
 
+@pytest.mark.full
+@conversation
+async def test_a_group_is_read_and_deleted(tmp_path, sub):
+    words = "--group", "billing", "--per", "truck", "--durable", "--limit", "2"
+    async with edge_broker(tmp_path) as broker, connect(broker.url) as sensor:
+        await (await sensor.subscribe("n > 0", group="billing", per="truck", durable=True)).close()
+        await sensor.publish_many({"n": n, "truck": "T1"} for n in range(1, 6))
+        for expected in ([1, 2], [3, 4]):
+            assert await sub(broker, "n>0", *words) == (0, expected, "subscribed\n")
+        code, _, message = await sub(broker, "n > 1", *words)
+        assert (code, "has filter='n > 0'" in message) == (1, True)
+        assert (await sub(broker, "--group", "billing", "--end-session"))[0] == 0
+        await (await sensor.subscribe("n > 1", group="billing")).close()
+
+
 @pytest.mark.full(after=1)
 @pytest.mark.parametrize(
     "words", [["n > 0", "--no-wake"], ["n > 0 then when n > 0 per n lifetime 1h"], ["n > $least", "--context=least=0"]]

@@ -1,0 +1,345 @@
+"""A member of a worker group: renews its lease, opens and releases partitions, and merges their notifications.
+
+Two rules keep each key in order across members (`coordinator/groups.py` has the other side):
+
+* The application gets notifications only while the lease is valid.
+* A partition that the coordinator takes away is *draining*: it delivers nothing more, but the heartbeats still list it
+  until the application has finished the notifications that it already has.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from functools import partial
+from typing import Literal
+
+from cluster.client.channel import Channel
+from cluster.client.connection import ClientConnection
+from cluster.client.core.notification import Notification
+from cluster.client.groups.options import GroupOptions, check_name
+from cluster.client.groups.partition import PartitionReader
+from cluster.client.notices import LOG
+from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError
+from cluster.helpers.timeouts import time_limit
+from cluster.wire.frames import GroupAssignment, GroupHeartbeat, Welcome
+from cluster.wire.groups import LEASE_MS
+
+LEASE_S = LEASE_MS / 1000
+HEARTBEAT_S = 1.0
+REPLY_S = 3.0
+"""How long a member waits for the reply to a heartbeat before it sends the next."""
+STEP_S = 0.05
+"""The interval at which a busy member reports acknowledgements and checks its draining partitions."""
+OPENING_S = 0.5
+"""The longest pause in delivery while partitions open. A handler that blocks the loop would let the logins time out."""
+SHARE_S = 2.0
+"""How long `subscribe` waits for the other members to release the new member's share."""
+HANDLING_S = 300.0
+"""How long the application may neither read nor finish a notification before it loses its partitions."""
+
+
+class Member:
+    """One membership of a client.
+
+    Args:
+        dropped: The stream's counts of dropped notifications.
+        wake: Called when `take` may have something to return.
+        failed: Called if the membership has ended with an error.
+    """
+
+    def __init__(
+        self,
+        channel: Channel,
+        connection: ClientConnection,
+        options: GroupOptions,
+        dropped: Counter[str],
+        wake: Callable[[], None],
+        failed: Callable[[KittiwakeError], None],
+    ) -> None:
+        self._channel, self._protocol, self._connection = channel, channel.protocol, connection
+        self._options, self._dropped, self._wake, self._failed = options, dropped, wake, failed
+        self._loop = asyncio.get_running_loop()
+        self._number = _register(channel, self._assigned)
+        self.joined = asyncio.Event()  # set when all partitions of the group exist, or the member has left
+        self.readers: dict[int, PartitionReader] = {}  # the held partitions, whose readers may have ended
+        self._draining: dict[int, float] = {}  # the deadline of each draining partition
+        self._turns: OrderedDict[PartitionReader, None] = OrderedDict()  # the readers that may have notifications
+        self._handed: OrderedDict[tuple[int, int], tuple[PartitionReader, Notification]] = OrderedDict()
+        """What the application has received and may not have finished, by (partition, position), oldest first."""
+        self._serial = 0
+        self._sent: tuple[str, list[int], list[int]] | None = None  # the latest heartbeat's action, held and ready
+        self._sent_on: Welcome | None = None  # identifies its connection
+        self._leased_on: Welcome | None = None
+        self._is_answered = True
+        self._began_s = self._read_s = self._loop.time()
+        self._sent_s = self._due_s = self._lease_s = self._opening_s = 0.0
+        self._is_idle = False  # whether the application has stopped reading
+        self._has_left = False
+        self._warning = ""  # the latest, which is not repeated
+        channel.dependants.append(self._fail)
+        self._timer = self._loop.call_later(0, self._step)
+
+    # Delivery
+
+    def take(self, limit: int) -> list[Notification]:
+        """Hand up to `limit` notifications to the application. The partitions take turns, so that none starves."""
+        now_s = self._read_s = self._loop.time()
+        turns, is_manual = self._turns, self._options.session.manual
+        self._is_idle = False
+        self._step_within(STEP_S)
+        taken: list[Notification] = []
+        if not self._has_lease(now_s) or now_s < self._opening_s:
+            return taken
+        while turns and len(taken) < limit:
+            reader, _ = turns.popitem(last=False)
+            queue, positions = reader.queue, reader.delivery.positions
+            if not queue or positions is None or not reader.is_ready or reader.number in self._draining:
+                continue
+            has_repeats = False
+            for _ in range(min(len(queue), -((len(taken) - limit) // (len(turns) + 1)))):
+                taken.append(one := queue.popleft())
+                positions.hand(one.position)
+                if one.redelivered:
+                    has_repeats = True
+                    self._handed.pop((reader.number, one.position), None)
+                self._handed[reader.number, one.position] = reader, one
+                if is_manual:
+                    reader.delivery.took(one)
+            if has_repeats:  # they may crash the program again, and must count towards max_deliver
+                reader.channel.report_consumed()
+            if queue:
+                turns[reader] = None
+        return taken
+
+    def _has_lease(self, now_s: float) -> bool:
+        return now_s < self._lease_s and self._protocol.state == "open" and self._protocol.welcome is self._leased_on
+
+    def acknowledge_handed(self) -> None:
+        """Acknowledge what `take` has returned, unless the application does that itself."""
+        while self._handed and not self._options.session.manual:
+            _, (reader, one) = self._handed.popitem(last=False)
+            reader.delivery.took(one)
+            if reader.delivery.taken >= reader.delivery.report_at:
+                reader.channel.flush_soon()
+
+    def _acknowledge_earlier(self, number: int, position: int) -> None:
+        """Implement `ack(upto=True)`, which covers the earlier notifications of all partitions."""
+        while (number, position) in self._handed:
+            _, (_, one) = self._handed.popitem(last=False)
+            one._of_session().acknowledge(one.position, upto=False)
+
+    def _arrived(self, reader: PartitionReader) -> None:
+        self._turns[reader] = None
+        self._wake()
+
+    # Partitions
+
+    def _reader_changed(self, reader: PartitionReader) -> None:
+        failure = reader.channel.failure
+        if reader.delivery.positions is not None:
+            reader.delivery.positions.acknowledge_earlier = partial(self._acknowledge_earlier, reader.number)
+        if reader.refusal is not None:
+            self._fail(reader.refusal)
+        elif (
+            failure is not None
+            and failure.code not in ("released", "closed", "wrong_loop")
+            and not reader.connection.count
+        ):
+            self._not_opened(failure)
+        elif failure is None and reader.is_ready and reader.is_new and self.joined.is_set():
+            self._warn("a partition had expired or was deleted, and its queued notifications are lost")
+        # Reopening the partition would block its publishers again.
+        if reader.protocol.byes["slow"] and self._loop.time() - self._read_s > LEASE_S:
+            self._become_idle()
+        if all(one.is_ready or one.channel.failure for one in self.readers.values()):
+            self._opening_s = 0
+        self._turns[reader] = None
+        self._wake()
+        self._step_within(0)
+
+    def _not_opened(self, error: ConnectionLostError) -> None:
+        reason = f"cannot open a partition, each of which needs a connection and a durable session: {error.reason}"
+        if self.joined.is_set() or error.code == "unreachable":
+            self._warn(f"{reason}; still trying")
+        else:
+            self._fail(RefusedError(f"group {self._options.name!r} {reason}", code=error.code))
+
+    def _check(self, reader: PartitionReader, now_s: float) -> None:
+        """Report a reader's acknowledgements, and close it if it has drained or cannot log in."""
+        reader.channel.report_consumed()
+        self._count_drops(reader)
+        deadline_s = self._draining.get(reader.number)
+        if deadline_s is not None and (now_s > deadline_s or not self._is_handling(reader)):
+            del self.readers[reader.number], self._draining[reader.number]
+            reader.close()
+            for source, one in self._handed.values():
+                if source.number == reader.number:  # the next owner gets those that are unfinished
+                    one._of_session().pass_over(one.position)
+        elif not reader.connection.count and reader.channel.is_open:
+            is_at_limit = reader.protocol.byes["too_many"] > 3
+            if is_at_limit or now_s - reader.started_s > LEASE_S:  # the next reader has the client's latest addresses
+                code = "too_many" if is_at_limit else "unreachable"
+                reader.connection.stop(ConnectionLostError(reader.connection.trouble, reason_code=code))
+
+    def _is_handling(self, reader: PartitionReader) -> bool:
+        returned = {one.position for one in reader.queue}  # a refused notification is pending again when it is back
+        return any(
+            source.number == reader.number and _is_pending(one) and not (source is reader and one.position in returned)
+            for source, one in self._handed.values()
+        )
+
+    def _count_drops(self, reader: PartitionReader) -> None:
+        if dropped := reader.delivery.dropped:
+            self._dropped.update(dropped)
+            self._protocol.delivery.dropped.update(dropped)
+            if dropped["quota"]:
+                self._warn("a full queue has dropped its oldest notifications; `dropped` counts them")
+            dropped.clear()
+
+    def _become_idle(self) -> None:
+        self._is_idle = True
+        self._warn("nobody reads this member, so it gives up its partitions until it is read again")
+
+    # Heartbeats
+
+    def _step_within(self, delay_s: float) -> None:
+        if not self._has_left and self._timer.when() > self._loop.time() + delay_s:
+            self._timer.cancel()
+            self._timer = self._loop.call_later(delay_s, self._step)
+
+    def _step(self) -> None:
+        now_s = self._loop.time()
+        is_busy = self._draining or not self.joined.is_set()
+        self._timer = self._loop.call_later(STEP_S if is_busy else HEARTBEAT_S / 4, self._step)
+        # The latest stay even if they are finished, because the application may still pass one to `ack(upto=True)`.
+        for place in list(self._handed)[: -self._protocol.delivery.full_window]:
+            if not _is_pending(self._handed[place][1]):
+                del self._handed[place]
+        for reader in list(self.readers.values()):
+            if not self._has_left:
+                self._check(reader, now_s)
+        self._turns = OrderedDict.fromkeys(one for one in self._turns if one.queue)
+        if self._channel.stopped:
+            self.joined.set()
+        if self._channel.stopped or self._turns:
+            self._wake()
+        if now_s - self._read_s > HANDLING_S and self._turns:
+            self._become_idle()
+        action: Literal["work", "pause"] = "pause" if self._is_idle or self._channel.stopped else "work"
+        state = action, sorted(self.readers), sorted(number for number, one in self.readers.items() if one.is_ready)
+        is_due = now_s >= self._due_s or self._protocol.welcome is not self._sent_on
+        if (is_due or (self._is_answered and state != self._sent)) and not self._has_left:
+            self._sent, self._sent_on, self._is_answered = state, self._protocol.welcome, False
+            self._sent_s, self._due_s = now_s, now_s + REPLY_S
+            self._send(*state)
+
+    def _send(self, action: Literal["work", "pause", "leave"], held: list[int], ready: list[int]) -> None:
+        name, filter, partition, _ = self._options
+        self._serial += 1
+        definition = partition.definition(filter)
+        self._protocol.send(GroupHeartbeat(self._number, self._serial, name, action, definition, held, ready))
+        self._channel.flush()
+
+    def _assigned(self, reply: GroupAssignment) -> None:
+        now_s = self._loop.time()
+        self._step_within(0)
+        if reply.serial != self._serial:
+            self._sent = None  # so that the next heartbeat is sent as soon as the latest is answered
+            return
+        self._is_answered = True
+        self._due_s = self._sent_s + (HEARTBEAT_S if self.joined.is_set() else 2 * STEP_S)
+        if reply.refusal:
+            self._fail(RefusedError(reply.refusal, code="group"))
+        if reply.partitions is None or now_s >= self._sent_s + LEASE_S:
+            return
+        self._lease_s, self._leased_on = self._sent_s + LEASE_S, self._sent_on
+        for number in self.readers.keys() - reply.partitions:
+            self._draining.setdefault(number, self._read_s + HANDLING_S)
+        window = max(1, self._protocol.delivery.full_window // max(1, reply.share))
+        for number in reply.partitions:
+            self._draining.pop(number, None)
+            reader = self.readers.get(number)
+            if reader is None or (reader.channel.failure is not None and now_s - reader.started_s > OPENING_S):
+                if reader is not None:
+                    self._count_drops(reader)
+                self._opening_s = now_s + OPENING_S
+                reader = self.readers[number] = PartitionReader(
+                    self._connection, self._options, reply.group_id, number, window, self._arrived, self._reader_changed
+                )
+            if reader.queue:
+                self._turns[reader] = None
+        self._wake()
+        has_share = sum(one.is_ready for one in self.readers.values()) >= reply.share
+        if reply.is_complete and not self.joined.is_set() and (has_share or now_s - self._began_s > SHARE_S):
+            self.joined.set()
+            if not reply.share:
+                self._warn(f"other members have all {self._options.partition.partitions} partitions; standing by")
+
+    # The end
+
+    def leave(self) -> None:
+        """Leave the group now. The other members get whatever is not acknowledged."""
+        if self._has_left:
+            return
+        self._has_left = True
+        self._timer.cancel()
+        del self._protocol.group_members[self._number]
+        self._channel.dependants.remove(self._fail)
+        readers, self.readers = self.readers, {}
+        for reader in readers.values():
+            self._count_drops(reader)
+            reader.close("closed")
+        self._handed.clear()
+        self._turns.clear()
+        self._send("leave", [], [])
+        self.joined.set()
+
+    def _fail(self, error: KittiwakeError) -> None:
+        if not self._has_left:
+            self.leave()
+            self._failed(error)
+
+    def _warn(self, text: str) -> None:
+        if text != self._warning:
+            self._warning = text
+            LOG.warning("%s: group %s: %s", self._protocol.client_id, self._options.name, text)
+
+
+def _is_pending(notification: Notification) -> bool:
+    return notification._of_session().is_pending(notification.position)
+
+
+def _register(channel: Channel, replied: Callable[[GroupAssignment], None]) -> int:
+    """Return a new member number, whose replies go to this function."""
+    channel.check_open()
+    protocol = channel.protocol
+    if protocol.welcome is not None and not protocol.welcome.groups:
+        raise RefusedError("this cluster is too old for worker groups", code="unknown")
+    channel.stay_home()
+    protocol.group_members[number := next(protocol.member_numbers)] = replied
+    return number
+
+
+async def delete_group(channel: Channel, name: str) -> None:
+    """Repeat the request to delete a group until the group is gone; see `Client.delete_group`."""
+    check_name(name)
+    replies: asyncio.Queue[GroupAssignment] = asyncio.Queue()
+    number = _register(channel, replies.put_nowait)
+    try:
+        while True:
+            channel.check_open()
+            channel.protocol.send(GroupHeartbeat(number, 1, name, "delete"))
+            channel.flush()
+            with contextlib.suppress(TimeoutError):
+                async with time_limit(HEARTBEAT_S):
+                    reply = await replies.get()
+                if reply.refusal:
+                    raise RefusedError(reply.refusal, code="group")
+                if reply.is_complete:
+                    return
+            await asyncio.sleep(2 * STEP_S)
+    finally:
+        del channel.protocol.group_members[number]

@@ -1,0 +1,98 @@
+"""The subscription that `subscribe(group=...)` returns."""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from typing import NoReturn, Self, cast
+
+from cluster.client.abandonment import weakly
+from cluster.client.channel import Channel
+from cluster.client.connection import ClientConnection
+from cluster.client.core.notification import Notification
+from cluster.client.groups.member import Member
+from cluster.client.groups.options import GroupOptions
+from cluster.client.streams import TURN_NS, Policy, Subscription
+from cluster.errors import KittiwakeError, RefusedError
+
+
+class MemberSubscription(Subscription):
+    """A member's share of a worker group. Closing it, or dropping the last reference to it, leaves the group."""
+
+    _may_prefetch = False  # a partition can be taken away between any two notifications
+
+    def __init__(self, channel: Channel, connection: ClientConnection, options: GroupOptions) -> None:
+        super().__init__(channel, {}, cast(Policy, options.partition.policy))
+        self._numbers, self._filters, self._group = (0,), [options.filter], options.name
+        self._turn_ends_s = 0.0
+        self._member = Member(
+            channel, connection, options, self._inbox.dropped, weakly(self._wake), weakly(self._ended)
+        )
+        weakref.finalize(self, channel.call_threadsafe, self._member.leave).atexit = False
+
+    async def _join(self) -> Self:
+        try:
+            await self._member.joined.wait()
+        except BaseException:
+            self._member.leave()
+            raise
+        if self._end is not None:
+            raise self._end if isinstance(self._end, KittiwakeError) else self._channel.closed_error()
+        return self
+
+    def _ended(self, error: KittiwakeError) -> None:
+        self._finish("closed" if error.code == "closed" else error)
+
+    @property
+    def pending(self) -> int:
+        return sum(len(one.queue) for one in list(self._member.readers.values()))
+
+    async def __anext__(self) -> Notification:
+        if taken := await self._take_out(1):
+            return taken[0]
+        raise StopAsyncIteration
+
+    async def _take_out(self, limit: int) -> list[Notification]:
+        if self._end is None:
+            self._channel.check_loop()
+        self._acknowledge_returned()
+        loop = asyncio.get_running_loop()
+        if loop.time() > self._turn_ends_s:
+            for _ in range(3):  # as in `Stream._readable`
+                await asyncio.sleep(0)
+            self._turn_ends_s = loop.time() + TURN_NS / 1e9
+        try:
+            while self._channel.stopped or not (taken := self._member.take(limit)):
+                await self._arrival()
+        except StopAsyncIteration:
+            return []
+        return taken
+
+    def _acknowledge_returned(self) -> None:
+        # After a stop or an interrupt, a blocking stream can have fetched notifications without returning them.
+        if not self._inbox.fetched and not self._queue:
+            self._member.acknowledge_handed()
+
+    def _hand(self, notifications: object) -> None:
+        """Do nothing, because `Member.take` has recorded them."""
+
+    async def close(self) -> None:
+        """Acknowledge the current notification, unless that is manual, and leave the group."""
+        await self.__aexit__(None)
+
+    async def __aexit__(self, *exception: object) -> None:
+        if self._end is None:
+            self._channel.check_loop()
+            if not (exception and exception[0]):
+                self._acknowledge_returned()
+            self._member.leave()
+            self._finish("closed")
+        self._queue.clear()
+
+    async def _refuse(self, *_: object, **__: object) -> NoReturn:
+        raise RefusedError(f"a member of group {self._group!r} can only read and close its subscription", code="group")
+
+    update = caught_up = awake = current = retire = fit = _refuse
+
+    def __repr__(self) -> str:
+        return f"Subscription(group={self._group!r}, filter={self.filter!r}, partitions={sorted(self._member.readers)})"

@@ -1,0 +1,297 @@
+"""Worker groups against a `LocalCluster`, in simulated time. The swarm simulator combines them with faults."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import defaultdict
+
+import pytest
+
+from actors.commands.status import group_lines
+from cluster.client.groups import member
+from cluster.config import Config, Durable, Flow
+from cluster.errors import ConfigError, FilterError, PolicyError, RefusedError
+from cluster.language import F
+from cluster.testing import LocalCluster
+from tests.support.cluster.faults import connection_points_of, crash, restart_coordinator, session_disks
+from tests.support.conversation import simulated
+from tests.support.waiting import take
+from tests.unit.client.blocking_support import blocking_program
+
+GROUP = {"group": "billing", "per": "truck", "durable": True, "partitions": 4}
+
+
+async def join(local, name=None, filter="n >= 0", user=None, **options):
+    client = await local.connect(name, user=user)
+    return client, await client.subscribe(filter, **GROUP | options)
+
+
+async def publish(local, numbers, user=None):
+    async with local.connect(user=user) as client:
+        await client.publish_many({"n": n, "truck": f"T{n % 20}"} for n in numbers)
+
+
+async def drain(stream, quiet_s=0.5):
+    taken = []
+    try:
+        while batch := await asyncio.wait_for(stream.take(), quiet_s):
+            taken += batch
+    except TimeoutError:
+        pass
+    return taken
+
+
+def numbers(notifications):
+    return sorted(one.attributes["n"] for one in notifications)
+
+
+def assert_in_order(notifications):
+    by_key = defaultdict(list)
+    for one in notifications:
+        by_key[one.attributes["truck"]].append(one.attributes["n"])
+    assert all(seen == sorted(seen) for seen in by_key.values())
+
+
+async def groups(local):
+    await asyncio.sleep(1.5)
+    return local.status().get("groups", [])
+
+
+def links_of(client, stream):
+    return [client._channel.link, *(one.channel.link for one in stream._member.readers.values())]
+
+
+@pytest.mark.parametrize("per", ["truck", None])
+@simulated
+async def test_members_share_the_work(per):
+    async with LocalCluster() as local:
+        _, first = await join(local, per=per)
+        _, second = await join(local, filter=F.n >= 0, per=per)
+        await publish(local, range(400))
+        for n in range(400, 410):  # the exit point has another path for small batches
+            await publish(local, [n])
+        shares = [await drain(first), await drain(second)]
+        assert numbers(shares[0] + shares[1]) == list(range(410))
+        assert min(map(len, shares)) > 100
+        assert not any(one.redelivered for share in shares for one in share)
+        if per:
+            assert not set.intersection(*({one.attributes["truck"] for one in share} for share in shares))
+            assert_in_order(shares[0] + shares[1])
+        assert await groups(local)
+        assert group_lines(local.status()) == ["durable group billing: 2 members, backlog 0"]
+
+
+@simulated
+async def test_the_queue_fills_without_members_and_survives_crashes_until_it_is_deleted():
+    async with LocalCluster() as local:
+        client, stream = await join(local)
+        with pytest.raises(RefusedError, match="has members"):
+            await client.delete_group("billing")
+        await stream.close()
+        await publish(local, range(50))
+        crash(local, connection_points_of(local)[0])
+        await asyncio.sleep(1)
+        restart_coordinator(local)
+        assert [(one["backlog"], one["members"]) for one in await groups(local)] == [(50, [])]
+        async with client.subscribe("n >= 0", **GROUP) as stream:
+            assert numbers(await drain(stream)) == list(range(50))
+        await client.delete_group("billing")
+        assert (await groups(local), local.status()["durable_sessions"]) == ([], 0)
+        await client.delete_group("billing")
+
+
+@simulated
+async def test_a_temporary_group_ends_with_its_last_member():
+    async with LocalCluster() as local:
+        client, stream = await join(local, durable=False)
+        await publish(local, range(5))
+        await client.close()
+        assert await stream.take() == []
+        client, stream = await join(local, filter="n >= 1", durable=False)
+        assert await drain(stream) == []
+        del stream  # a member without references leaves
+        assert (await groups(local), local.status()["durable_sessions"]) == ([], 0)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@simulated
+async def test_a_partition_moves_only_when_its_current_notification_is_finished(restarts):
+    async with LocalCluster() as local:
+        _, first = await join(local)
+        await publish(local, range(100))
+        current = await first.take(4)  # one of each partition
+        if restarts:
+            restart_coordinator(local)
+        _, second = await join(local)
+        assert await drain(second, 12) == []
+        current.append(await anext(first))
+        taken = await drain(second)
+        assert taken
+        taken += await drain(first)
+        assert numbers(current + taken) == list(range(100))
+        assert_in_order(current + taken)
+
+
+@pytest.mark.parametrize(("is_killed", "within_s"), [(True, 3), (False, 12)])
+@simulated
+async def test_the_others_get_the_notifications_of_a_dead_or_unreachable_member(is_killed, within_s):
+    async with LocalCluster() as local:
+        client, first = await join(local)
+        _, second = await join(local)
+        await publish(local, range(100))
+        current, own = await anext(first), await drain(second)
+        for link in links_of(client, first):
+            link.write = link.data_received = link.connection_lost = lambda _: None
+            if is_killed:
+                link.abort()
+        await asyncio.sleep(within_s)
+        inherited = await drain(second)
+        assert numbers(own + inherited) == list(range(100))
+        assert current.attributes["n"] in numbers(inherited)
+        assert all(one.redelivered for one in inherited)
+        assert_in_order(inherited)
+        assert is_killed or await drain(first) == []  # its lease has run out
+
+
+@simulated
+async def test_stop_acknowledges_the_current_notification_and_an_exception_does_not():
+    async with LocalCluster() as local:
+        client, stream = await join(local, partitions=1)
+        await publish(local, range(5))
+        async for _ in stream:
+            client.stop()
+        _, stream = await join(local, partitions=1)
+        assert numbers(await take(stream, 2)) == [1, 2]
+        await stream.__aexit__(ValueError)
+        _, stream = await join(local, partitions=1)
+        assert numbers(await drain(stream)) == [2, 3, 4]
+
+
+@simulated
+async def test_ack_refuse_reject_and_dead_letters():
+    async with LocalCluster() as local:
+        client, stream = await join(local, manual_ack=True, max_deliver=2)
+        await publish(local, range(20))
+        *_, rejected, refused, _ = await drain(stream)
+        await rejected.reject("bad")
+        await refused.refuse()
+        again = await anext(stream)
+        assert (again.sequence, again.redelivered) == (refused.sequence, True)
+        await again.refuse()
+        assert (await groups(local))[0]["backlog"] == 18
+        await rejected.ack(upto=True)
+        assert (await groups(local))[0]["backlog"] == 1
+        assert stream.dropped == client.dropped == {"rejected": 1, "max_deliver": 1}
+        letters = [line for disk in session_disks(local).values() for line in disk.dead_letters]
+        assert [json.loads(line)["reason"] for line in letters] == ["rejected", "max_deliver"]
+        await local.admin.resend(letters)
+        assert numbers(await drain(stream)) == numbers([rejected, refused])
+
+
+@pytest.mark.parametrize("blocks", [False, True])
+@simulated
+async def test_a_member_that_nobody_reads_gives_up_its_partitions(monkeypatch, blocks):
+    monkeypatch.setattr(member, "HANDLING_S", 300 if blocks else 5)
+    flow = Flow(queue_messages=8, receive_window=4, stall_ms=11_000) if blocks else Flow()
+    async with LocalCluster(config=Config(flow=flow)) as local:
+        _, unread = await join(local)
+        _, stream = await join(local)
+        taken, _ = await asyncio.gather(take(stream, 200), publish(local, range(200)))
+        assert numbers(taken) == list(range(200))
+        await asyncio.gather(drain(unread), drain(stream))
+        assert [len(one["partitions"]) for one in (await groups(local))[0]["members"]] == [2, 2]
+
+
+@pytest.mark.parametrize("has_member", [True, False])
+@simulated
+async def test_a_member_that_disagrees_is_refused_and_changes_nothing(has_member):
+    async with LocalCluster() as local:
+        _, stream = await join(local)
+        await publish(local, range(5))
+        if not has_member:
+            await stream.close()
+        others = {"filter": "n > 7", "per": "n", "partitions": 6, "durable": False, "policy": "drop_oldest"}
+        for name, value in (others | {"wakes": False}).items():
+            with pytest.raises(
+                RefusedError, match=f"'billing' has {name}=.*, but this member asks for {name}={value!r}"
+            ):
+                await join(local, **{name: value})
+        assert [one["backlog"] for one in await groups(local)] == [5]
+
+
+@simulated
+async def test_combinations_that_cannot_work_are_refused():
+    async with LocalCluster() as local:
+        for options, error, text in [
+            ({"group": "a/b"}, ConfigError, "1 to 48"),
+            ({"partitions": 49}, ConfigError, "from 1 to 48"),
+            ({"expires": 5}, ConfigError, "from 60"),
+            ({"expires": "1h", "durable": False}, ConfigError, "durable is False"),
+            ({"expires": "900d"}, RefusedError, "the limit is"),
+            ({"initial": "valid"}, ConfigError, "retained"),
+            ({"policy": "disconnect"}, PolicyError, "only block and drop_oldest"),
+            ({"per": "a b"}, FilterError, "per is 'a b'"),
+            ({"when": "n > 1"}, FilterError, "define a condition"),
+            ({"since": "1h"}, FilterError, "since"),
+            ({"filter": "n > 1 then when n > 2 per truck"}, FilterError, "a rule"),
+            ({"filter": "n > $limit"}, FilterError, "context"),
+            ({"filter": "n >"}, FilterError, "expected"),
+        ]:
+            with pytest.raises(error, match=text):
+                await join(local, **options)
+        assert await groups(local) == []
+
+
+@simulated
+async def test_a_group_that_exceeds_a_limit_leaves_nothing_behind():
+    async with LocalCluster(config=Config(durable=Durable(sessions=2))) as local:
+        with pytest.raises(RefusedError, match=r"durable\.sessions"):
+            await join(local)
+        assert (await groups(local), local.status()["durable_sessions"]) == ([], 0)
+
+
+@simulated
+async def test_a_group_belongs_to_its_user_and_has_its_permission():
+    roles = {"all": {"publish": "all", "receive": "all"}, "some": {"receive": "n < 3"}}
+    roles["few"] = {"receive": "all", "limits": {"connections": 3}}
+    users = {"roles": roles, "users": {"ann": {"role": "all"}, "bob": {"role": "some"}, "cy": {"role": "few"}}}
+    async with LocalCluster(users=users) as local:
+        (_, ann), (client, bob) = await join(local, user="ann"), await join(local, user="bob")
+        await publish(local, range(6), "ann")
+        assert (numbers(await drain(ann)), numbers(await drain(bob))) == ([0, 1, 2, 3, 4, 5], [0, 1, 2])
+        await asyncio.gather(ann.close(), bob.close())
+        await client.delete_group("billing")
+        with pytest.raises(RefusedError, match=r"limits\.connections"):
+            await join(local, user="cy")
+        assert [one["user"] for one in await groups(local)] == ["ann"]
+
+
+@simulated
+async def test_a_group_shares_the_results_of_a_condition():
+    async with LocalCluster() as local:
+        client, first = await join(local, filter='condition == "high"', wakes=False)
+        _, second = await join(local, filter='condition == "high"', wakes=False)
+        await client.define("high", "exists n", when="n >= 0", per="truck")
+        await publish(local, range(40))
+        shares = [await drain(first), await drain(second)]
+        assert all(shares)
+        assert sorted(one.per for share in shares for one in share) == sorted(f"T{n}" for n in range(20))
+
+
+def test_a_blocking_member_acknowledges_only_what_it_has_returned():
+    with blocking_program() as program:
+        client = program.connect(None)
+        with client.subscribe("exists n", **GROUP) as stream:
+            program.run(program.publish(6, truck="T1"))
+            assert numbers([stream.get(), *stream.take(2)]) == [0, 1, 2]
+            program.run(stream._take(1, None))  # the stop comes during a fetch
+            client.stop()
+            assert list(stream) == []
+        other = program.connect(None)
+        with other.subscribe("exists n", **GROUP) as stream:
+            assert numbers(stream.take()) == [3, 4, 5]
+        other.delete_group("billing")
+        assert program.local.status()["durable_sessions"] == 0
+        client.close()
+        other.close()
