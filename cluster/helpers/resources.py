@@ -46,7 +46,8 @@ def whole_cores() -> int:
 def usable_memory() -> tuple[float, float]:
     """Return the lowest memory limit in bytes (infinite if unknown), and the used fraction of the fullest limit.
 
-    The fraction covers all processes under that limit. It omits the page cache, which the kernel can reclaim.
+    The fraction covers all processes under that limit, with their socket buffers and shared memory. It omits the caches
+    that the kernel can reclaim.
     """
     lowest, fill = math.inf, 0.0
     with suppress(AttributeError, *_UNKNOWN):  # Windows has no sysconf
@@ -54,12 +55,26 @@ def usable_memory() -> tuple[float, float]:
         machine = _fields(PROC / "meminfo")
         fill = 1 - machine["MemAvailable:"] / machine["MemTotal:"]
     for folder in _groups(PROC, "memory").values():
-        for file, used in (("memory.max", "anon"), ("memory.limit_in_bytes", "total_rss")):
+        for file, used in (("memory.max", _used_bytes_v2), ("memory.limit_in_bytes", _used_bytes_v1)):
             with suppress(*_UNKNOWN):
                 if (limit := int((folder / file).read_bytes())) > 0:
                     lowest = min(lowest, limit)
-                    fill = max(fill, _fields(folder / "memory.stat")[used] / limit)
+                    fill = max(fill, used(folder) / limit)
     return lowest, fill
+
+
+def _used_bytes_v2(folder: Path) -> int:
+    stat = _fields(folder / "memory.stat")  # its entry `file` includes shared memory, which cannot be reclaimed
+    caches = stat["active_file"] + stat["inactive_file"] + stat.get("slab_reclaimable", 0)
+    return int((folder / "memory.current").read_bytes()) - caches
+
+
+def _used_bytes_v1(folder: Path) -> int:
+    """Version 1 does not charge socket buffers to this limit, and does not show which slabs are reclaimable."""
+    stat = _fields(folder / "memory.stat")
+    return (
+        int((folder / "memory.usage_in_bytes").read_bytes()) - stat["total_active_file"] - stat["total_inactive_file"]
+    )
 
 
 def _fields(path: Path) -> dict[str, int]:

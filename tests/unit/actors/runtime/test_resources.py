@@ -16,7 +16,8 @@ V2 = {
     "g/pod/cpu.max": "150000 100000\n",
     "g/pod/cpu.stat": "usage_usec 7\nuser_usec 5\n",
     "g/pod/memory.max": "1000\n",
-    "g/pod/memory.stat": "anon 850\nfile 150\n",
+    "g/pod/memory.stat": "anon 400\nsock 300\nshmem 150\nactive_file 60\ninactive_file 50\nslab_reclaimable 30\n",
+    "g/pod/memory.current": "990\n",
     "g/pod/app/cpu.max": "max 100000\n",
     "g/pod/app/memory.max": "max\n",
 }
@@ -31,7 +32,8 @@ V1_CONTAINER = {
     "c/app/cpu.cfs_period_us": "100000\n",
     "m/memory.limit_in_bytes": "9223372036854771712\n",
     "m/app/memory.limit_in_bytes": "1000\n",
-    "m/app/memory.stat": "rss 1\ntotal_rss 850\n",
+    "m/app/memory.stat": "rss 1\ntotal_rss 400\ntotal_shmem 450\ntotal_active_file 90\ntotal_inactive_file 50\n",
+    "m/app/memory.usage_in_bytes": "990\n",
 }
 
 
