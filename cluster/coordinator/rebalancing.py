@@ -373,8 +373,9 @@ class Rebalancing:
             self._abandon_round()
             return
         if self._was_undone():
-            reason = "the moves had no effect; they were abandoned, or a load balancer sent the clients back"
-            if self._last_plan.keys() <= set(self._machines()):
+            reason = "the moves had no effect; they timed out, or the clients have reconnected to where they were"
+            if self._last_plan.keys() <= set(self._machines()):  # a load balancer chooses only the machine
+                reason += " (if there is a load balancer, check its source affinity)"
                 self._no_crossing_until_ms = self._back_off("rebalancing between machines", reason)
                 self._abandon_round()
             else:

@@ -376,6 +376,7 @@ def test_moves_without_effect_are_tried_less_and_less():
     logged = [one.text.partition(";")[0] for one in model.said if isinstance(one, Log)]
     assert logged == [f"rebalancing pauses for {pause} s: the moves had no effect" for pause in (15, 60, 300)]
     assert len(model.moved) == 15
+    assert not any("balancer" in one.text for one in model.said if isinstance(one, Log)), "there is only one machine"
     assert not model.machine.observed().rebalancing
 
 
