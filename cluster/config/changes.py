@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from cluster.config.documents import path_of
-from cluster.config.sections import Config, FoldingSettings, ProcessSettings, RebalancingSettings
+from cluster.config.sections import Config, FoldingSettings, ProcessSettings, RebalancingSettings, Transitions
 
 LIVE_LIMITS = {
     "client_limits": ("connections", "waiting_clients", "subscriptions", "sources", "cluster_sources"),
@@ -40,6 +40,7 @@ _CERTIFICATE = re.compile(r"(client_port|mqtt\.listeners\[\d+\])\.tls\.\w+")
 _LATER_DEFAULTS = [
     ("pipeline", None),
     ("device_key", None),
+    ("transitions.wave_floor_bytes", Transitions().wave_floor_bytes),
     ("folding.divide_keys", FoldingSettings().divide_keys),
     *((f"processes.{name}", value) for name, value in msgspec.structs.asdict(ProcessSettings()).items()),
     *((f"rebalancing.{name}", value) for name, value in msgspec.structs.asdict(RebalancingSettings()).items()),

@@ -360,6 +360,8 @@ class Transitions(Settings, frozen=True):
     wave_bytes: Maximum bytes of filters moved per wave.
     slow_switch_ms: If a wave takes longer than this to take effect, which indicates long queues, the next wave is
     delayed and halved in size.
+    wave_floor_bytes: After such a slow wave, the next one moves at least about this many bytes of filters, even if that
+    exceeds `wave_groups`. A smaller wave would take just as long. 0 sets no floor.
     start_timeout_ms: Time allowed for a new process to join. The timer restarts whenever the process makes progress
     loading.
     prepare_timeout_ms: Time allowed for preparing a view change. After it, the change is aborted and the cluster stays
@@ -375,6 +377,7 @@ class Transitions(Settings, frozen=True):
     start_timeout_ms: Positive = 120_000
     prepare_timeout_ms: Positive = 30_000
     move_clients_ms: Positive = 30_000
+    wave_floor_bytes: Annotated[int, Meta(ge=0)] = 64 << 10
 
 
 class RebalancingSettings(Settings, frozen=True):

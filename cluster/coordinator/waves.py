@@ -4,7 +4,8 @@ A step is called a wave. Its size is the number of key groups (hash buckets of s
 
 View change markers queue behind data, so a slow switch indicates long queues. The next wave is then halved, and delayed
 by one Tick to let the queues drain. After a fast switch, the next wave starts immediately at twice the size, up to the
-configured limit.
+configured limit. A nearly empty wave adds nothing to the queues, and on a slow host each wave costs much time. So the
+wave after a slow switch has a floor in bytes, which can also enlarge it.
 
 Waves that only fill new copies are limited by bytes alone. A filling matcher delays no publication and adds no capacity
 until it is complete, so small waves would only prolong an overload. The same holds for a split, which frees the shared
@@ -39,7 +40,8 @@ class Waves:
         switch_ms = transition.times.spent_ms.get(TransitionPhase.SWITCHING.value, 0)
         self.pause = switch_ms > settings.slow_switch_ms
         if self.pause:
-            self._groups = max(self._groups // 2, SMALLEST_WAVE)
+            floor = settings.wave_floor_bytes * KEY_GROUPS // max(self.subscription_bytes(), 1)
+            self._groups = max(self._groups // 2, SMALLEST_WAVE, min(floor, KEY_GROUPS))
         else:
             self._groups = min(2 * self._groups, settings.wave_groups)
 

@@ -110,7 +110,7 @@ async def until(condition: Callable[[], T], what: str) -> T:
         await asyncio.sleep(SCRAPE_S / 2)
 
 
-WAVES = Transitions(wave_groups=256)  # a dozen waves for two new slices; default waves are smaller
+WAVES = Transitions(wave_groups=256, wave_floor_bytes=0)  # a dozen waves for two new slices, also on a slow host
 
 
 async def scale(broker: Broker, **target: Any) -> dict[str, Any]:

@@ -57,7 +57,8 @@ ENTRIES, BYTES = 3, 100
 
 def layers(matchers: int = 1, **others: int) -> Config:
     """Return a configuration with these layer sizes; other layers have one slice."""
-    return Config(name="test", layers=Layers(matchers=matchers, **others), transitions=Transitions(wave_groups=1024))
+    waves = Transitions(wave_groups=1024, wave_floor_bytes=0)  # the simulated matchers are empty
+    return Config(name="test", layers=Layers(matchers=matchers, **others), transitions=waves)
 
 
 class Control:

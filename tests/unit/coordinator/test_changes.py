@@ -199,6 +199,18 @@ def test_waves_get_smaller_when_the_switch_is_slow_and_larger_again() -> None:
     assert control.operation()["state"] == "done"
 
 
+@pytest.mark.parametrize(("filter_bytes", "sizes"), [(2000, [64, 1984]), (8 << 20, [64, *[32] * 62])])
+def test_waves_have_a_floor_on_a_host_where_every_switch_is_slow(filter_bytes, sizes) -> None:
+    control = Control(Config()).serve()
+    control.ask("scale", matchers=2)
+    while control.operation()["state"] == "running":
+        if control.sent(Commit) or not control.answer():
+            control.take()
+            control.pass_ms(150)
+            control.say(M0, Heartbeat({"subscription_bytes": filter_bytes}))
+    assert [step["groups"] for step in control.operation()["steps"]] == sizes
+
+
 def test_after_a_slow_switch_there_is_time_before_the_next_wave() -> None:
     control = Control(layers()).serve()
     control.ask("scale", matchers=2)
