@@ -23,6 +23,7 @@ from actors.process.logs import Info, announce, logging_to_stderr, report
 from actors.runtime.garbage import tune_collector
 from actors.startup.run_files import listed_directories, running, running_at
 from cluster.config import LOCAL_OUTPUT, Config, OutputSettings, load_config
+from cluster.errors import KittiwakeError
 from cluster.health.verdict import Fault, faults_in, faults_of, verdict_lines
 from cluster.helpers.quantities import plural
 from cluster.uplink.settings import BrokerSettings
@@ -132,6 +133,7 @@ async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
     from actors.commands.status import mqtt_line
     from actors.edge.broker import single_process_broker
     from actors.lifecycle.reloading import reloading
+    from actors.lifecycle.service_files import ServiceFiles
     from actors.pipeline.supervisor import supervised_pipeline
     from actors.sinks.supervisor import running_sinks
 
@@ -141,6 +143,7 @@ async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
             config, fresh=fresh, report=report, more_series=site.series, awaited=site.receivers
         )
         broker = await stack.enter_async_context(started)
+        broker.service_files = ServiceFiles().needed
         await stack.enter_async_context(site.running(report))
         await stack.enter_async_context(running_sinks(config, report))
         await stack.enter_async_context(supervised_pipeline(config, report))
@@ -168,13 +171,21 @@ def _uplink_directory(config_path: str | None) -> Path:
     return edges[0] if len(edges) == 1 else chosen_config(config_path).directory
 
 
-def _pipeline_faults(directory: Path) -> list[Fault]:
+def _broker_faults(directory: Path) -> list[Fault]:
+    """Return the faults of the pipeline, and that of a broker in which readings wait before they reach the uplink."""
     from actors.clients.admin_client import read_status
 
+    async def read(config: Config) -> list[Fault]:
+        try:
+            return faults_in(await read_status(config))
+        except KittiwakeError:
+            if config.pipeline is None:
+                return []  # the uplink works on while a coordinator is replaced
+            raise
+
     broker = running_at(directory.absolute())
-    if broker is None or broker.config.pipeline is None:
-        return []
-    return [one for one in faults_in(run(lambda _: read_status(broker.config))) if one.kind == "pipeline"]
+    faults = [] if broker is None else run(lambda _: read(broker.config))
+    return [one for one in faults if one.kind == "pipeline" or (one.kind, one.cause) == ("broker", "stalled")]
 
 
 @edge.command(short_help="Show the uplink, the outbox and the counters.")
@@ -187,13 +198,13 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, max_cut: 
 
     Exit code 1 if no uplink runs, if waiting readings have made no progress for a minute, if it has been cut for longer
     than --max-cut, if a reading was dropped or refused within a day, or if there is a problem such as a full disk or
-    invalid privacy rules, or if the pipeline is unhealthy.
+    invalid privacy rules, if messages wait inside the broker for 10 seconds, or if the pipeline is unhealthy.
     """
     from actors.edge.control import uplink_report
 
     directory = _uplink_directory(config_path)
     uplink = uplink_report(directory)
-    faults = faults_of(uplink.flows("uplink"), max_cut) + _pipeline_faults(directory)
+    faults = faults_of(uplink.flows("uplink"), max_cut) + _broker_faults(directory)
     document = msgspec.json.format(msgspec.json.encode(msgspec.structs.asdict(uplink) | {"health": faults}))
     click.echo(document if as_json else "\n".join([*uplink.lines(), *verdict_lines(faults)]))
     ctx.exit(1 if faults else 0)

@@ -11,13 +11,14 @@ import contextlib
 import logging
 import os
 import secrets
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 
 import msgspec
 from msgspec.structs import replace
 
 from actors.clients.admin_client import admin_of
 from actors.edge.supervisor import LoopSupervisor
+from actors.runtime.file_watch import NeededFiles
 from actors.runtime.shell import Shell
 from actors.runtime.start import close_clients, start_coordinator
 from actors.startup.addresses import client_addresses, member_addresses
@@ -56,12 +57,14 @@ class SingleProcessBroker:
         admin: The client for status, scaling and other operator requests.
         endpoints: The URL of each connection point at startup.
         mqtt_addresses: The `host:port` of each connection point that accepts MQTT clients.
+        service_files: Returns the files of the services that the caller runs, so that the status can warn of them.
     """
 
     def __init__(self, config: Config, store: CoordinatorStore, awaited: Sequence[str] = ()) -> None:
         self.config = config
         self.endpoints: list[str] = []
         self.mqtt_addresses: list[str] = []
+        self.service_files: Callable[[Config], Iterable[NeededFiles]] = lambda _: ()
         self._store = store
         self._secret = secrets.token_bytes(32)
         self._failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
@@ -99,7 +102,9 @@ class SingleProcessBroker:
 
         def supervisor(shell: Shell, address: tuple[str, int]) -> LoopSupervisor:
             self._store.begin_incarnation(incarnation, address[1])
-            self.supervisor = LoopSupervisor(reloaded, self._secret, self._store, shell, address)
+            self.supervisor = LoopSupervisor(
+                reloaded, self._secret, self._store, shell, address, lambda: self.coordinator.is_replacing
+            )
             return self.supervisor
 
         self.coordinator.process = {"pid": os.getpid(), "host": LOOPBACK, "incarnation": incarnation}
@@ -112,6 +117,7 @@ class SingleProcessBroker:
             failed=lambda error: None if self._failure.done() else self._failure.set_result(error),
             config=config,
             more=more_series,
+            service_files=lambda config: self.service_files(config),
         )
         stack.push_async_callback(self._stop)
         run = RunFile(config.name, os.getpid(), *address, self._secret.hex(), [], settings=msgspec.to_builtins(config))

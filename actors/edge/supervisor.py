@@ -26,6 +26,7 @@ class LoopSupervisor:
         config: Returns the configuration in effect.
         coordinator: The coordinator's shell.
         address: The host and port of the coordinator's lanes.
+        is_replacing: Returns whether a recovery waits for the slices that start now.
     """
 
     def __init__(
@@ -35,12 +36,14 @@ class LoopSupervisor:
         store: StateStore,
         coordinator: Shell,
         address: tuple[str, int],
+        is_replacing: Callable[[], bool],
     ) -> None:
         self._config = config
         self._secret = secret
         self._store = store
         self._coordinator = coordinator
         self._address = address
+        self._is_replacing = is_replacing
         self._host = SliceHost()
         self._is_closed = False
         self.shells = self._host.shells
@@ -75,6 +78,7 @@ class LoopSupervisor:
                 coordinator=self._address,
                 failed=failed,
                 client_address=client_address,
+                is_replacement=self._is_replacing(),
             ).add_done_callback(started)
 
     def stop(self, peer: Peer, incarnation: int) -> None:

@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from actors.clients.admin_client import admin_of
+from actors.lifecycle.service_files import ServiceFiles
 from actors.startup.ray_facts import RayFacts, kill_actors, kill_self
 from actors.startup.run_files import RunFile, write_run_file
 from actors.startup.run_record import RUN, delete_record, is_stop_requested, wait_for_successor
@@ -43,6 +44,7 @@ _DURABILITY = ("fsync", "synchronous_commit", "synchronous_standby_names")
 
 log = logging.getLogger("kittiwake")
 ray_facts = RayFacts()
+service_files = ServiceFiles()  # also for a cluster whose services run with `kittiwake up`
 
 
 def preload(config: Config) -> None:

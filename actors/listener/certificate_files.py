@@ -30,7 +30,7 @@ _VERSION, _EXTENSIONS, _UTC_TIME, _DNS_NAME, _IP_ADDRESS = 0xA0, 0xA3, 0x17, 0x8
 
 log = logging.getLogger("kittiwake")
 
-Stamps = tuple[tuple[int, int, int], ...]  # each file's modification time, size and inode; zeros if it is missing
+Stamps = tuple[tuple[int, int, int], ...]  # each file's time of change (also of its mode), size and inode; or zeros
 
 
 class TlsOptions(NamedTuple):
@@ -51,6 +51,7 @@ class CertificateFiles:
 
     Args:
         configured: Returns the files that the configuration names now, which a reload can change.
+        is_replacement: Start even if the files are unusable. `is_loaded` is then false until they are repaired.
     """
 
     def __init__(
@@ -59,14 +60,24 @@ class CertificateFiles:
         setting: str = "client_port.tls",
         options: TlsOptions = DEFAULTS,
         configured: Callable[[], TlsFiles | None] = lambda: None,
+        *,
+        is_replacement: bool = False,
     ) -> None:
         self._configured = configured
         self._options = options
-        self._setting = setting
+        self.setting = setting
         self._files = files
         self._stamps = self._read_stamps()
-        self.context, self._ends_s = read_certificate(files, setting, options)
-        self._warn()
+        self.is_loaded = True
+        try:
+            self.context, self._ends_s = read_certificate(files, setting, options)
+        except ConfigError as error:
+            if not is_replacement:
+                raise
+            log.error("%s; the port stays closed until the files are repaired", error)
+            self.context, self._ends_s, self.is_loaded = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), time.time(), False
+        else:
+            self._warn()
 
     def refresh(self) -> None:
         """Reload the files if they have changed. If they are unusable, log once and keep the old certificate."""
@@ -76,10 +87,11 @@ class CertificateFiles:
             return
         self._stamps = stamps
         try:
-            self.context, self._ends_s = read_certificate(self._files, self._setting, self._options)
+            self.context, self._ends_s = read_certificate(self._files, self.setting, self._options)
         except ConfigError as error:
-            log.error("%s; the previous certificate stays in use", error)
+            log.error("%s%s", error, "; the previous certificate stays in use" if self.is_loaded else "")
         else:
+            self.is_loaded = True
             log.info("now serving the new certificate %s", self._files.certificate)
             self._warn()
 
@@ -100,7 +112,7 @@ class CertificateFiles:
             if path is not None:
                 try:
                     found = os.stat(path)
-                    stamps.append((found.st_mtime_ns, found.st_size, found.st_ino))
+                    stamps.append((found.st_ctime_ns, found.st_size, found.st_ino))
                 except OSError:
                     stamps.append((0, 0, 0))
         return tuple(stamps)

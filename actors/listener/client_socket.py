@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import os
 import socket
+import struct
+import sys
+import termios
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -26,6 +30,7 @@ replies.
 """
 LINGER_S = 5.0
 """How long a closing connection may take to flush its write buffer before it is aborted."""
+_TCP_INFO = struct.Struct("=52xI72xQ")  # tcpi_last_data_recv and tcpi_bytes_received in Linux's `struct tcp_info`
 
 
 class SocketOwner(Protocol):
@@ -114,6 +119,17 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     def has_unwritten(self) -> bool:
         transport = self._transport
         return transport is not None and not transport.is_closing() and transport.get_write_buffer_size() > 0
+
+    def input_counts(self) -> tuple[int, int, int]:
+        """Return the kernel's received and unread bytes, and the milliseconds since the last ones. Raises OSError."""
+        if sys.platform != "linux" or self._transport is None or self._transport.is_closing():
+            raise OSError("the socket has no counters")
+        tcp = self._transport.get_extra_info("socket")
+        info = tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        quiet_ms, received = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
+        if not received:  # also where a sandbox imitates the kernel
+            raise OSError("the socket has no counters")
+        return received, int.from_bytes(fcntl.ioctl(tcp.fileno(), termios.FIONREAD, bytes(4)), sys.byteorder), quiet_ms
 
     def detach(self) -> socket.socket:
         """Take the socket from the event loop. Raises OSError.

@@ -77,6 +77,9 @@ class Clients:
         self.acceptor: Acceptor | None = None  # that of the SDK port that was bound last
         self._acceptors: list[Acceptor] = []  # those of all ports; empty after `close`
         self._lobbies: list[Lobby] = []
+        self._without_certificate: dict[Acceptor, CertificateFiles] = {}
+        """The TLS ports that do not listen yet. On a shared port, the other connection points get all clients."""
+        self._is_open = False
         self.descriptors_max: Callable[[], int] = lambda: 0
         """Returns the number of file descriptors for all client sockets, up to which the lobbies are filled."""
         self.waiting_fill: Callable[[], float] = lambda: 0.0
@@ -86,6 +89,7 @@ class Clients:
         """The TLS handshakes of the client port and the main MQTT port, which share a certificate."""
         self._all_handshakes: list[Handshakes] = []
         self.sockets: dict[int, ClientSocket] = {}
+        self.paused: set[int] = set()  # the connections that the state machine does not read
         self.read_buffer = memoryview(bytearray(READ_BYTES))
         self._out: dict[int, list[bytes]] = {}  # the output that waits for `flush`, by connection
         self._closed: deque[ClientSocket] = deque()
@@ -144,17 +148,21 @@ class Clients:
         """
         acceptor = self._acceptor(lambda: MqttSocket(self, rules), self._handshakes, is_own, "mqtt")
         try:
-            return await acceptor.bind(host, port, listen=self._queues_early)
+            return await acceptor.bind(host, port, listen=self._may_queue(acceptor))
         except OSError as error:
             if not or_any or error.errno != errno.EADDRINUSE:
                 raise
-        return await acceptor.bind(host, 0, listen=self._queues_early)
+        return await acceptor.bind(host, 0, listen=self._may_queue(acceptor))
 
     async def bind_listener(
         self, host: str, port: int, make: Callable[[], ClientSocket], files: CertificateFiles | None, *, is_own: bool
     ) -> None:
         """Bind an additional port with its own certificate, or without TLS. Clients queue until `open`."""
-        await self._acceptor(make, self._handshakes_with(files), is_own).bind(host, port, listen=self._queues_early)
+        acceptor = self._acceptor(make, self._handshakes_with(files), is_own)
+        await acceptor.bind(host, port, listen=self._may_queue(acceptor))
+
+    def _may_queue(self, acceptor: Acceptor) -> bool:
+        return self._queues_early and acceptor not in self._without_certificate
 
     def _handshakes_with(self, files: CertificateFiles | None) -> Handshakes | None:
         if files is None:
@@ -182,6 +190,8 @@ class Clients:
         acceptor = Acceptor(make, connect=enter) if siblings is None else SharedAcceptor(enter, siblings, name)
         lobby = Lobby(acceptor, handshakes, self._admit, self._drop, self.waiting_fill, self._free_descriptors)
         self._acceptors.append(acceptor)
+        if handshakes is not None and not handshakes.files.is_loaded:
+            self._without_certificate[acceptor] = handshakes.files
         self._lobbies.append(lobby)
         return acceptor
 
@@ -217,12 +227,24 @@ class Clients:
 
     def open(self) -> None:
         assert self._acceptors, "no client port is bound"
+        self._is_open = True
         for acceptor in self._acceptors:
-            acceptor.open()
+            if acceptor not in self._without_certificate:
+                acceptor.open()
         if self.moving is not None:
             self.moving.is_serving.set()
         if self._readiness is not None:
             self._readiness.set_state(READY)
+
+    def retry_certificates(self) -> set[str]:
+        """Open the TLS ports whose files have been repaired, and return the settings of the others."""
+        for acceptor, files in list(self._without_certificate.items()):
+            files.refresh()
+            if files.is_loaded:
+                del self._without_certificate[acceptor]
+                if self._is_open:
+                    acceptor.open()
+        return {files.setting for files in self._without_certificate.values()}
 
     def expect(self, slot: int, addresses: list[str]) -> None:
         """Lead reconnecting clients to this machine, and then to the connection point `slot`."""
@@ -233,6 +255,7 @@ class Clients:
 
     def suspend(self, reason: str) -> None:
         """Stop listening on the shared ports until the next `open`. Connected clients stay."""
+        self._is_open = False
         if self._readiness is not None:
             self._readiness.set_state(reason)
         for acceptor in self._acceptors:
@@ -242,7 +265,8 @@ class Clients:
     def rest(self, seconds: float) -> None:
         assert self._acceptors, "no client port is bound"
         for acceptor in self._acceptors:
-            acceptor.rest(seconds)
+            if acceptor not in self._without_certificate:
+                acceptor.rest(seconds)
 
     def close(self) -> None:
         """Close the ports, and close each connection once its write buffer is flushed."""
@@ -302,11 +326,13 @@ class Clients:
         if connection in self.sockets:
             self.gathering.release(connection)
             self.sockets[connection].pause()
+            self.paused.add(connection)
 
     def resume(self, connection: int) -> None:
         if connection in self.sockets:
             self.gathering.release(connection)
             self.sockets[connection].resume()
+            self.paused.discard(connection)
 
     # Callbacks from the sockets ----------------------------------------------------------------------------------
 
@@ -349,6 +375,7 @@ class Clients:
     def closed(self, client: ClientSocket) -> None:
         self.gathering.closed(client.number)
         self.sockets.pop(client.number, None)
+        self.paused.discard(client.number)
         self._out.pop(client.number, None)
         if not self._is_reporting_closed:
             self._is_reporting_closed = True

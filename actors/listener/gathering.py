@@ -140,6 +140,9 @@ class Gathering:
         if self._polled is not None:
             self._polled.release(connection)
 
+    def held_bytes(self, connection: int) -> int:
+        return len(self._waiting[connection].data) if connection in self._waiting else 0
+
     def pass_on_ended(self) -> None:
         """Pass the remaining bytes of disconnected clients to the state machine.
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from actors.listener.certificate_files import CertificateFiles, TlsOptions
+from actors.listener.certificate_files import CertificateFiles
 from actors.listener.client_socket import SocketOwner
 from actors.listener.clients import Clients
 from actors.listener.mqtt_socket import MqttSocket, WebRules
-from cluster.config import Config, MqttListener, TlsFiles
+from cluster.config import Config, MqttListener
 
 
 class ListenerSocket(MqttSocket):
@@ -29,17 +29,14 @@ class ListenerSocket(MqttSocket):
 
 
 async def bind_listeners(
-    clients: Clients, config: Config, slot: int, rules: WebRules, tls_of: Callable[[str], TlsFiles | None]
+    clients: Clients, config: Config, slot: int, rules: WebRules, files_of: Callable[[str], CertificateFiles | None]
 ) -> None:
     """Bind the ports with this slot number. Only those of slot 0 can be shared. Raises OSError or ConfigError.
 
     Args:
-        tls_of: Returns the TLS files that are now configured for a key of `Config.ports`.
+        files_of: Loads the certificate, if any, for a key of `Config.ports`.
     """
     for key, listener in config.mqtt_listeners.items():
-        files = None
-        if listener.tls is not None:
-            files = CertificateFiles(listener.tls, f"{key}.tls", TlsOptions.of(listener), partial(tls_of, key))
         port = config.client_port.port_of(listener.port, slot)
         make_socket = partial(ListenerSocket, clients, rules, listener)
-        await clients.bind_listener(listener.host, port, make_socket, files, is_own=slot > 0)
+        await clients.bind_listener(listener.host, port, make_socket, files_of(key), is_own=slot > 0)

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import contextlib
 import hmac
 import logging
 import selectors
@@ -21,6 +22,7 @@ import socket
 import stat
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from functools import cache, partial
 from pathlib import Path
 from socketserver import TCPServer, ThreadingMixIn
 from typing import Any, TypeVar
@@ -74,6 +76,7 @@ class Exporter:
         port: The port to listen on. If it is 0 or in use, any free port is used.
         targets: Returns the JSON document for /targets, or None while it is unknown, so that scrapers keep their
             previous list. Without this callback there is no such route.
+        is_replacement: Start even if the token file is unusable, and refuse all scrapes until it is repaired.
 
     Raises:
         ConfigError: The token file is unusable.
@@ -88,8 +91,11 @@ class Exporter:
         host: str,
         port: int = 0,
         targets: Callable[[], bytes | None] | None = None,
+        is_replacement: bool = False,
     ) -> None:
-        self._token = read_token(settings)
+        self._token = cache(partial(read_token, settings))  # an error is not cached
+        with contextlib.suppress(ConfigError) if is_replacement else contextlib.nullcontext():
+            self._token()
         self._loop = asyncio.get_running_loop()
         self._series = series
         self._targets = targets
@@ -157,10 +163,14 @@ class Exporter:
             self._places.release()
 
     def _admits(self, authorization: str) -> bool:
-        if self._token is None:
+        try:
+            expected = self._token()
+        except ConfigError:
+            return False
+        if expected is None:
             return True
         scheme, _, presented = authorization.partition(" ")
-        return hmac.compare_digest(presented.strip().encode(), self._token) and scheme.lower() == "bearer"
+        return hmac.compare_digest(presented.strip().encode(), expected) and scheme.lower() == "bearer"
 
     def _read_series(self) -> list[Series]:
         return self._on_loop(lambda: list(self._series()))

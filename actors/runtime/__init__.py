@@ -17,5 +17,7 @@ performers      interfaces of the components that execute non-socket instruction
 authenticating  password hashing and directory lookups
 filter_worker   the subprocess that parses expensive filters
 past_worker     the subprocess that reads the matched output for subscriptions with `since`
+queue_ages      measures how long messages have waited in a slice's queues
+file_watch      finds the files that would keep a replacement from starting
 node            CPU and memory measurements
 """

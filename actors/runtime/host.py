@@ -44,6 +44,7 @@ class SliceHost:
         coordinator: tuple[str, int],
         failed: Callable[[BaseException], None],
         client_address: str,
+        is_replacement: bool = False,
     ) -> asyncio.Task[None]:
         """Start a slice. The arguments and the task's errors are those of `start_role`, and `stop` cancels the task.
 
@@ -66,6 +67,7 @@ class SliceHost:
                     client_address=client_address,
                     created=lambda shell: self.shells.update({key: shell}),
                     handover=self._handover,
+                    is_replacement=is_replacement,
                 )
             except BaseException:
                 self.shells.pop(key, None)  # `start_role` has stopped it

@@ -106,7 +106,7 @@ class Lanes:
         handover: LocalLanes,
     ) -> None:
         self._handover = handover
-        self._inbox = LocalInbox(handover, owner.handle, owner.end_turn, owner.tick_now, self._accept_direct)
+        self.inbox = LocalInbox(handover, owner.handle, owner.end_turn, owner.tick_now, self._accept_direct)
         self._port = 0
         self._own = own
         self._secret = secret
@@ -135,7 +135,7 @@ class Lanes:
         self._sockets = LaneSockets(settings)
         is_coordinator = self._own.layer == COORDINATOR
         self._port = await self._sockets.listen(lambda: self._protocol(None), host, port, from_end=is_coordinator)
-        self._handover.inboxes[self._own, self._port] = self._inbox
+        self._handover.inboxes[self._own, self._port] = self.inbox
         return self._port
 
     def close(self) -> None:
@@ -224,7 +224,7 @@ class Lanes:
         if (inbox := self._handover.inboxes.get((identity, member.port))) is None:
             link.dialling = self._run(self._dial(link))
             return
-        link.outgoing, link.incoming = DirectLink(self._own.peer, inbox), DirectLink(member.peer, self._inbox)
+        link.outgoing, link.incoming = DirectLink(self._own.peer, inbox), DirectLink(member.peer, self.inbox)
         if inbox.accept(self._own, link.incoming, link.outgoing):
             link.outgoing.post(LaneUp(self._own.peer))
             link.incoming.post(LaneUp(member.peer))

@@ -12,11 +12,11 @@ import hmac
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from secrets import token_bytes, token_hex
 from typing import TYPE_CHECKING, NamedTuple
 
-from actors.listener.certificate_files import CertificateFiles
+from actors.listener.certificate_files import CertificateFiles, TlsOptions
 from actors.listener.clients import Clients
 from actors.listener.gathering import TURN_US
 from actors.listener.mqtt_listeners import bind_listeners
@@ -24,6 +24,7 @@ from actors.listener.mqtt_socket import WebRules
 from actors.listener.open_files import fit_to_open_files, possible_connections
 from actors.monitoring.discovery import TargetsFile, targets_document
 from actors.monitoring.exporter import Exporter
+from actors.runtime.file_watch import FileWatch, NeededFiles, slice_files
 from actors.runtime.following import CoordinatorFollower
 from actors.runtime.idling import COORDINATOR_TICK_S, SLICE_TICK_S, Idling, may_idle
 from actors.runtime.lane_sockets import certificate_gauges
@@ -31,18 +32,20 @@ from actors.runtime.local_lanes import LocalLanes
 from actors.runtime.node import process_core_wait_ms
 from actors.runtime.past_worker import PastWorker
 from actors.runtime.performers import Supervisor
+from actors.runtime.queue_ages import QueueAges
 from actors.runtime.shell import Shell
 from actors.runtime.transport import Identity
 from actors.storage.damage import storage_faults
 from actors.storage.lease import find_coordinator, run_id
 from actors.storage.session_stores import open_sessions
 from actors.storage.session_writer import Writer
-from cluster.config import Config, TlsFiles
+from cluster.config import Config
 from cluster.config.mqtt_limits import mqtt_limits
 from cluster.config.ports import MQTT_PORT
 from cluster.config.sections import MAX_SLOTS
 from cluster.coordinator.records import State
 from cluster.coordinator.watcher import STALL_MS
+from cluster.health.verdict import FILE_GAUGE, NO_CERTIFICATE_GAUGE
 from cluster.helpers.loopback import EVERYWHERE, is_loopback
 from cluster.helpers.resources import usable_memory
 from cluster.membership.member import SliceMember, StateMachine, make_machine
@@ -150,6 +153,7 @@ async def start_coordinator(
     failed: Callable[[BaseException], None],
     config: Config | None = None,
     more: Callable[[], Iterator[Series]] = lambda: iter(()),
+    service_files: Callable[[Config], Iterable[NeededFiles]] = lambda _: (),
 ) -> tuple[Shell, tuple[str, int]]:
     """Start the coordinator's state machine, and return its I/O driver and the address that broker processes dial.
 
@@ -159,6 +163,7 @@ async def start_coordinator(
         supervisor: Creates the supervisor that starts and stops processes.
         config: Provides the metrics settings and the data directory. None disables metrics.
         more: Returns additional metrics to serve, such as the autoscaler's.
+        service_files: Returns the files that the cluster's services need on this machine.
 
     Raises:
         OSError: `host` is not a local address. Errors from the first disk write also propagate.
@@ -182,6 +187,10 @@ async def start_coordinator(
         await shell.stop()
         raise
     shell.handler = clocked
+    if config is not None:
+        files = FileWatch(lambda: [*slice_files(machine.reloads.config), *service_files(machine.reloads.config)])
+        shell.companions.append(files)
+        machine.health.unusable_files = lambda: files.errors
     if config is not None and may_idle(config):
         shell.idling = Idling(COORDINATOR_TICK_S, machine.needs_ticks)
     shell.perform(machine.start(token_hex(4), time.time_ns() // 1000))
@@ -213,7 +222,9 @@ def _export_cluster(
             return None  # some slices have not reconnected yet; keep the previous list
         return targets_document(config.name, {COORDINATOR_PEER: exporter.address, **machine.endpoints()})
 
-    exporter = Exporter(config.metrics, series, host=host, port=config.metrics.port, targets=targets)
+    exporter = Exporter(
+        config.metrics, series, host=host, port=config.metrics.port, targets=targets, is_replacement=machine.has_served
+    )
     machine.metrics_address = exporter.address
     shell.companions += [TargetsFile(config.directory, targets), exporter]
 
@@ -230,6 +241,7 @@ async def start_role(
     client_address: str = "",
     created: Callable[[Shell], None] = lambda _: None,
     handover: LocalLanes | None = None,
+    is_replacement: bool = False,
 ) -> tuple[Shell, SliceMember, str]:
     """Start a broker process (slice): open its ports, restore its saved data from disk, and join the cluster.
 
@@ -238,6 +250,7 @@ async def start_role(
         client_address: The previous incarnation's `Join.client_addresses`. If empty, the configured ports are used.
         created: Receives the shell before the saved data is loaded, which waits while the store is unavailable.
         handover: The slices that share this event loop, if there are any.
+        is_replacement: A recovery waits for this slice, so it leaves out a port whose certificate or token is unusable.
 
     Returns:
         The shell, the role, and the client address, which is "" except for connection points.
@@ -255,17 +268,21 @@ async def start_role(
     measures.busiest = getattr(machine, "busiest", None)
     serves_clients = peer.layer == CONNECTION_POINT
     point = _prepare_connection_point(machine, measures, config, secret) if serves_clients else None
-    tls = config.client_port.tls
 
-    def tls_of(key: str = "client_port") -> TlsFiles | None:
-        return None if point is None else point.reloading.config.ports[key].tls
+    def files_of(key: str) -> CertificateFiles | None:
+        if point is None or (tls := config.ports[key].tls) is None:
+            return None
+        options = TlsOptions.of(config.ports[key])
+        return CertificateFiles(
+            tls, f"{key}.tls", options, lambda: point.reloading.config.ports[key].tls, is_replacement=is_replacement
+        )
 
     shell = Shell(
         Identity(peer.layer, peer.slot, incarnation),
         secret,
         failed=failed,
         client_address=_client_port(peer.slot, config, client_address) if serves_clients else None,
-        certificate_files=CertificateFiles(tls, configured=tls_of) if serves_clients and tls is not None else None,
+        certificate_files=files_of("client_port"),
         measures=measures,
         handover=handover,
     )
@@ -283,12 +300,14 @@ async def start_role(
             if shell.clients.is_shared:
                 point.parts.login.is_shared = True
                 known = " ".join(client_address.split(" ")[2:])  # the shared addresses follow the slice's own two
-                own = shared = await _bind_ports(shell.clients, config, 0, known, host, tls_of)
+                own = shared = await _bind_ports(shell.clients, config, 0, known, host, files_of)
             if not shell.clients.is_shared or (peer.slot and not config.client_port.is_shared):
-                own = await _bind_ports(shell.clients, config, peer.slot, client_address, host, tls_of)
+                own = await _bind_ports(shell.clients, config, peer.slot, client_address, host, files_of)
             shell.clients.allow_moves(peer.slot, incarnation)
         if config.metrics.enabled:
-            exporter = Exporter(config.metrics, lambda: _series(role, shell, config), host=host)
+            exporter = Exporter(
+                config.metrics, lambda: _series(role, shell, config), host=host, is_replacement=is_replacement
+            )
             shell.companions.append(exporter)
             metrics_address = exporter.address
         if point is not None:
@@ -306,6 +325,7 @@ async def start_role(
     sdk_address, mqtt_address = own
     join = Join(incarnation, host, lane_port, sdk_address, os.getpid(), metrics_address, mqtt_address, *shared)
     role = SliceMember(peer, join, machine, config, measures)
+    _extend_heartbeats(role, shell, measures, point, config)
     shell.handler = role
     if may_idle(config):
         shell.idling = Idling(SLICE_TICK_S, getattr(machine, "needs_ticks", lambda: False))
@@ -321,8 +341,31 @@ async def start_role(
     return shell, role, join.client_address
 
 
+def _extend_heartbeats(
+    role: SliceMember, shell: Shell, measures: Measures, point: ConnectionPoint | None, config: Config
+) -> None:
+    """Make a slice report its waits, its closed TLS ports, and the unusable files on its machine."""
+    ages, files = QueueAges(shell, measures, point, config.timing.role_heartbeat_ms), None
+    if config.ray.address is not None:  # on one machine, the coordinator sees the same files
+        # A reload can give the ports other files, and only connection points learn of it.
+        files = FileWatch(lambda: slice_files(point.reloading.config if point else config, with_ports=bool(point)))
+        shell.companions.append(files)
+
+    def host_gauges(now_ms: int, own: dict[str, int]) -> dict[str, int]:
+        keys = [NO_CERTIFICATE_GAUGE + setting for setting in shell.clients.retry_certificates()]
+        keys += [FILE_GAUGE + error for error in files.errors] if files else []
+        return ages.gauges(now_ms, own) | dict.fromkeys(keys, 1)
+
+    role.host_gauges = host_gauges
+
+
 async def _bind_ports(
-    clients: Clients, config: Config, slot: int, known: str, lane_host: str, tls_of: Callable[[str], TlsFiles | None]
+    clients: Clients,
+    config: Config,
+    slot: int,
+    known: str,
+    lane_host: str,
+    files_of: Callable[[str], CertificateFiles | None],
 ) -> tuple[str, str]:
     """Bind all ports with this slot number, and return the addresses for SDK and MQTT clients.
 
@@ -332,7 +375,7 @@ async def _bind_ports(
     host, port = await clients.bind(_client_port(slot, config, known), is_own=slot > 0)
     sdk_address = f"{_named_host(host, lane_host)}:{port}"
     rules = WebRules(config.mqtt.origins, mqtt_limits(config).packet_bytes + config.client_limits.frame_bytes)
-    await bind_listeners(clients, config, slot, rules, tls_of)
+    await bind_listeners(clients, config, slot, rules, files_of)
     if (mqtt := _mqtt_port(slot, config, known)) is None:
         return sdk_address, ""
     host, port = await clients.bind_mqtt(mqtt.host, mqtt.port, rules, or_any=mqtt.or_any, is_own=slot > 0)

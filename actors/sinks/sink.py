@@ -24,8 +24,8 @@ from actors.clients.service_login import internal_client, local_client
 from actors.process.extras import EXTRA_OF
 from actors.sinks.alarms import AlarmSource
 from actors.sinks.consumer import MAX_DELIVER, RETRY_S, Consumer, Destination, Progress, Retry
-from actors.sinks.files import read_setting
 from actors.sinks.muting import POLL_S, MutingDestination
+from actors.storage.secret_files import read_setting
 from cluster.client import Client, Subscription
 from cluster.client.filters import has_shared_rule, split_rule
 from cluster.conditions.recipients import expected_conditions, parse_sink_filter

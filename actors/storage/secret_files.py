@@ -15,3 +15,11 @@ def read_secret_file(path: str | Path) -> str:
         raise ConfigError(f"{path}: {error.strerror}") from None
     except UnicodeDecodeError:
         raise ConfigError(f"{path} is not UTF-8 text") from None
+
+
+def read_setting(path: str) -> str:
+    """Return a file's text without surrounding white space. Raises ConfigError if it is unreadable or empty."""
+    text = read_secret_file(path).strip()
+    if not text:
+        raise ConfigError(f"{path} is empty")
+    return text

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 import ray
 
 from actors.process.release import RELEASE
+from actors.runtime.file_watch import NeededFiles
 from actors.runtime.following import announce
 from actors.runtime.shell import Shell
 from actors.runtime.start import close_clients, start_coordinator
@@ -45,6 +46,12 @@ RECONNECT_S = 30.0
 """How long a cluster that replaces another one delays its spares, to leave the CPU to the returning clients."""
 METRICS_PORT_S = 0.2
 """How long to wait for the metrics port before falling back to another one."""
+
+
+def _service_files(config: Config) -> Iterator[NeededFiles]:
+    from actors.lifecycle.cluster_services import service_files  # on the watch's thread, so that no takeover waits
+
+    return service_files.needed(config)
 
 
 class ActiveCoordinator:
@@ -148,6 +155,7 @@ class ActiveCoordinator:
             failed=leave,
             config=settings,
             more=lambda: iter(()) if autoscaling is None else autoscaling.series(),
+            service_files=_service_files,
         )
         if not self._own:
             self._nodes.begin(self._shell.dispatch, self._machine.spares_wanted)
@@ -201,8 +209,9 @@ class ActiveCoordinator:
         async def start(actor: Any, peer: Peer, number: int, client_address: str, process: str) -> None:
             reloads = self._machine.reloads
             config = msgspec.json.encode(reloads.config) if reloads.changes else self._config
+            is_replacing = self._machine.is_replacing
             await actor.start.remote(
-                peer, number, config, self._secret, address, self._host, client_address, process, RELEASE
+                peer, number, config, self._secret, address, self._host, client_address, process, RELEASE, is_replacing
             )
 
         self._succession.begin(address, shell.store_wait)

@@ -23,7 +23,7 @@ from actors.process.logs import start_logging, write_summaries
 from actors.process.release import RELEASE, check_release
 from actors.supervision.processes import leave, node_address, prepare_process
 from cluster.config import Config, config_from
-from cluster.errors import KittiwakeError
+from cluster.errors import ConfigError, KittiwakeError
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer
 
 if TYPE_CHECKING:
@@ -53,18 +53,12 @@ def _load_output() -> None:
 
 def _check_machine(config: Config) -> None:
     """Raise KittiwakeError if this machine lacks a certificate or token that a slice needs, or access to the store."""
-    from actors.listener.certificate_files import TlsOptions, read_certificate
-    from actors.monitoring.exporter import read_token
-    from actors.runtime.lane_sockets import lane_context
+    from actors.runtime.file_watch import slice_files
     from actors.storage.shared_store import open_store
 
-    for key, port in config.ports.items():
-        if port.tls is not None:
-            read_certificate(port.tls, f"{key}.tls", TlsOptions.of(port))
-    if config.lanes.tls is not None:
-        lane_context(config.lanes.tls, server=True)
-    if config.metrics.enabled:
-        read_token(config.metrics)
+    for files in slice_files(config):
+        if error := files.error():
+            raise ConfigError(error)
     with open_store(config):
         importlib.import_module("actors.storage.postgres_sessions")
     if config.output.path is not None:
@@ -106,6 +100,7 @@ class RoleActor:
         client_address: str,
         process: str = "",
         release: str = RELEASE,
+        is_replacement: bool = False,
     ) -> None:
         """Start a slice in this process: open its ports and join the cluster. `process` is `Spawn.process`."""
         check_release(release)  # before the slice opens its store
@@ -127,6 +122,7 @@ class RoleActor:
                 coordinator=coordinator,
                 failed=partial(self._failed, peer, incarnation),
                 client_address=client_address,
+                is_replacement=is_replacement,
             )
             await asyncio.wait([starting])
             if not starting.cancelled():

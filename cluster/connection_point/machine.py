@@ -121,7 +121,7 @@ class ConnectionPoint:
             ),
         )
         self._arrivals = ConnectionArrivals(parts, self._turns, self._mqtt.arrivals, self._forwarded.new_number)
-        self._totals = SessionTotals(parts.table)
+        self.totals = SessionTotals(parts.table)
         self.limit_watch = LimitWatch(config, parts)
         self._conditions = RunningConditions(
             config,
@@ -163,7 +163,7 @@ class ConnectionPoint:
         )
         self.counters = parts.counters
         self.answered = parts.answered
-        self.waits = Waits(parts.publication_intake.acknowledged_us, self._totals.queue_ages)
+        self.waits = Waits(parts.publication_intake.acknowledged_us, self.totals.queue_ages)
 
     def handle(self, event: Event) -> list[Instruction]:
         """Handle one event, and return the resulting instructions in order."""
@@ -424,7 +424,7 @@ class ConnectionPoint:
         self._mqtt.tick(now_ms, now_ms - former_ms)
 
         # Metrics and logs.
-        self._totals.tick(now_ms - former_ms)
+        self.totals.tick(now_ms - former_ms)
         if is_housekeeping_due:
             self.limit_watch.check()
         for notice in parts.payloads.losses.take_notices():
@@ -515,7 +515,7 @@ class ConnectionPoint:
         """Return the counters and the current gauge values."""
         parts = self.parts
         return self.counters | {
-            **self._totals.gauges(),
+            **self.totals.gauges(),
             **self.limit_watch.gauges,
             "durable_sessions": len(parts.resident_sessions),
             "durable_arriving": len(parts.resident_sessions.arriving),

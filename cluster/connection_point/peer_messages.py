@@ -90,6 +90,7 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.messages.interest import AboutInterest
 from cluster.messages.rebalancing import ChooseClients, MeasureLoad, ShedClients
 from cluster.messages.relay import FindProgress, FoundProgress, SharedRuleSkipped
+from cluster.messages.reports import ReadingsWait
 from cluster.view import view_of
 from cluster.wire.frames import Bye
 
@@ -182,6 +183,8 @@ class PeerMessages:
                 parts.shedding.handle(msgspec.structs.replace(message, address=parts.advertised))
             case MeasureLoad() | ChooseClients() | ShedClients():
                 parts.shedding.handle(message)
+            case ReadingsWait(wait_ms):
+                parts.rule_runner.allowance.update(wait_ms)
             case RetireDevice():
                 parts.retirement.retire_for_coordinator(message)
             case ConditionAnswer():

@@ -50,6 +50,7 @@
     mutes              keeps the mutes, and the alarms that sinks hold because of them
     pipeline           keeps the latest report of the pipeline's process
     start_gate         makes publishers wait until the receivers of a starting cluster are ready
+    waits              finds out how long messages wait inside the broker
     health             collects the facts for the health verdict
     requests           dispatches operator requests
 

@@ -14,12 +14,15 @@ from cluster.coordinator.pipeline import PipelineReports
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SILENT_MS, SinkReports
 from cluster.coordinator.start_gate import StartGate
+from cluster.coordinator.waits import WaitWatch
 from cluster.health.verdict import (
+    FILE_GAUGE,
     LOSSES,
     STALLED_GAUGE,
     Fault,
     Flow,
     broker_faults,
+    certificate_faults,
     faults_of,
     pipeline_flows,
     sink_flow,
@@ -35,6 +38,7 @@ class HealthWatch:
         self, shared: SharedState, config: Config, sinks: SinkReports, pipeline: PipelineReports, gate: StartGate
     ) -> None:
         self.pipeline = pipeline
+        self.waits = WaitWatch(shared, config.timing.role_heartbeat_ms)
         self._shared = shared
         self._config = config
         self._sinks = sinks
@@ -51,6 +55,8 @@ class HealthWatch:
         """Since when each condition has not been running."""
         self.host_faults: Callable[[], list[Fault]] = list
         """Returns the faults that only the hosting process knows."""
+        self.unusable_files: Callable[[], list[str]] = list
+        """Returns the errors of the files that a replacement would need on the coordinator's machine."""
 
     def answer(self, uplink: object) -> dict[str, Any]:
         """Serve `Admin.receivers`. Raises msgspec.ValidationError."""
@@ -76,6 +82,7 @@ class HealthWatch:
         self._lost_ms |= {name: self._shared.now_ms for name in LOSSES if rise(name)}
 
     def tick(self) -> None:
+        self.waits.tick()
         shared = self._shared
         idle = (name for name, one in shared.stored.conditions.items() if one.state != "running")
         self._idle_ms = {name: self._idle_ms.get(name, shared.now_ms) for name in idle}
@@ -87,9 +94,15 @@ class HealthWatch:
             *broker_faults(status, {name: self._age_s(at_ms) for name, at_ms in self._lost_ms.items()}),
             *start_faults(gate["waiting"], gate["missed"], self._age_s(self._gate.opened_ms)),
             *self._closed_ports(),
+            *certificate_faults(status),
+            *self.waits.faults,
             *faults_of(self._flows()),
             *self.host_faults(),
         ]
+
+    def count_unusable_files(self) -> int:
+        keys = {key for one in self._shared.records.values() for key in one.counters if key.startswith(FILE_GAUGE)}
+        return len(keys.union(FILE_GAUGE + error for error in self.unusable_files()))
 
     def _closed_ports(self) -> Iterator[Fault]:
         """Yield a fault if the cluster has neither shared ports nor slot 0, as after sharing is turned off."""

@@ -203,6 +203,8 @@ class Coordinator:
         self.service_loads = self._requests.service_loads
         self._stale_epoch = 0  # the latest epoch in which an exit point's clock was set back
         self._cold = cold
+        self.has_served = not cold and shared.view is not None
+        """Whether the cluster has completed its start, under this coordinator or an earlier one."""
         self._name = config.name
         self.environment: dict[str, object] = {}
         """Facts about the store, Ray and the web process, which the caller provides for the status document."""
@@ -223,6 +225,11 @@ class Coordinator:
     def calm(self) -> bool:
         """Whether the cluster is serving, with no scaling, membership change or crash recovery in progress."""
         return self.state is State.SERVING and not self._measures.changing
+
+    @property
+    def is_replacing(self) -> bool:
+        """Whether the slices that start now replace crashed ones, so that all traffic waits for them."""
+        return self.has_served and self._shared.recovery is not None
 
     def needs_ticks(self) -> bool:
         """Return whether a late Tick could delay a change of the cluster, or the detection of a silent slice."""
@@ -311,6 +318,7 @@ class Coordinator:
                 if shared.view is not None and shared.view.epoch == self._stale_epoch and self._operations.is_idle:
                     self._steps.flush()
                 self.health.tick()
+                self.has_served = self.has_served or self.calm
             case _:
                 pass
         if shared.holds_publishers:
@@ -330,6 +338,7 @@ class Coordinator:
         match message:
             case Heartbeat(counters):
                 self.health.counted(record.counters, counters)
+                self.health.waits.heard(peer)
                 record.counters = counters
             case Report():
                 record.measured_before, record.measured = record.measured, message
@@ -441,6 +450,8 @@ class Coordinator:
             document["pipeline"] = msgspec.to_builtins(pipeline)
         if loads := self.service_loads.latest():
             document["service_loads"] = loads
+        if errors := self.health.unusable_files():
+            document["unusable_files"] = errors
         document["health"] = msgspec.to_builtins(self.health.faults(document))
         document["warnings"] = msgspec.to_builtins(warnings_in(document))
         return document | {"environment": self.environment} if self.environment else document
@@ -455,7 +466,7 @@ class Coordinator:
 
     def gauges(self) -> dict[str, int]:
         """Return the coordinator's counters and gauges, keyed as in `metrics/catalogue.py`."""
-        return self._measures.gauges()
+        return self._measures.gauges() | {"unusable_files": self.health.count_unusable_files()}
 
     def histograms(self) -> dict[str, list[int]]:
         """Return the state of each of the coordinator's histograms, by metric key."""

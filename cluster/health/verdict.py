@@ -1,9 +1,9 @@
 """Decides whether the system is healthy, for the status commands, the console and the alerts.
 
 The system is healthy while data reach their destinations. It is unhealthy when data have been lost recently, when
-waiting data have made no progress for STALL_S, or when something needs an operator. The verdict is a list of faults,
-which is empty if all is well. A limit that is nearly or fully used gives a warning, which leaves the system healthy,
-until it refuses something.
+waiting data have made no progress for STALL_S, when messages wait inside the broker for LATE_S, or when something needs
+an operator. The verdict is a list of faults, which is empty if all is well. A limit that is nearly or fully used gives
+a warning, which leaves the system healthy, until it refuses something. So does a file that only a replacement needs.
 
 Liveness and readiness probes do not use the verdict, because restarting a broker does not repair a dead webhook.
 """
@@ -22,6 +22,8 @@ from cluster.helpers.timestamps import iso_text
 
 STALL_S = 60.0
 """How long waiting data may make no progress."""
+LATE_S = 10.0
+"""How long messages may wait because of the broker."""
 CUT_S = 3600.0
 """How long an uplink or link may be disconnected while nothing waits."""
 RECENT_S = 900.0
@@ -50,6 +52,13 @@ REFUSING_GAUGE = "limit_refusing:"
 """The same for those of them that have refused or dropped something within RECENT_S."""
 QUOTA_USED_GAUGE, QUOTA_LIMIT_GAUGE = "quota_used:", "quota_limit:"
 """Followed by `SETTING:SUBJECT`, the use and the size of a quota, such as that of one user."""
+WAIT_GAUGE = "waiting_ms"
+"""A slice's longest wait, if any. Each wait has this key with `:PLACE`, or for a lane `:LAYER:SLOT:INCARNATION`."""
+STARVED_GAUGE = "starved"  # present while a slice waits for a core more than half of the time
+FILE_GAUGE = "unusable_file:"
+"""Followed by the error, the key under which a slice reports a file that its replacement could not use."""
+NO_CERTIFICATE_GAUGE = "no_certificate:"
+"""Followed by the setting, the key under which a connection point reports a TLS port that it cannot serve."""
 NEAR_PERCENT = 80  # a limit counts as nearly reached from this use
 MEMORY = "the memory of the machine or container"
 MEMORY_ADVICE = "add memory, or lower durable.total_bytes, durable.session_bytes, folding.bytes and valid.bytes"
@@ -261,7 +270,7 @@ LOSSES = {
 
 What a subscriber's own policy drops is not among them.
 """
-_WAITS = {
+WRITE_WAITS = {
     "disk_full": ("THE DISK IS FULL, waiting for space", "free space on the disk of the data directory"),
     "disk_hung": ("THE DISK DOES NOT RESPOND, waiting for a write", "check the disk, its mount and the kernel's log"),
     "store_unavailable": ("THE STORE IS UNREACHABLE OR FULL, waiting for PostgreSQL", "the log has the error"),
@@ -270,6 +279,49 @@ _WAITS = {
         "the log has the error",
     ),
 }
+_ADD_CAPACITY = "`kittiwake top` shows the load; add capacity with `kittiwake scale`, or publish less"
+_CHECK_STORAGE = "check the latency and the load of the disk or of PostgreSQL"
+PLACES = {
+    "process": ("{} is suspended, blocked or short of CPU time", "check that process, and its machine's load and swap"),
+    "input": ("{} is overloaded, or the network to it is slow", _ADD_CAPACITY),
+    "sockets": ("{} is too busy to read its clients' sockets", _ADD_CAPACITY),
+    "subscribers": ("{} or its disk is too slow for its subscribers", _ADD_CAPACITY),
+    "sessions": ("the session store of {} is slow", _CHECK_STORAGE),
+    "output": ("the matched output of {} is slow, or its backlog is full", _CHECK_STORAGE),
+}
+"""Where messages can wait inside the broker, each with the likely cause and the next step."""
+
+
+def latency_fault(wait_s: float, place: str, process: str, *, is_starved: bool) -> Fault:
+    """Return the verdict on a long wait. It is no part of `broker_faults`, because a restart adds to an overload."""
+    cause, advice = PLACES[place]
+    if is_starved and place in ("input", "sockets", "subscribers"):
+        cause, advice = "{} is short of CPU time", "stop other work on its machine, or add cores or machines"
+    text = f"messages have waited {duration_text(wait_s)} inside the broker; likely cause: {cause.format(process)}"
+    return Fault("broker", "latency", "stalled", text, advice)
+
+
+def _reporting(status: Mapping[str, Any], prefix: str) -> Iterator[tuple[str, Mapping[str, Any]]]:
+    """Yield the rest of each gauge's key with this prefix, and the row of its slice."""
+    for row in status.get("members", []):
+        yield from ((key.removeprefix(prefix), row) for key in row.get("counters", {}) if key.startswith(prefix))
+
+
+def certificate_faults(status: Mapping[str, Any]) -> Iterator[Fault]:
+    """Yield a fault for each TLS port that a replacement has had to leave out."""
+    for setting, row in _reporting(status, NO_CERTIFICATE_GAUGE):
+        text = f"{row['layer']} {row['slot']} has no usable certificate for {setting}, and takes no clients there"
+        yield Fault("broker", setting, "problem", text, "repair the files; no restart is needed")
+
+
+def file_warnings(status: Mapping[str, Any]) -> list[Fault]:
+    """Return a warning for each file that the replacement of a crashed process could not use."""
+    hosts = defaultdict[str, set[str]](set, {error: set() for error in status.get("unusable_files", [])})
+    for error, row in _reporting(status, FILE_GAUGE):
+        hosts[error].add(row["host"])
+    advice = "repair it now, because the replacement of a crashed process needs it"
+    places = {error: f" on {', '.join(sorted(names))}" if names else "" for error, names in hosts.items()}
+    return [Fault("broker", "files", "problem", f"unusable file{on}: {error}", advice) for error, on in places.items()]
 
 
 def broker_faults(status: Mapping[str, Any], losses_s: Mapping[str, float]) -> list[Fault]:
@@ -288,7 +340,7 @@ def broker_faults(status: Mapping[str, Any], losses_s: Mapping[str, float]) -> l
         faults.append(Fault("broker", "state", "problem", f"the cluster is {status['state']}", details))
     if lost := [name for name, row in members.items() if row.get("state") == "lost"]:
         faults.append(Fault("broker", "slices", "problem", f"no answer from {', '.join(lost)}", details))
-    for gauge, (text, advice) in _WAITS.items():
+    for gauge, (text, advice) in WRITE_WAITS.items():
         if waiting := [name for name, values in gauges.items() if values.get(gauge)]:
             faults.append(Fault("broker", gauge, "problem", f"{text}: {', '.join(waiting)}", advice))
     faults += limit_findings(status, are_faults=True)
@@ -327,7 +379,8 @@ def faults_in(status: Mapping[str, Any]) -> list[Fault]:
 
 def warnings_in(status: Mapping[str, Any]) -> list[Fault]:
     """Return the warnings that accompany the verdict in a status document."""
-    return limit_findings(status, are_faults=False) + _skip_warnings(status) + _sink_warnings(status)
+    limits = limit_findings(status, are_faults=False)
+    return file_warnings(status) + limits + _skip_warnings(status) + _sink_warnings(status)
 
 
 def _sink_warnings(status: Mapping[str, Any]) -> list[Fault]:

@@ -12,6 +12,7 @@ Flushed               ->  send Left, because all outgoing messages have been del
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
 from cluster.access_point.machine import AccessPoint
@@ -104,6 +105,8 @@ class SliceMember:
         self.machine = machine
         self._join = join
         self.measures = measures
+        self.host_gauges: Callable[[int, dict[str, int]], dict[str, int]] = lambda _now_ms, _gauges: {}
+        """Returns what only the hosting process knows, given the time and the other gauges of a heartbeat."""
         self._heartbeat_ms = config.timing.role_heartbeat_ms
         self._heartbeat_sent_ms: int | None = None
         self._view: View | None = None
@@ -126,7 +129,8 @@ class SliceMember:
             case Tick(now_ms) if self._joined:
                 if self._heartbeat_sent_ms is None or now_ms - self._heartbeat_sent_ms >= self._heartbeat_ms:
                     self._heartbeat_sent_ms = now_ms
-                    out = [*out, Send(COORDINATOR_PEER, Heartbeat(self.machine.gauges()))]
+                    gauges = self.machine.gauges()
+                    out = [*out, Send(COORDINATOR_PEER, Heartbeat(gauges | self.host_gauges(now_ms, gauges)))]
                 if self.measures is not None and self.measures.due(now_ms):
                     out = [*out, Send(COORDINATOR_PEER, self.measures.report(self.gauges(), now_ms))]
             case LaneUp(peer):

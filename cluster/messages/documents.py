@@ -139,7 +139,9 @@ class ClusterStatus(TypedDict):
     health: NotRequired[list[Document]]
     """The faults; see `cluster/health/verdict.py`."""
     warnings: NotRequired[list[Document]]
-    """The limits that are nearly or fully used."""
+    """The limits that are nearly or fully used, and whatever else will need an operator."""
+    unusable_files: NotRequired[list[str]]
+    """The errors of the files on the coordinator's machine that a replacement could not use."""
     environment: NotRequired[dict[str, Any]]
 
 

@@ -35,4 +35,10 @@ class Report(Message, frozen=True, array_like=True, tag=92, gc=False):
     """
 
 
-ReportMessage = Heartbeat | Report
+class ReadingsWait(Message, frozen=True, array_like=True, tag=215, gc=False):
+    """Coordinator to connection point, repeatedly: readings have waited this long inside the broker. 0 ends that."""
+
+    wait_ms: int
+
+
+ReportMessage = Heartbeat | Report | ReadingsWait

@@ -428,6 +428,7 @@ STATE = (
     ),
     _gauge("limit_used_percent", CONNECTION_POINT, "Use of the nearest limit, which `kittiwake status` names from 80."),
     _gauge("memory_used_percent", CONNECTION_POINT, "Memory use of the whole machine or container, on Linux."),
+    _gauge("unusable_files", COORDINATOR, "Settings whose files the replacement of a crashed process could not use."),
     _gauge("valid_publications", CONNECTION_POINT, "Messages retained for later subscribers."),
     _gauge("valid_full", CONNECTION_POINT, "1 while there is no capacity to retain further topics or keys, else 0."),
     _gauge("valid_bytes", CONNECTION_POINT, "Memory used by retained messages."),

@@ -50,6 +50,7 @@ class Measures:
         self.lanes: list[Backlog] = []
         self.resident_bytes = 0
         self.cpu_us = 0
+        self.stored_upto = 0  # the number of the last durable write
         self.node: tuple[int, float] | None = None  # see `Report.node`
         self.answered: MutableSequence[int] = []
         """Arrival times (Unix microseconds) of the subscription requests that were just answered.
@@ -80,8 +81,10 @@ class Measures:
         """Record that handling `event` took `spent_ns` and ended at `now_us` (Unix microseconds)."""
         self.useful_ns += spent_ns + decoding_ns
         if type(event) is not Received:
-            if type(event) is Stored and self.waits is not None:
-                self.waits.stored(event.upto, now_us)
+            if type(event) is Stored:
+                self.stored_upto = event.upto
+                if self.waits is not None:
+                    self.waits.stored(event.upto, now_us)
             return
         message = event.message
         kind = type(message)

@@ -20,7 +20,7 @@ class Waits:
     def __init__(self, acknowledged: deque[int], queues: Callable[[int], Iterable[tuple[int, int]]]) -> None:
         self.acknowledged = acknowledged
         self._queues = queues
-        self._writes: deque[tuple[int, int]] = deque()  # (number, start time) of each unfinished write
+        self.writes: deque[tuple[int, int]] = deque()  # (number, start time) of each unfinished write
         self._longest_write_us = 0
         self.gauges = {"session_write_us": 0}
         keys = ("publish_ack", "queue_age")
@@ -32,15 +32,15 @@ class Waits:
         self.acknowledged.clear()
 
     def storing(self, number: int, now_us: int) -> None:
-        self._writes.append((number, now_us))
+        self.writes.append((number, now_us))
 
     def stored(self, upto: int, now_us: int) -> None:
-        while self._writes and self._writes[0][0] <= upto:
-            self._longest_write_us = max(self._longest_write_us, now_us - self._writes.popleft()[1])
+        while self.writes and self.writes[0][0] <= upto:
+            self._longest_write_us = max(self._longest_write_us, now_us - self.writes.popleft()[1])
 
     def sample(self, now_us: int, interval_us: int) -> None:
         """End a metrics interval."""
-        pending_us = now_us - self._writes[0][1] if self._writes else 0
+        pending_us = now_us - self.writes[0][1] if self.writes else 0
         self.gauges["session_write_us"], self._longest_write_us = max(self._longest_write_us, pending_us), 0
         for age_us, length in self._queues(now_us):
             # A queue weighs as much as it receives in one interval, so that each notification counts about once.

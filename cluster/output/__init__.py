@@ -33,6 +33,7 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     folders      identifies the machine's boot
     remote_disk  the interface on pyarrow and fsspec file systems
     s3           the interface on S3-compatible object storage
+    credentials  reads the keys for that storage
     errors       the exceptions
 
 The exit point decides what to append and prevents duplicates: see `cluster/exit_point/written.py`.

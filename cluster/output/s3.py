@@ -8,7 +8,6 @@ The URI holds all settings, so that it can be passed to a Spark worker. All para
 
 from __future__ import annotations
 
-import configparser
 import contextlib
 import os
 from collections.abc import Iterator, Mapping
@@ -18,6 +17,7 @@ from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 import pyarrow.fs as pafs
 
+from cluster.output.credentials import credentials_in
 from cluster.output.errors import ObjectStorageError
 from cluster.output.remote_disk import FileVersion, RemoteDisk
 
@@ -71,7 +71,7 @@ class S3Disk(RemoteDisk):
             request_timeout=SILENCE_S,
             retry_strategy=pafs.AwsStandardS3RetryStrategy(max_attempts=ATTEMPTS),
             allow_delayed_open=True,  # upload a small file in one request
-            **(_credentials(given["credentials_file"]) if "credentials_file" in given else _environment_keys()),
+            **(credentials_in(given["credentials_file"]) if "credentials_file" in given else _environment_keys()),
         )
 
     @contextlib.contextmanager
@@ -125,23 +125,3 @@ def _environment_keys() -> dict[str, str | None]:
     """Return the keys in the environment, if any. The AWS SDK would use them too, but only after a metadata request."""
     keys = {"access_key": _environment("AWS_ACCESS_KEY_ID"), "secret_key": _environment("AWS_SECRET_ACCESS_KEY")}
     return keys | {"session_token": _environment("AWS_SESSION_TOKEN")} if all(keys.values()) else {}
-
-
-def _credentials(path: str) -> dict[str, str | None]:
-    """Read a file in the format of `~/.aws/credentials`. Raises ValueError, whose message never quotes the file."""
-    profile = os.environ.get("AWS_PROFILE") or "default"
-    parser = configparser.ConfigParser(interpolation=None)
-    try:
-        with open(path, encoding="utf-8-sig") as file:
-            parser.read_file(file)
-        keys = parser[profile]
-        return {
-            "access_key": keys["aws_access_key_id"],
-            "secret_key": keys["aws_secret_access_key"],
-            "session_token": keys.get("aws_session_token"),
-        }
-    except OSError as error:
-        raise ValueError(f"credentials file {path}: {error.strerror}") from None
-    except (configparser.Error, KeyError, UnicodeError):
-        needed = f"a section [{profile}] with aws_access_key_id and aws_secret_access_key"
-        raise ValueError(f"credentials file {path} must have {needed}") from None

@@ -135,6 +135,7 @@ class RunningRule:
         self._scheduled: dict[Key, int] = {}
         self._reorder_buffer: list[tuple[int, str, int, int, RuleInput, Key]] = []
         """With `ordered` and without `at`: a heap of buffered (time, publisher, instance, sequence, reading, key)."""
+        self._waited: dict[Key, range] = {}  # the times in which a key's buffered readings may have been unread
         self._long_silent: list[tuple[Key, int]] = []
         """The idle keys that are kept only because they are silent, each with its row's time. The oldest is last."""
 
@@ -150,10 +151,13 @@ class RunningRule:
 
     # Input ---------------------------------------------------------------------------------------------------------
 
-    def take(self, arrival: RuleInput, attributes: dict[str, Any], now_us: int) -> list[RuleResult]:
+    def take(self, arrival: RuleInput, attributes: dict[str, Any], now_us: int, waited_us: int = 0) -> list[RuleResult]:
         """Process a reading that matched the subscription's filter and arrives at `now_us`, and return the results.
 
         If the rule skips the reading, `skips.latest` gives the reason.
+
+        Args:
+            waited_us: How long the reading may have waited in its socket before the broker accepted it.
 
         Raises:
             RefusedError: A state limit was exceeded, so later results would be wrong.
@@ -174,7 +178,7 @@ class RunningRule:
         # Two keys are evicted, because the new one may need more memory than an old one.
         results = self._evict_silent(2) if self._long_silent and key not in self.rows else []
         if self._event_time is None:
-            results += self._take_by_arrival(key, arrival, attributes, now_us - self._skew_us)
+            results += self._take_by_arrival(key, arrival, attributes, now_us - self._skew_us, waited_us)
         else:
             rule_us = now_us - self._skew_us
             results += self._event_time.take(key, arrival, attributes, rule_us, now_us, is_usable=unusable is None)
@@ -264,16 +268,21 @@ class RunningRule:
         return own_us
 
     def _take_by_arrival(
-        self, key: Key, arrival: RuleInput, attributes: dict[str, Any], now_us: int
+        self, key: Key, arrival: RuleInput, attributes: dict[str, Any], now_us: int, waited_us: int
     ) -> list[RuleResult]:
         own_us = self._rule_time(arrival, now_us)
         if self._stops_in_outages:
             own_us += self._outages.since(own_us)  # the skew includes outages that came after the reading
         own_us = min(own_us, now_us)
         is_late = own_us < self.clock_us
+        waited = range(own_us - waited_us, own_us + 1) if waited_us and self.parsed.silent else None
+        if waited:
+            self._excuse_silence(key, waited)
         if is_late or not self.parsed.ordered:
             return self._apply(key, own_us, arrival, attributes, is_late)
         self._buffer(key, own_us, arrival)
+        if waited:  # the key's earlier readings may be buffered too, and have yet to set the deadline
+            self._waited[key] = range(self._waited.get(key, waited).start, waited.stop)
         if self.table.changes is not None:
             self.table.changes.waiting[arrival] = own_us
         # If the buffer is full, process the oldest reading early instead of dropping it.
@@ -282,6 +291,13 @@ class RunningRule:
         if self.table.buffer_overflows(len(self._reorder_buffer)):
             return self.table.report_overflow(key, arrival, own_us) + self._apply_oldest()
         return []
+
+    def _excuse_silence(self, key: Key, waited: range) -> None:
+        """Move a silence deadline behind a reading that may have been in its socket by then."""
+        row = None if key in self.timelines else self.rows.get(key)
+        if row is not None and (due_us := self._rule.silence_due_us(row)) in waited:
+            self._rule.postpone_silence(row, waited.stop - due_us)
+            self.table.mark_for_snapshot(key)
 
     def _buffer(self, key: Key, own_us: int, arrival: RuleInput) -> None:
         heappush(self._reorder_buffer, (own_us, arrival.publisher, arrival.instance, arrival.sequence, arrival, key))
@@ -467,7 +483,11 @@ class RunningRule:
     def _apply_oldest(self) -> list[RuleResult]:
         own_us, _, _, _, arrival, key = heappop(self._reorder_buffer)
         self._unbuffer(key, arrival)
-        return self._fire(own_us) + self._apply(key, own_us, arrival, decode_attributes(arrival.payload), False)
+        results = self._fire(own_us) + self._apply(key, own_us, arrival, decode_attributes(arrival.payload), False)
+        if (waited := self._waited.pop(key, None)) and own_us < waited[-1]:
+            self._waited[key] = waited
+            self._excuse_silence(key, waited)
+        return results
 
     def _fire(self, until_us: int, most: int = NEVER) -> list[RuleResult]:
         """Fire the timers of all keys up to the rule time `until_us`, in time order, but at most `most`."""

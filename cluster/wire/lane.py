@@ -96,6 +96,11 @@ class Lane:
         """The bytes buffered for transmission or retransmission."""
         return self._flight_bytes + self._backlog_bytes
 
+    @property
+    def held(self) -> range:
+        """The sequence numbers of the messages that the peer has not acknowledged."""
+        return range(self._acknowledged + 1, self._acknowledged + 1 + len(self._flight) + len(self._backlog))
+
     def take_backlog(self) -> tuple[int, int]:
         """Return the minimum unacknowledged (messages, bytes) since the last call.
 

@@ -6,7 +6,7 @@ groups:
   # watch single causes, also of gateways that are too old to report a verdict.
   - name: kittiwake-health
     rules:
-      # The broker reports a stall only after a minute.
+      # The broker reports a stall only after a minute, or after 10 s if messages wait inside the broker itself.
       - alert: KittiwakeNotDelivering
         expr: kittiwake_health_faults{cause="stalled"} > 0
         labels: {severity: ticket}
@@ -15,6 +15,7 @@ groups:
           description: >-
             Its data wait, and are lost once its queue or outbox is full. `kittiwake status`, or for a link `kittiwake
             link status`, shows the error and the next step. Usually the destination or the network is down.
+            For `broker latency`, a process or its disk is slow.
       # The broker reports a loss for 15 minutes, or for a day if it was in an uplink or link.
       - alert: KittiwakeDataLost
         expr: kittiwake_health_faults{cause="lost"} > 0
@@ -34,6 +35,15 @@ groups:
           description: >-
             Examples are a paused sink, a full disk and invalid privacy rules. `kittiwake status`, or for a link
             `kittiwake link status`, shows the problem and the next step.
+      # The delay outlasts a renewal that replaces a certificate and its key one after the other.
+      - alert: KittiwakeFileUnusable
+        expr: kittiwake_unusable_files > 0
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the replacement of a crashed process could not use a configured file"
+          description: >-
+            `kittiwake status` names the file and the error. Usually a certificate was renewed without its key.
       # The delay outlasts a burst that fills a queue.
       - alert: KittiwakeNearLimit
         expr: kittiwake_limit_used_percent >= 80

@@ -44,3 +44,16 @@ tests:
       - expr: 'count by (alertname, slot) (ALERTS{alertstate="firing"})'
         eval_time: 3m
         exp_samples: [{labels: '{alertname="KittiwakeMemoryNearlyFull", slot="0"}', value: 1}]
+
+  - name: a certificate is half renewed
+    interval: 1m
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x90'}
+      - {series: 'kittiwake_unusable_files', values: '1 0 1x15'}
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 3m
+        exp_samples: []
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="KittiwakeFileUnusable"}', value: 1}]

@@ -37,6 +37,7 @@ class SessionTotals:
         self._now_ms = 0
         self._behind_since_ms: dict[int, int] = {}
         """Since when each connected session has had unsent notifications."""
+        self._sent: dict[int, int] = {}  # how many notifications these had been sent at the last `oldest_moving_ms`
 
     def tick(self, elapsed_ms: int) -> None:
         """Add the next batch of sessions to the totals, if there are too many to count on demand."""
@@ -69,10 +70,22 @@ class SessionTotals:
 
     def queue_ages(self, now_us: int) -> Iterator[tuple[int, int]]:
         """Yield the age in microseconds and the length of each connected subscriber's queue that is not empty."""
+        return ((age_us, session.queue.queued) for age_us, session in self._ages_us(now_us))
+
+    def oldest_moving_ms(self, now_us: int) -> int:
+        """Return the age of the oldest queue whose subscriber has taken notifications since the last call."""
+        before, self._sent, oldest_us = self._sent, {}, 0
+        for age_us, session in self._ages_us(now_us):
+            sent = self._sent[session.key] = session.outbox.flight.sent + session.traffic.durable_sent
+            if sent > before.get(session.key, sent):
+                oldest_us = max(oldest_us, age_us)
+        return oldest_us // 1000
+
+    def _ages_us(self, now_us: int) -> Iterator[tuple[int, Session]]:
         for number, since_ms in list(self._behind_since_ms.items()):
             if (session := self._track_queue(number)) and (accepted_us := session.queue.next_accepted_us()) is not None:
                 # Retained and replayed publications, and those queued while the client was offline, are old already.
-                yield max(min(now_us - accepted_us, 1000 * (self._now_ms - since_ms)), 0), session.queue.queued
+                yield max(min(now_us - accepted_us, 1000 * (self._now_ms - since_ms)), 0), session
 
     def _next_queues(self, elapsed_ms: int) -> Iterator[Session]:
         """Count the next batch's subscriptions, and yield its sessions that have a queue. The others rest."""

@@ -10,6 +10,7 @@ rule_subscription  one subscription's rule state and backlog
 rule_store         persists the rule state of durable sessions
 rule_resumption    restores rule state after a crash or a migration
 forwarders         asks gateways and links for the progress that timers wait for
+wait_allowance     the extra time for readings that wait inside the broker
 skip_notices       counts and reports the readings that rules skip
 session_rules      per-session state for migrating the rules of non-durable sessions
 conditions/        hosts the runners of named conditions and shared rules

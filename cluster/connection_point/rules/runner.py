@@ -7,6 +7,7 @@ the triggering reading.
 All rules share a clock that lags wall-clock time by `folding.grace_ms`, so that in-flight readings still count. The
 clock stops during a recovery, and for one grace period after it. Timers do not fire while a client's queue is full;
 those results are delivered later with their original times. When the wall clock is set, every rule is compensated.
+The clock lags further while readings wait inside the broker (`wait_allowance.py`).
 
 In the code, `_clock.time_us` is the wall clock, and `clock_us` the rules' clock. The monotonic `_clock.now_ms` reveals
 when the wall clock is set. An *outage* lasts from the last heartbeat on disk until readings can arrive after a restart.
@@ -45,6 +46,7 @@ from cluster.connection_point.rules.rule_budgets import RuleBudgets
 from cluster.connection_point.rules.rule_store import RuleStore
 from cluster.connection_point.rules.rule_subscription import Backlog, RuleSubscription, Taken
 from cluster.connection_point.rules.skip_notices import SkipNotices
+from cluster.connection_point.rules.wait_allowance import WaitAllowance
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
@@ -126,6 +128,7 @@ class RuleRunner:
     ) -> None:
         self.store = RuleStore(journal)
         self.lifetimes = Lifetimes()
+        self.allowance = WaitAllowance(clock)
         self.notices = SkipNotices(clock, membership, table, out, counters, channel.send)
         self.forwarders = Forwarders(clock, membership, table, out, channel, self._confirm)
         self.away_since_us = 0
@@ -556,7 +559,7 @@ class RuleRunner:
                 running_rule.skips.add("private", REASONS["private"])
                 results = []
             else:
-                results = running_rule.take(arrival, attributes, now_us)
+                results = running_rule.take(arrival, attributes, now_us, self.allowance.length_us)
         except RefusedError as error:
             subscription.end({"code": error.code, "reason": error.reason, "limit": error.limit})
             self.store.erase(subscription)
@@ -612,6 +615,7 @@ class RuleRunner:
 
     def tick(self) -> None:
         self.notices.tick()
+        self.allowance.tick()
         self._follow_wall_clock()
         if self._membership.recovering or self._membership.view is None:
             self._stopped_until_us = self._clock.time_us + self.grace_us
@@ -621,7 +625,7 @@ class RuleRunner:
             self.store.heartbeat(self._clock.time_us)
         if self._clock.time_us < self._stopped_until_us:
             return
-        self.clock_us = max(self.clock_us, self._clock.time_us - self.grace_us)
+        self.clock_us = max(self.clock_us, self._clock.time_us - max(self.grace_us, self.allowance.length_us))
         self._fire_timers()
         self.forwarders.tick()
 

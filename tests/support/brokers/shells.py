@@ -123,6 +123,7 @@ class Sockets:
             coordinator=self._address,
             failed=self.failures.append,
             client_address=client_address,
+            is_replacement=self.coordinator.is_replacing,
         )
         self.incarnations[peer] = incarnation
 

@@ -1,0 +1,122 @@
+"""Measures how long messages have waited in a slice's queues, for its heartbeats (`cluster/coordinator/waits.py`).
+
+No message is timed. Each heartbeat *marks* the end of every queue that is not empty, and a queue's age is that of its
+oldest mark that has not left it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+from functools import partial
+from operator import eq, le, lt
+from statistics import median_low
+from typing import TYPE_CHECKING, Any
+
+from actors.runtime.node import waited_for_core_ns
+from actors.runtime.shell import Shell
+from cluster.health.verdict import LATE_S, STARVED_GAUGE, WAIT_GAUGE
+from cluster.messages import DATA_LAYERS
+from cluster.metrics.measures import Measures
+
+if TYPE_CHECKING:
+    from cluster.connection_point.machine import ConnectionPoint
+
+MARKS_MAX = 4096
+REPORTED_MS = 500
+"""Shorter waits are not reported. A lane acknowledges only every 200 ms."""
+SLOW_TURN_MS = 150
+"""A heartbeat that is this late shows that the turns of the event loop are slow."""
+SAMPLED_SOCKETS = 32
+
+
+class QueueAges:
+    """The marks of one slice. `point` is its state machine, if it is a connection point."""
+
+    def __init__(self, shell: Shell, measures: Measures, point: ConnectionPoint | None, heartbeat_ms: int) -> None:
+        self._shell = shell
+        self._measures = measures
+        self._point = point
+        self._heartbeat_ms = heartbeat_ms
+        self._marks: dict[object, deque[tuple[Any, int]]] = {}  # by queue, (mark, time) from oldest to newest
+        self._former_marks = self._marks
+        self._now_ms = self._former_ms = self._core_wait_ns = 0
+        self._slow_ms = 0  # rises while this process or its disk is slow, and falls otherwise
+        self._sampled: list[int] = []  # connection numbers
+
+    def gauges(self, now_ms: int, own: Mapping[str, int]) -> dict[str, int]:
+        """Return what to add to a heartbeat, given the state machine's own gauges."""
+        self._former_ms, self._now_ms = self._now_ms or now_ms, now_ms
+        self._former_marks, self._marks = self._marks, {}
+        before_ns, self._core_wait_ns = self._core_wait_ns, waited_for_core_ns() if self._shell.active.is_set() else 0
+        is_starved = 0 < before_ns < self._core_wait_ns - 500_000 * (now_ms - self._former_ms)  # half of the time
+        ages = self._of_lanes()
+        if own.get("output_unstored_runs"):  # one sync covers all rows, but a full backlog withholds its effect
+            synced = 0 if own["output_disk_full"] else self._measures.stored_upto
+            ages["output"] = self._age_ms("output", synced, partial(eq, synced))
+        if self._point is not None:
+            ages |= self._of_clients(self._point, is_starved=is_starved)
+        gauges = {f"{WAIT_GAUGE}:{place}": age_ms for place, age_ms in ages.items() if age_ms >= REPORTED_MS}
+        if gauges:
+            gauges[WAIT_GAUGE] = max(gauges.values())
+        return gauges | ({STARVED_GAUGE: 1} if is_starved else {})
+
+    def _age_ms(self, queue: object, mark: Any, is_queued: Callable[[Any], bool]) -> int:
+        """Mark the end of a queue that is not empty, and return the queue's age."""
+        marks = self._marks[queue] = self._former_marks.get(queue) or deque(maxlen=MARKS_MAX)
+        while marks and not is_queued(marks[0][0]):
+            marks.popleft()
+        # If this process has just stalled, it has not yet learned what has left the queue meanwhile.
+        age_ms = self._former_ms + min(self._heartbeat_ms, REPORTED_MS - 1) - marks[0][1] if marks else 0
+        marks.append((mark, self._now_ms))
+        return age_ms
+
+    def _of_lanes(self) -> dict[str, int]:
+        lanes, ages = self._shell.lanes, {}
+        for link in lanes.links.values():
+            if link.peer.layer in DATA_LAYERS and (held := link.lane.held):
+                receiver = ":".join(map(str, link.identity))
+                ages[receiver] = self._age_ms(receiver, held[-1], partial(le, held[0]))
+        if events := lanes.inbox.events:  # from the slices of this process
+            queued = set(map(id, events))
+            ages["input"] = self._age_ms("input", events[-1], lambda event: id(event) in queued)
+        return ages
+
+    def _of_clients(self, point: ConnectionPoint, *, is_starved: bool) -> dict[str, int]:
+        clients, elapsed_ms = self._shell.clients, self._now_ms - self._former_ms
+        late_ms = elapsed_ms - self._heartbeat_ms
+        # The coordinator misses a stall that it shares, as on an edge.
+        ages = {"process": late_ms if clients.sockets else 0, "sessions": 0}
+        if writes := point.waits.writes:
+            ages["sessions"] = self._age_ms("sessions", writes[-1][0], partial(le, writes[0][0]))
+        is_slow = is_starved or (late_ms > SLOW_TURN_MS and self._shell.active.is_set())
+        if is_slow or clients.gathering.is_saturated:  # otherwise each socket is read at once
+            ages["sockets"] = self._of_sockets(point)
+        # A subscriber gets a window of notifications per round trip. Its queue is the broker's fault only if the
+        # broker has been making these trips slow.
+        self._slow_ms += elapsed_ms if is_slow or ages["sessions"] else -elapsed_ms
+        self._slow_ms = min(max(self._slow_ms, 0), round(2000 * LATE_S))
+        if self._slow_ms >= 1000 * LATE_S:
+            ages["subscribers"] = point.totals.oldest_moving_ms(time.time_ns() // 1000)
+        return ages
+
+    def _of_sockets(self, point: ConnectionPoint) -> int:
+        """Return how long the bytes of most sending clients have been unread. A few may flood their own sockets."""
+        clients, ages = self._shell.clients, [-1]  # the extra entry outvotes a single client
+        numbers = self._sampled or random.sample(list(clients.sockets), min(len(clients.sockets), SAMPLED_SOCKETS))
+        for number in numbers:
+            with contextlib.suppress(KeyError, OSError):  # the client has left, or the kernel has no such counters
+                client, connection = clients.sockets[number], point.parts.table.connections[number]
+                received, unread, quiet_ms = client.input_counts()
+                unread += clients.gathering.held_bytes(number)
+                # A socket is also paused for a rate limit, a blocking subscriber, or a client that does not read.
+                awaits_turn = connection.backlog and not connection.waits and connection.full_ms is None
+                if unread and (awaits_turn or number not in clients.paused):
+                    ages.append(self._age_ms(number, received, partial(lt, received - unread)))
+                elif quiet_ms < 1000 * LATE_S:
+                    ages.append(-1)
+        self._sampled = numbers if median_low(ages) >= 0 else []
+        return median_low(ages)

@@ -1,0 +1,119 @@
+"""Slices on real sockets find the place where messages wait, and do not count what a client causes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+
+import pytest
+
+from actors.runtime import queue_ages
+from actors.runtime.local_lanes import DirectLink
+from actors.runtime.queue_ages import QueueAges
+from cluster.client import connect
+from cluster.config import Flow, OutputSettings
+from cluster.coordinator import waits
+from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Stored, Tick
+from tests.support.brokers.shells import sockets
+from tests.support.conversation import conversation
+from tests.support.waiting import until
+
+CP, AP, M, EP = (Peer(layer, 0) for layer in (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT))
+
+
+def places(cluster, peer, *, step_ms=250, between=lambda: None):
+    """Return where a slice would report waits, if nothing moved for 60 heartbeats."""
+    role = cluster.roles[peer]
+    ages = QueueAges(cluster.shells[peer], role.measures, role.machine if peer == CP else None, 250)
+    for beat in range(1, 61):
+        between()
+        gauges = ages.gauges(beat * step_ms, role.machine.gauges())
+    return {key.split(":")[1] for key in gauges if ":" in key}
+
+
+@conversation
+async def test_a_lane_that_is_not_read_changes_the_verdict(monkeypatch):
+    monkeypatch.setattr(waits, "LATE_S", 0.5)
+    monkeypatch.setattr(waits, "FAULT_MS", 0)
+    async with sockets() as cluster, connect(cluster.doors[0]) as client:
+        lane = cluster.shells[M].lanes.links[AP].protocol
+        lane.pause()
+        publishing = asyncio.create_task(client.publish({"n": 1}))
+        await until(lambda: any("matcher 0 is" in one.text for one in cluster.coordinator.faults()))
+        lane.resume()
+        await publishing
+        await until(lambda: not cluster.coordinator.faults())
+
+
+@conversation
+async def test_a_queue_within_a_process_counts_only_while_it_does_not_move():
+    async with sockets() as cluster:
+        inbox = cluster.shells[M].lanes.inbox
+        link = DirectLink(AP, inbox)
+        link.post(Tick(0))
+        assert "input" in places(cluster, M)
+        assert "input" not in places(cluster, M, between=lambda: (inbox.events.popleft(), link.post(Tick(0))))
+        inbox.events.clear()
+
+
+@pytest.mark.parametrize(
+    ("peer", "place", "gauge"), [(CP, "sessions", "held_runs"), (EP, "output", "output_unstored_runs")]
+)
+@conversation
+async def test_a_write_that_does_not_complete(tmp_path, peer, place, gauge):
+    async with (
+        sockets(output=OutputSettings(path=str(tmp_path))) as cluster,
+        connect(cluster.doors[0], client_id="lab", durable=True) as client,
+    ):
+        await client.subscribe("n > 0")
+        shell, held = cluster.shells[peer], []
+        dispatch = shell._dispatch_posted
+        shell._dispatch_posted = lambda event: held.append(event) if type(event) is Stored else dispatch(event)
+        publishing = asyncio.create_task(client.publish({"n": 1}, ack="stored"))
+        await until(lambda: held and cluster.gauge(peer.layer, gauge))
+        assert place in places(cluster, peer)
+        shell._dispatch_posted = dispatch
+        await asyncio.sleep(0)
+        dispatch(held[-1])
+        await publishing
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+@pytest.mark.parametrize(("unread", "is_deliberate", "counts"), [(3, False, True), (1, False, False), (3, True, False)])
+@conversation
+async def test_unread_sockets_count_unless_they_are_few_or_held_back(unread, is_deliberate, counts):
+    async with sockets() as cluster, contextlib.AsyncExitStack() as stack:
+        devices = [await stack.enter_async_context(connect(cluster.doors[0])) for _ in range(3)]
+        clients = cluster.shells[CP].clients
+        stuck = list(clients.sockets.values())[:unread]
+        for device, socket in zip(devices, stuck, strict=False):
+            clients.pause(socket.number) if is_deliberate else socket.pause()
+            stack.callback(clients.resume, socket.number)
+            await device.publish({"n": 1}, ack="none")
+        await until(lambda: all(one.input_counts()[1] for one in stuck))
+        clients.gathering.is_saturated = True
+        assert ("sockets" in places(cluster, CP)) == counts
+
+
+@conversation
+async def test_a_blocking_subscriber_counts_only_if_it_reads_and_the_broker_is_slow(monkeypatch):
+    monkeypatch.setattr(queue_ages, "REPORTED_MS", 1)
+    async with sockets(flow=Flow(queue_messages=10)) as cluster, connect(cluster.doors[0]) as publisher:
+        async with connect(cluster.doors[0], client_id="slow") as slow:
+            await slow.subscribe("n >= 0", policy="block")
+            publishing = asyncio.create_task(publisher.publish_many({"n": n} for n in range(12_000)))
+            point = cluster.roles[CP].machine
+            await until(lambda: point.gauges()["held_runs"] and any(age for age, _ in point.totals.queue_ages(1 << 62)))
+            await until(lambda: not any(places(cluster, peer) for peer in (CP, AP, M, EP)))
+            traffic = point.parts.table.by_client_id["slow"].traffic
+
+            def take():
+                traffic.durable_sent += 1
+
+            cluster.shells[CP].active.set()
+            assert not publishing.done()
+            assert "subscribers" not in places(cluster, CP, between=take)
+            assert "subscribers" not in places(cluster, CP, step_ms=600)
+            assert "subscribers" in places(cluster, CP, step_ms=600, between=take)
+        await publishing
