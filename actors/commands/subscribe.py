@@ -7,6 +7,7 @@ import contextlib
 import shlex
 import sys
 import time
+from collections import deque
 from typing import IO, TYPE_CHECKING, Any, Literal
 
 import click
@@ -18,6 +19,7 @@ from actors.commands.duration import DurationType
 from actors.commands.failures import CommandFailure, Interrupted, show_filter_error
 from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import ClientOptions, client_options
+from actors.commands.output_pace import PAGE_BYTES, OutputPace
 from actors.commands.running import run
 from cluster.client.filters import filter_text, has_past, without_start
 from cluster.errors import FilterError, KittiwakeError, PolicyError
@@ -27,13 +29,15 @@ from cluster.rules.subscription import read_subscription
 from cluster.wire.frames import PASSIVE
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
     from collections.abc import Set as AbstractSet
 
     from cluster.client import Client, Notification, Policy, Stream
 
 BATCH = 1024
-WRITE_BYTES, WRITE_S = 4096, 0.1  # a full pipe accepts a page at a time; see `_write`
+WRITE_S = 0.1  # see `_write`
+UNPACED_LINES = 8192
+"""The last lines before `--limit` do not wait for the reader, which may itself be waiting for the command to exit."""
 READINGS = ("reading", "urgent")
 """The kinds of notification that are printed as plain readings.
 
@@ -262,28 +266,63 @@ async def _subscribe(
             if context_from is not None:
                 names = {name for text in filters for name in names_in(text)}
                 following = asyncio.create_task(follow_context(client, context_from, names))
-            while left and (notifications := await stream.take(min(left, BATCH))):
-                left -= len(notifications)
+
+            def line_of(one: Notification) -> bytes:
                 if silent:
-                    silent.difference_update(places[id] for one in notifications for id in one.subscription_ids)
+                    silent.difference_update(places[id] for id in one.subscription_ids)
                 if envelope:
-                    lines = [encode(_enveloped(one, places)) for one in notifications]
-                else:
-                    lines = [encode(one.attributes if one.what in READINGS else _event(one)) for one in notifications]
-                data, unwritten = b"\n".join(lines) + b"\n", stream._inbox.fetched
-                unwritten.extend(notifications)  # the client reports progress whenever this queue advances
-                while data:
-                    # Write in a thread, so that the client still answers pings while stdout is blocked.
-                    size = await asyncio.to_thread(_write, data)
-                    written = [unwritten.popleft() for _ in range(data.count(b"\n", 0, size))]
-                    data = data[size:]
-                    if session:
-                        # Acknowledging after the write means that a crash can repeat a line, but cannot lose one.
-                        await _acknowledge(written)
+                    return encode(_enveloped(one, places)) + b"\n"
+                return encode(one.attributes if one.what in READINGS else _event(one)) + b"\n"
+
+            if session:
+                await _print_and_acknowledge(stream, line_of, left)
+            else:
+                await _print(stream, line_of, left, blocks=policy == "block" and not has_past(filters[0]))
         finally:
             for task in filter(None, (explaining, following)):
                 task.cancel()
             dropped.update(client.dropped)
+
+
+async def _print(stream: Stream, line_of: Callable[[Notification], bytes], left: int, *, blocks: bool) -> None:
+    """Print up to `left` lines. Read only what stdout takes at once, because the broker counts reads as progress."""
+    pace = OutputPace(sys.stdout.buffer)
+
+    async def print_bytes(size: int) -> bool:
+        nonlocal left
+        lines = []
+        async for one in stream:
+            lines.append(line := line_of(one))
+            left, size = left - 1, size - len(line)
+            if size <= 0 or not left or not stream.pending:
+                break
+        data = b"".join(lines)
+        pace.wrote(len(data))
+        while data:
+            # Write in a thread, so that the client still answers pings while stdout is blocked.
+            data = data[await asyncio.to_thread(_write, data) :]
+        return bool(lines)
+
+    while left:
+        try:
+            size = await pace.next_bytes(may_wait=blocks and left > UNPACED_LINES)
+        except asyncio.CancelledError:
+            if stream.pending and (size := pace.free_bytes()) > 0:  # the reader may only start after the signal
+                await print_bytes(size)
+            raise
+        if not await print_bytes(size):
+            return
+
+
+async def _print_and_acknowledge(stream: Stream, line_of: Callable[[Notification], bytes], left: int) -> None:
+    """Print up to `left` lines. Acknowledging after the write means that a crash can repeat a line, but loses none."""
+    while left and (unwritten := deque(await stream.take(min(left, BATCH)))):
+        left -= len(unwritten)
+        data = b"".join(map(line_of, unwritten))
+        while data:
+            size = await asyncio.to_thread(_write, data)
+            await _acknowledge([unwritten.popleft() for _ in range(data.count(b"\n", 0, size))])
+            data = data[size:]
 
 
 def _check_same_subscriptions(client: Client, filters: Sequence[str], policy: str) -> None:
@@ -372,7 +411,7 @@ def _write(data: bytes) -> int:
     """Write whole lines until WRITE_S has passed, so that a slow reader's progress shows, and return their size."""
     stream, size, deadline_s = sys.stdout.buffer, 0, time.monotonic() + WRITE_S
     while size < len(data) and time.monotonic() < deadline_s:
-        start, size = size, data.rfind(b"\n", size, size + WRITE_BYTES) + 1 or data.index(b"\n", size) + 1
+        start, size = size, data.rfind(b"\n", size, size + PAGE_BYTES) + 1 or data.index(b"\n", size) + 1
         stream.write(data[start:size])
         stream.flush()
     return size

@@ -41,13 +41,15 @@ It applies when the stream's buffer is full and other streams are being read.
 class Unread:
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery
+        self._acknowledged = 0  # `Positions.upto` at the last inspection
 
     def disconnected_as_slow(self) -> None:
         """Keep the unread streams of an ordinary session from blocking publishers again, until they are read."""
         delivery = self._delivery
         if delivery.positions is None:
             for inbox in delivery.inboxes if delivery.wide is None else [delivery.wide]:
-                if inbox.policy == BLOCK and inbox.first is not None and not inbox.aside:
+                has_past = any(map(delivery.cursor_of, inbox.numbers))  # it blocks nobody, and must not drop
+                if inbox.policy == BLOCK and inbox.first is not None and not inbox.aside and not has_past:
                     inbox.head, inbox.idle, inbox.overflows = inbox.first, LONG_LOOKS, True
                     delivery.set_aside(inbox)
 
@@ -68,6 +70,9 @@ class Unread:
         for inbox in inboxes:
             self._track_progress(inbox)
         if delivery.positions is not None:
+            before, self._acknowledged = self._acknowledged, delivery.positions.upto
+            if len(inboxes) == 1 and before != self._acknowledged:
+                inboxes[0].idle = 0  # its reader works through a batch from `take`
             return self._choose_durable(inboxes, waiting) if crowded else []
         is_any_read = any(inbox.was_read or inbox in waiting for inbox in inboxes)
         for inbox in inboxes:

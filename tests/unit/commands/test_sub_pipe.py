@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import io
 import json
+import os
+import sys
 import time
 from types import SimpleNamespace
 from unittest import mock
@@ -15,7 +18,7 @@ from actors.commands import subscribe
 from cluster.client.core import unread
 from cluster.config import Config, Durable, Flow
 from cluster.testing import LocalCluster
-from tests.support.conversation import simulated_runner
+from tests.support.conversation import simulated, simulated_runner
 
 COUNT, WINDOW, PAGE = 1000, 200, 4096
 CONFIG = Config(flow=Flow(queue_messages=10, stall_ms=1500), durable=Durable(queue_messages=10))
@@ -31,6 +34,9 @@ class Pipe:
         before, self.size = self.size, self.size + len(data)
         self.blocked_s += self.page_s * (min(self.size // PAGE, 5) - min(before // PAGE, 5))
         self.writes.append(data)
+
+    def fileno(self):
+        raise io.UnsupportedOperation
 
     def flush(self):
         pass
@@ -83,3 +89,62 @@ def test_a_steady_reader_gets_everything(durable, monkeypatch, caplog):
 def test_a_reader_that_stops_is_disconnected(monkeypatch):
     with simulated_runner() as runner:
         assert runner.run(run_sub(Pipe(page_s=3600), False, monkeypatch)) == {"slow": 1}
+
+
+@contextlib.asynccontextmanager
+async def real_pipe(monkeypatch):
+    """Print 600 short lines into a pipe, and yield its reading end, the client and the printing task."""
+
+    async def to_thread(function, *arguments):
+        return function(*arguments)
+
+    reading, writing = os.pipe()
+    os.set_blocking(reading, False)
+    config = Config(flow=Flow(queue_messages=10, stall_ms=5000))
+    with open(reading, "rb", 0) as reader, open(writing, "wb") as writer:
+        monkeypatch.setattr(subscribe, "sys", SimpleNamespace(stdout=SimpleNamespace(buffer=writer)))
+        monkeypatch.setattr(asyncio, "to_thread", to_thread)
+        async with LocalCluster(config=config) as local, local.connect(receive_window=WINDOW) as client:
+            lines = subscribe._print(await client.subscribe(), lambda one: b"%9d\n" % one.sequence, 10**6, blocks=True)
+            tasks = asyncio.create_task(lines), asyncio.create_task(client.publish_many([{}] * 600))
+            await asyncio.sleep(0.1)
+            yield reader, client, tasks[0]
+            for task in tasks:
+                task.cancel()
+            await client.close(0)
+            with contextlib.suppress(BrokenPipeError):
+                writer.close()
+
+
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+
+
+@on_linux
+@simulated
+async def test_a_buffering_reader_never_gets_more_work_than_the_broker_waits_for(monkeypatch):
+    got = []
+    async with real_pipe(monkeypatch) as (reader, client, _):
+        while len(got) < 600:
+            lines = (reader.read(8192) or b"").split()
+            got += map(int, lines)
+            assert len(lines) * 0.02 < 5
+            await asyncio.sleep(0.02 * max(1, len(lines)))
+        assert (got, client.disconnections) == (list(range(1, 601)), {})
+
+
+@on_linux
+@simulated
+async def test_a_signal_prints_what_was_waiting_for_the_reader(monkeypatch):
+    async with real_pipe(monkeypatch) as (reader, _, printing):
+        printing.cancel()
+        await asyncio.wait([printing])
+        assert len(reader.read(8192).split()) >= WINDOW
+
+
+@on_linux
+@simulated
+async def test_the_end_of_the_reader_ends_the_wait(monkeypatch):
+    async with real_pipe(monkeypatch) as (reader, _, printing):
+        reader.close()
+        with pytest.raises(BrokenPipeError):
+            await printing
