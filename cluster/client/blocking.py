@@ -95,7 +95,7 @@ def connect_sync(
 
     Args:
         timeout_s: How long a call waits for the broker before it raises TimeoutError; `publish_many` waits that long
-            for each batch. None sets no limit. The limit does not apply to waiting for notifications.
+            without progress. None sets no limit. The limit does not apply to waiting for notifications.
     """
     if on_connection is not None and (inspect.iscoroutinefunction(on_connection) or not callable(on_connection)):
         raise ConfigError(f"on_connection is {on_connection!r}, it must be a plain function")

@@ -514,5 +514,7 @@ def checked_seconds(duration: Duration, name: str, *, may_be_infinite: bool = Fa
         if math.isfinite(seconds) or (may_be_infinite and seconds > 0):
             return seconds
         raise ValueError(f"{name} is {duration}, it must be a number of seconds")
-    except (TypeError, ValueError) as error:
+    except TypeError:
+        raise ConfigError(f"{name} is {duration!r}, it must be a duration") from None
+    except ValueError as error:
         raise ConfigError(str(error)) from error

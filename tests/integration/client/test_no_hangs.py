@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import logging
 import math
 import subprocess
@@ -80,6 +81,8 @@ def test_blocking_calls_time_out_and_the_buffer_is_bounded(local, received):
             lambda: client.publish_many({"n": -1} for _ in range(10_000)),
             client.subscribe,
             client.conditions,
+            lambda: client.subscribe(group="billing"),
+            lambda: client.delete_group("billing"),
         ):
             with pytest.raises(TimeoutError, match=r"within 0\.02 s"):
                 call()
@@ -171,7 +174,7 @@ async def test_the_url_comes_from_the_environment_and_await_may_be_omitted(monke
 
 
 @pytest.mark.parametrize("name", ["timeout_s", "offline_buffer", "on_connection"])
-@pytest.mark.parametrize("value", [-1, "soon", math.nan])
+@pytest.mark.parametrize("value", [-1, "soon", math.nan, asyncio.sleep])
 def test_an_invalid_option_is_named(name, value):
     with pytest.raises(ConfigError, match=name):
         connect_sync(connector=pytest.fail, **{name: value})
@@ -192,6 +195,30 @@ def test_clients_of_the_url_follow_their_session():
             assert (lab.resumed, local.status()["epoch"] > 1) == (True, True)
         with pytest.raises(RuntimeError, match=r"cluster\.url"):
             local.connect()
+
+
+@pytest.mark.full
+def test_a_typed_group_member_times_out_stops_and_is_abandoned(local):
+    def member(**options):
+        client = connect_sync(**options)
+        return client, client.subscribe(group="billing", per="truck", durable=True, partitions=2)
+
+    cable, kind = Cable(local), dataclasses.make_dataclass("Reading", [("n", int)])
+    client, stream = member(**cable.options)
+    with client, stream:
+        with pytest.raises(TimeoutError):
+            stream.get(timeout_s=0.01)
+        client.publish_many({"truck": 1, "n": n} for n in range(5))
+        for reading, _ in stream.decoded(kind):
+            if reading.n == 1:
+                client.stop()
+    client, stream = member(url=local.url)
+    assert stream.get(WAIT_LIMIT_S).attributes["n"] == 2
+    with pytest.warns(ResourceWarning, match="unclosed client"):
+        del client, stream
+    client, stream = member(url=local.url)
+    with client:
+        assert stream.get(WAIT_LIMIT_S).attributes["n"] == 2
 
 
 PROGRAMS = {
