@@ -21,6 +21,7 @@ remove the notification if none is left. That does not count as a loss.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
+from itertools import takewhile
 
 from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
@@ -81,12 +82,9 @@ class Settlement:
         """Acknowledge all notifications up to this position. Return False if it was never sent."""
         if position < 0 or not self._progress.may_have_sent(position):
             return False
-        entries = self._queue.entries
-        while entries:
-            first = next(iter(entries))
-            if first > position:
-                break
-            self._settle(first)
+        if covered := list(takewhile(position.__ge__, self._queue.entries)):
+            self.acknowledge(covered)
+            self.changed()
         return True
 
     def acknowledge(self, positions: Collection[int]) -> bool:
