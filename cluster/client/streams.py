@@ -271,12 +271,19 @@ class Stream(abc.ABC):
 
     async def _readable(self) -> None:
         """Wait until the reader may take a notification from the queue. Raise if the stream has ended."""
-        if self._is_in_turn and self._queue and time.monotonic_ns() > self._turn_ends_ns:
+        if self._queue:
+            await self._yield_after_turn()
+        while not self._queue or self._channel.stopped:
+            await self._arrival()
+        self._begin_turn()
+
+    async def _yield_after_turn(self) -> None:
+        if self._is_in_turn and time.monotonic_ns() > self._turn_ends_ns:
             # The event loop needs one iteration to notice a signal, and another to run the signal's handler.
             for _ in range(3):
                 await asyncio.sleep(0)
-        while not self._queue or self._channel.stopped:
-            await self._arrival()
+
+    def _begin_turn(self) -> None:
         if (now_ns := time.monotonic_ns()) > self._turn_ends_ns:
             if self._end is None:
                 self._channel.check_loop()

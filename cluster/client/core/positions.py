@@ -157,6 +157,16 @@ class Positions:
         """Acknowledge a notification that no stream receives."""
         self._settle(position)
 
+    def settle_like(self, former: Positions, position: int) -> bool:
+        """Repeat the acknowledgement or rejection of an earlier reader of the session. Return False if it had none."""
+        if position > former.highest or position in former._outstanding:
+            return False
+        for rejected, reason in former._rejections:
+            if rejected == position:
+                self.reject(position, reason)
+        self._settle(position)
+        return True
+
     def acknowledge(self, position: int, *, upto: bool) -> None:
         """Acknowledge one position, or with `upto` all positions up to it. Repeating this has no effect."""
         self._raise_if_over()

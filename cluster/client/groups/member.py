@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from functools import partial
 from typing import Literal
@@ -66,9 +66,12 @@ class Member:
         self.joined = asyncio.Event()  # set when all partitions of the group exist, or the member has left
         self.readers: dict[int, PartitionReader] = {}  # the held partitions, whose readers may have ended
         self._draining: dict[int, float] = {}  # the deadline of each draining partition
+        self._released_s: dict[int, float] = {}  # when each partition was last released
         self._turns: OrderedDict[PartitionReader, None] = OrderedDict()  # the readers that may have notifications
         self._handed: OrderedDict[tuple[int, int], tuple[PartitionReader, Notification]] = OrderedDict()
         """What the application has received and may not have finished, by (partition, position), oldest first."""
+        self._former: defaultdict[int, deque[PartitionReader]] = defaultdict(lambda: deque(maxlen=4))
+        """The latest readers of each partition, whose acknowledgements may not have reached the broker."""
         self._serial = 0
         self._sent: tuple[str, list[int], list[int]] | None = None  # the latest heartbeat's action, held and ready
         self._sent_on: Welcome | None = None  # identifies its connection
@@ -98,13 +101,19 @@ class Member:
             queue, positions = reader.queue, reader.delivery.positions
             if not queue or positions is None or not reader.is_ready or reader.number in self._draining:
                 continue
+            if not reader.was_read:
+                reader.was_read = True
+                self._former[reader.number].append(reader)
             has_repeats = False
-            for _ in range(min(len(queue), -((len(taken) - limit) // (len(turns) + 1)))):
-                taken.append(one := queue.popleft())
-                positions.hand(one.position)
+            for _ in range(min(len(queue), max(1, (limit - len(taken)) // (len(turns) + 1)))):
+                one = queue.popleft()
                 if one.redelivered:
+                    if any(reader.skips(one.position, former) for former in self._former[reader.number]):
+                        continue
                     has_repeats = True
                     self._handed.pop((reader.number, one.position), None)
+                taken.append(one)
+                positions.hand(one.position)
                 self._handed[reader.number, one.position] = reader, one
                 if is_manual:
                     reader.delivery.took(one)
@@ -125,9 +134,13 @@ class Member:
             if reader.delivery.taken >= reader.delivery.report_at:
                 reader.channel.flush_soon()
 
-    def _acknowledge_earlier(self, number: int, position: int) -> None:
+    def _acknowledge_earlier(self, reader: PartitionReader, position: int) -> None:
         """Implement `ack(upto=True)`, which covers the earlier notifications of all partitions."""
-        while (number, position) in self._handed:
+        place = reader.number, position
+        if place in self._handed and self._handed[place][0] is not reader:
+            # A later connection has repeated it, so the notifications before that copy may be unfinished.
+            self._handed.move_to_end(place, last=False)
+        while place in self._handed:
             _, (_, one) = self._handed.popitem(last=False)
             one._of_session().acknowledge(one.position, upto=False)
 
@@ -140,7 +153,7 @@ class Member:
     def _reader_changed(self, reader: PartitionReader) -> None:
         failure = reader.channel.failure
         if reader.delivery.positions is not None:
-            reader.delivery.positions.acknowledge_earlier = partial(self._acknowledge_earlier, reader.number)
+            reader.delivery.positions.acknowledge_earlier = partial(self._acknowledge_earlier, reader)
         if reader.refusal is not None:
             self._fail(reader.refusal)
         elif (
@@ -175,9 +188,7 @@ class Member:
         if deadline_s is not None and (now_s > deadline_s or not self._is_handling(reader)):
             del self.readers[reader.number], self._draining[reader.number]
             reader.close()
-            for source, one in self._handed.values():
-                if source.number == reader.number:  # the next owner gets those that are unfinished
-                    one._of_session().pass_over(one.position)
+            self._released_s[reader.number] = now_s
         elif not reader.connection.count and reader.channel.is_open:
             is_at_limit = reader.protocol.byes["too_many"] > 3
             if is_at_limit or now_s - reader.started_s > LEASE_S:  # the next reader has the client's latest addresses
@@ -186,9 +197,11 @@ class Member:
 
     def _is_handling(self, reader: PartitionReader) -> bool:
         returned = {one.position for one in reader.queue}  # a refused notification is pending again when it is back
+        since_s = self._released_s.get(reader.number, 0)  # what was unfinished then has gone to another member
         return any(
-            source.number == reader.number and _is_pending(one) and not (source is reader and one.position in returned)
+            _is_pending(one) and not (source is reader and one.position in returned)
             for source, one in self._handed.values()
+            if source.number == reader.number and source.started_s >= since_s
         )
 
     def _count_drops(self, reader: PartitionReader) -> None:
@@ -294,6 +307,7 @@ class Member:
             reader.close("closed")
         self._handed.clear()
         self._turns.clear()
+        self._former.clear()
         self._send("leave", [], [])
         self.joined.set()
 

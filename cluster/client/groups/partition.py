@@ -53,6 +53,7 @@ class PartitionReader:
         self.started_s = asyncio.get_running_loop().time()
         self.is_ready = False  # whether the partition has the group's subscription
         self.is_new = False  # whether this reader has created it
+        self.was_read = False  # whether the application has received any of its notifications
         self.refusal: KittiwakeError | None = None
         self._options = options
         self._changed = changed
@@ -88,8 +89,14 @@ class PartitionReader:
     def _ended(self, error: ConnectionLostError) -> None:
         self.queue.clear()
         if self.delivery.positions is not None and error.code != "closed":
-            self.delivery.positions.over = None  # a late `ack` is no error: the notification is redelivered
+            self.delivery.positions.over = None  # a late `ack` is no error, and the next reader repeats it
         self._changed(self)
+
+    def skips(self, position: int, former: PartitionReader) -> bool:
+        """Settle a repeated notification if the application has finished it on an earlier connection."""
+        own, other = self.delivery.positions, former.delivery.positions
+        is_same_session = former is not self and former.protocol._session == self.protocol._session
+        return is_same_session and own is not None and other is not None and own.settle_like(other, position)
 
     def close(self, code: str = "released") -> asyncio.Future[None] | None:
         """Send the last acknowledgements and disconnect."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import weakref
 from typing import NoReturn, Self, cast
 
@@ -12,7 +11,7 @@ from cluster.client.connection import ClientConnection
 from cluster.client.core.notification import Notification
 from cluster.client.groups.member import Member
 from cluster.client.groups.options import GroupOptions
-from cluster.client.streams import TURN_NS, Policy, Subscription
+from cluster.client.streams import Policy, Subscription
 from cluster.errors import KittiwakeError, RefusedError
 
 
@@ -24,7 +23,6 @@ class MemberSubscription(Subscription):
     def __init__(self, channel: Channel, connection: ClientConnection, options: GroupOptions) -> None:
         super().__init__(channel, {}, cast(Policy, options.partition.policy))
         self._numbers, self._filters, self._group = (0,), [options.filter], options.name
-        self._turn_ends_s = 0.0
         self._member = Member(
             channel, connection, options, self._inbox.dropped, weakly(self._wake), weakly(self._ended)
         )
@@ -56,16 +54,13 @@ class MemberSubscription(Subscription):
         if self._end is None:
             self._channel.check_loop()
         self._acknowledge_returned()
-        loop = asyncio.get_running_loop()
-        if loop.time() > self._turn_ends_s:
-            for _ in range(3):  # as in `Stream._readable`
-                await asyncio.sleep(0)
-            self._turn_ends_s = loop.time() + TURN_NS / 1e9
+        await self._yield_after_turn()
         try:
             while self._channel.stopped or not (taken := self._member.take(limit)):
                 await self._arrival()
         except StopAsyncIteration:
             return []
+        self._begin_turn()
         return taken
 
     def _acknowledge_returned(self) -> None:

@@ -5,15 +5,18 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import defaultdict
+from dataclasses import make_dataclass
 
 import pytest
 
+from actors.clients.dead_letters import letters_of
 from actors.commands.status import group_lines
 from cluster.client.groups import member
 from cluster.config import Config, Durable, Flow
 from cluster.errors import ConfigError, FilterError, PolicyError, RefusedError
 from cluster.language import F
 from cluster.testing import LocalCluster
+from tests.support import manual
 from tests.support.cluster.faults import connection_points_of, crash, restart_coordinator, session_disks
 from tests.support.conversation import simulated
 from tests.support.waiting import take
@@ -169,7 +172,7 @@ async def test_stop_acknowledges_the_current_notification_and_an_exception_does_
 
 
 @simulated
-async def test_ack_refuse_reject_and_dead_letters():
+async def test_ack_refuse_reject_and_dead_letters(monkeypatch):
     async with LocalCluster() as local:
         client, stream = await join(local, manual_ack=True, max_deliver=2)
         await publish(local, range(20))
@@ -185,8 +188,59 @@ async def test_ack_refuse_reject_and_dead_letters():
         assert stream.dropped == client.dropped == {"rejected": 1, "max_deliver": 1}
         letters = [line for disk in session_disks(local).values() for line in disk.dead_letters]
         assert [json.loads(line)["reason"] for line in letters] == ["rejected", "max_deliver"]
-        await local.admin.resend(letters)
+        monkeypatch.setattr("actors.storage.session_stores.read_dead_letters", lambda _: letters)
+        await local.admin.resend(list(letters_of(Config(), client="billing")))
         assert numbers(await drain(stream)) == numbers([rejected, refused])
+
+
+@simulated
+async def test_what_is_finished_after_a_lost_connection_is_not_repeated():
+    async with LocalCluster() as local:
+        client, stream = await join(local, partitions=1)
+        await publish(local, range(4))
+        _, rejected, refused = await stream.take(3)
+        for link in links_of(client, stream):
+            link.abort()
+        await asyncio.sleep(3)
+        await rejected.reject("bad")
+        await refused.refuse()
+        assert numbers(await drain(stream)) == [2, 3]
+        assert ((await groups(local))[0]["backlog"], stream.dropped) == (0, {"rejected": 1})
+
+
+@simulated
+async def test_handlers_that_outlast_the_time_limit_still_make_progress(monkeypatch):
+    monkeypatch.setattr(member, "HANDLING_S", 2)
+    async with LocalCluster() as local:
+        _, stream = await join(local, partitions=1)
+        await publish(local, range(3))
+        for n in range(3):
+            assert numbers(await stream.take(1)) == [n]
+            await asyncio.sleep(4)
+
+
+@simulated
+async def test_a_member_decodes_into_a_class_and_rejects_what_does_not_fit():
+    job = make_dataclass("Job", [("n", int)])
+    async with LocalCluster() as local:
+        client, stream = await join(local)
+        await client.publish_many({"n": n, "truck": "T1"} for n in (0.5, 1))
+        assert (await anext(stream.decoded(job)))[0] == job(1)
+        assert ((await groups(local))[0]["backlog"], client.dropped) == (1, {"rejected": 1})
+
+
+@simulated
+async def test_the_example_of_the_manual():
+    [code] = manual.blocks(manual.page("reference/worker-groups.md"), "python")
+    async with LocalCluster() as local:
+        client, printed = local.connect(), []
+        names = {"connect": lambda _: client, "url": "", "print": lambda *what: (printed.append(what), client.stop())}
+        exec("async def main():\n " + code.replace("\n", "\n "), names)
+        worker = asyncio.create_task(names["main"]())
+        await asyncio.sleep(1)
+        await publish(local, [7])
+        await worker
+        assert (printed, (await groups(local))[0]["backlog"]) == ([({"n": 7, "truck": "T7"}, False)], 0)
 
 
 @pytest.mark.parametrize("blocks", [False, True])
@@ -284,7 +338,7 @@ def test_a_blocking_member_acknowledges_only_what_it_has_returned():
         client = program.connect(None)
         with client.subscribe("exists n", **GROUP) as stream:
             program.run(program.publish(6, truck="T1"))
-            assert numbers([stream.get(), *stream.take(2)]) == [0, 1, 2]
+            assert numbers([stream.get(), stream.get(timeout_s=0), *stream.take(1)]) == [0, 1, 2]
             program.run(stream._take(1, None))  # the stop comes during a fetch
             client.stop()
             assert list(stream) == []

@@ -87,7 +87,7 @@ def test_each_frame_but_hello_is_malformed_before_the_login(edge: Edge) -> None:
         *(frames.SetContext(1, {}), frames.Define(1, "list"), frames.MoveOver(False), frames.RenewToken("")),
         *(frames.Advertise(0, "true"), frames.Unadvertise(0), frames.InterestHeard(0, 1), frames.RenewLease()),
         *(frames.AwaitSources(1, 0, 1), frames.ListSources(1, "true"), frames.Compressed(b""), frames.Progress(0)),
-        *(frames.Original(b""), *FOR_MQTT),
+        *(frames.Original(b""), frames.GroupHeartbeat(0, 1, "g", "work"), *FOR_MQTT),
     )
     assert {type(one) for one in others} | {frames.Hello} == set(frames.ClientFrame.__args__)
     for frame in others:

@@ -41,7 +41,7 @@ def test_a_login_is_welcomed_with_the_limits_in_force() -> None:
     features = ("judges", "replaces", "defines", "retires", "decompresses", "rejects", "interest", "revises", "places")
     (welcome,) = edge.heard(connection)
     assert welcome == frames.Welcome(
-        frames.VERSION, 1 << 20, *limits, context={}, now_us=welcome.now_us, **dict.fromkeys(features, True)
+        frames.VERSION, 1 << 20, *limits, context={}, now_us=welcome.now_us, groups=True, **dict.fromkeys(features, True)
     )
     assert edge.to_peers() == [(COORDINATOR_PEER, SessionOpened("lab", edge.key(connection), 5))]
     assert connection not in edge.closed
