@@ -7,6 +7,7 @@ siblings           finds the cluster's other connection points on this machine
 readiness          answers `GET /ready` for load balancers
 proxies            reads the PROXY protocol header of trusted load balancers
 client_socket      one SDK connection
+socket_state       what the kernel knows about a socket's unread bytes
 mqtt_socket        one MQTT connection, plain or over WebSocket
 mqtt_listeners     the additional MQTT ports of `mqtt.listeners`
 web_socket         WebSocket framing and origin checks

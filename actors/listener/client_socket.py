@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
 import socket
-import struct
-import sys
-import termios
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -30,7 +26,6 @@ replies.
 """
 LINGER_S = 5.0
 """How long a closing connection may take to flush its write buffer before it is aborted."""
-_TCP_INFO = struct.Struct("=52xI72xQ")  # tcpi_last_data_recv and tcpi_bytes_received in Linux's `struct tcp_info`
 
 
 class SocketOwner(Protocol):
@@ -69,6 +64,8 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
     """The name of the entry in `mqtt.listeners` that accepted the client, or "" for the protocol's main port."""
     is_pinned = False
     """Whether the client came through a port that only this connection point listens on."""
+    is_unread = True
+    """Whether no process has passed bytes of this client to a state machine yet."""
     proxied = ProxyHeader(0)
     """The addresses that a trusted load balancer has reported for this connection, if any."""
     passed: PassedSocket | None = None
@@ -116,20 +113,15 @@ class ClientSocket(Pausable, asyncio.BufferedProtocol):
         return self._transport is not None and self._transport.get_extra_info("ssl_object") is not None
 
     @property
+    def tcp(self) -> socket.socket | None:
+        """The socket, for queries to the kernel, unless it is closing."""
+        transport = self._transport
+        return None if transport is None or transport.is_closing() else transport.get_extra_info("socket")
+
+    @property
     def has_unwritten(self) -> bool:
         transport = self._transport
         return transport is not None and not transport.is_closing() and transport.get_write_buffer_size() > 0
-
-    def input_counts(self) -> tuple[int, int, int]:
-        """Return the kernel's received and unread bytes, and the milliseconds since the last ones. Raises OSError."""
-        if sys.platform != "linux" or self._transport is None or self._transport.is_closing():
-            raise OSError("the socket has no counters")
-        tcp = self._transport.get_extra_info("socket")
-        info = tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-        quiet_ms, received = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
-        if not received:  # also where a sandbox imitates the kernel
-            raise OSError("the socket has no counters")
-        return received, int.from_bytes(fcntl.ioctl(tcp.fileno(), termios.FIONREAD, bytes(4)), sys.byteorder), quiet_ms
 
     def detach(self) -> socket.socket:
         """Take the socket from the event loop. Raises OSError.

@@ -29,15 +29,18 @@ from actors.listener.readiness import READY, Readiness
 from actors.listener.shared_acceptor import SharedAcceptor
 from actors.listener.siblings import Siblings
 from actors.listener.socket_passing import PassedSocket
+from actors.listener.socket_state import has_unread, waited
 from actors.listener.tls_socket import TlsSocket
 from cluster.config import ClientPort
 from cluster.messages import (
     ClientBytes,
+    ClientCaughtUp,
     ClientClosed,
     ClientConnected,
     ClientFree,
     ClientFull,
     ClientPassable,
+    ClientWaited,
     Event,
     HandshakeFailed,
     PassClient,
@@ -50,6 +53,8 @@ CLOSED_REST_S = 0.004
 A network failure closes thousands of connections at once, and cleaning them all up together would starve other clients.
 In addition, each new connection triggers the cleanup of one closed connection.
 """
+CATCH_UP_S, CATCH_UP_MAX_S = 0.001, 1.0
+"""The first and the longest pause before `catch_up` checks a socket again. A client may never stop sending."""
 COLLECT_EVERY = 250
 """The number of new connections after which the young generations of objects are collected.
 
@@ -322,6 +327,16 @@ class Clients:
             self.pause(number)
             self.moving.pass_on(client, order)
 
+    def catch_up(self, connection: int, pause_s: float = CATCH_UP_S) -> None:
+        """Report ClientCaughtUp once the state machine has all that the socket has received, unless that closes it."""
+        self.gathering.hurry(connection)
+        if connection not in self.sockets or (tcp := self.sockets[connection].tcp) is None:
+            return
+        if pause_s <= CATCH_UP_MAX_S and has_unread(tcp):
+            self._loop.call_later(pause_s, self.catch_up, connection, 2 * pause_s)
+        else:
+            self._dispatch(ClientCaughtUp(connection))
+
     def pause(self, connection: int) -> None:
         if connection in self.sockets:
             self.gathering.release(connection)
@@ -352,7 +367,7 @@ class Clients:
         if not client.PROTOCOL and not (passed and passed.has_returned):  # an MQTT socket waits for its first byte
             self.passable(client)
         if passed is not None:
-            client.passed = None
+            client.passed, client.is_unread = None, not passed.state
             if passed.unread:
                 self.received(client, passed.unread)
 
@@ -364,6 +379,10 @@ class Clients:
         self._dispatch(HandshakeFailed(address, reason))
 
     def received(self, client: ClientSocket, data: bytes) -> None:
+        if client.is_unread:
+            client.is_unread = False
+            if any(wait := waited(client.tcp)):
+                self._dispatch(ClientWaited(client.number, time.time_ns() // 1000, *wait))
         # The NamedTuple constructor takes twice as long as tuple.__new__.
         if self.gathering.take(tuple.__new__(ClientBytes, (client.number, data, time.time_ns() // 1000))):
             self.gathering.poll_socket(client)

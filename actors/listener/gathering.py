@@ -143,6 +143,11 @@ class Gathering:
     def held_bytes(self, connection: int) -> int:
         return len(self._waiting[connection].data) if connection in self._waiting else 0
 
+    def hurry(self, connection: int) -> None:
+        """Dispatch a connection's delayed bytes now, and let the event loop read its next ones."""
+        self.release(connection)
+        self._pass_on(connection)
+
     def pass_on_ended(self) -> None:
         """Pass the remaining bytes of disconnected clients to the state machine.
 

@@ -16,6 +16,7 @@ from operator import eq, le, lt
 from statistics import median_low
 from typing import TYPE_CHECKING, Any
 
+from actors.listener.socket_state import input_counts
 from actors.runtime.node import waited_for_core_ns
 from actors.runtime.shell import Shell
 from cluster.health.verdict import LATE_S, STARVED_GAUGE, WAIT_GAUGE
@@ -110,7 +111,7 @@ class QueueAges:
         for number in numbers:
             with contextlib.suppress(KeyError, OSError):  # the client has left, or the kernel has no such counters
                 client, connection = clients.sockets[number], point.parts.table.connections[number]
-                received, unread, quiet_ms = client.input_counts()
+                received, unread, quiet_ms = input_counts(client.tcp)
                 unread += clients.gathering.held_bytes(number)
                 # A socket is also paused for a rate limit, a blocking subscriber, or a client that does not read.
                 awaits_turn = connection.backlog and not connection.waits and connection.full_ms is None

@@ -48,6 +48,7 @@ from cluster.messages import (
     AppendOutput,
     Authenticate,
     Broadcast,
+    CatchUpClient,
     ClientReads,
     CloseClient,
     Connect,
@@ -443,6 +444,8 @@ class Shell:
                 self.clients.pass_on(instruction)
             case DivertClients(slot, addresses):
                 self.clients.expect(slot, addresses)
+            case CatchUpClient(connection):
+                self._loop.call_soon(self.clients.catch_up, connection)
             case PauseClient(connection):
                 self.clients.pause(connection)
             case ResumeClient(connection):

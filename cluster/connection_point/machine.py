@@ -39,12 +39,14 @@ from cluster.messages import (
     Again,
     Authenticated,
     ClientBytes,
+    ClientCaughtUp,
     ClientClosed,
     ClientConnected,
     ClientFree,
     ClientFull,
     ClientPassable,
     ClientReads,
+    ClientWaited,
     Deliver,
     Event,
     FilterParsed,
@@ -119,6 +121,7 @@ class ConnectionPoint:
             SystemTopics(
                 parts.clock, parts.membership, parts.table, parts.channel, self.gauges, config.mqtt.sys_interval_s
             ),
+            parts.login_order,
         )
         self._arrivals = ConnectionArrivals(parts, self._turns, self._mqtt.arrivals, self._forwarded.new_number)
         self.totals = SessionTotals(parts.table)
@@ -190,10 +193,16 @@ class ConnectionPoint:
                 # A stall of this process must be known before the tick fires the timers.
                 if stalled_ms:
                     parts.connections.stalled(stalled_ms)
+                    parts.takeovers.stalled_ms += stalled_ms
                     parts.rule_runner.stalled(1000 * stalled_ms)
                 self._tick(now_ms)
             case ClientPassable(number) if number in self._table.connections:
                 self._table.connections[number].is_passable = True
+            case ClientWaited() if connection := self._table.connections.get(event.connection):
+                connection.login_us = parts.login_order.assign(event.now_us, event.waited_us)
+                connection.has_left = event.has_left
+            case ClientCaughtUp():
+                self._mqtt.caught_up(event.connection)
             case ClientConnected() if event.state:  # an MQTT socket that another connection point has passed here
                 self._mqtt.adopt(event)
             case ClientConnected():
@@ -207,8 +216,10 @@ class ConnectionPoint:
             case FilterParsed():
                 parts.filter_parsing.parsed(event)
                 self._turns.unpark()
-            case ClientClosed(number) if number in self._sockets:
-                self._sockets.pop(number).disconnected()
+            case ClientClosed(number):
+                if number in self._sockets:
+                    self._sockets.pop(number).disconnected()
+                self._mqtt.caught_up(number)
             case ClientFull(number) | ClientFree(number) if number in self._sockets:
                 parts.connections.full(number, isinstance(event, ClientFull))
                 self._sockets[number].set_full(isinstance(event, ClientFull))
@@ -216,7 +227,6 @@ class ConnectionPoint:
             case LaneUp(peer) if peer == COORDINATOR_PEER:
                 parts.login.report()
                 self._out.extend(parts.gate.verified.copy_to(peer))
-                parts.held_wills.report()
                 parts.condition_requests.ask_again()
             case LaneUp(peer):
                 self._client_names.lane_up(peer, self._out)
@@ -247,6 +257,8 @@ class ConnectionPoint:
                 parts.notification_writer.has_more() or self._turns.has_more() or parts.journal.has_callbacks
             ):
                 self._out.append(Again())  # the flush has freed credit or queued work after the round ended
+        if type(event) is RoundEnded and parts.notice_board.unsent:  # after the flush, which can make a will due
+            parts.notice_board.flush()
         # Subscription changes normally leave with the event that caused them. If a single client is loading many
         # subscriptions, they are held for a few rounds and sent in larger messages.
         if parts.forwarder.has_changes and not self._turns.has_one_busy_client():
@@ -386,6 +398,7 @@ class ConnectionPoint:
 
         # Logins and connections.
         parts.authentication.tick()
+        parts.login_order.tick(now_ms - former_ms if former_ms else 0)
         parts.login.tick()
         parts.availability.update()
         self._forwarded.tick(now_ms - former_ms)
@@ -437,12 +450,15 @@ class ConnectionPoint:
         parts.durable_sessions.deadlines.select(now_ms)
         parts.durable_sessions.publish_wills()
         parts.held_wills.publish_due()
+        parts.will_watch.tick()
+        parts.login.prolong_holds()
+        parts.login_order.expire(HOUSEKEEPING_MS)
         parts.groups.report()
         parts.client_moves.follow_sockets(one.connection for one in self._forwarded.endpoints.values())
         parts.client_departure.schedule_check()  # a restarted coordinator has lost the requests for a barrier
         parts.publication_intake.credit.drop_idle_budgets()
         parts.filter_work.drop_idle_buckets()
-        parts.finished_publishers.announce(parts.detached_publishers.instances)
+        parts.finished_publishers.announce(parts.wills.instances)
         # A migration needs the state until its end, to find the notifications that both sides have queued.
         if not self._membership.recovering and not parts.session_sender.pending:
             parts.durable_sessions.deadlines.expire_marks(now_ms)
@@ -493,9 +509,13 @@ class ConnectionPoint:
     def _publish_will(self, connection: Connection) -> None:
         """Publish the client's MQTT will, unless the client disconnected cleanly or its login has ended."""
         frames = connection.endpoint.connection_ended()
-        if frames and isinstance(self.parts.authentication.current(connection), Permission):
+        if not connection.is_mqtt or connection.session is None:
+            return
+        if isinstance(self.parts.authentication.current(connection), Permission):
             for frame in frames:
                 self._client_requests.handle(connection, frame)
+        else:
+            self.parts.mqtt_sessions.take_will(connection.session)
 
     def needs_ticks(self) -> bool:
         """Return whether timers, throttled clients or queued work need the normal tick rate instead of the idle one."""

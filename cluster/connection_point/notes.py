@@ -11,7 +11,7 @@ from typing import TypeVar
 import msgspec
 
 from cluster.connection_point.journal import Recovered, RemoveRetained, SaveRetained
-from cluster.wire.mqtt_state import DetachedPublication, GuestLogin
+from cluster.wire.mqtt_state import WILL_BIT, DetachedPublication, GuestLogin, login_time_of
 
 PublicationId = tuple[str, int, int]
 """(publisher, instance, sequence)."""
@@ -21,12 +21,18 @@ class DueWill(msgspec.Struct, array_like=True, tag=1):
     """A will that is being published. Its session may have ended, or may have a new will."""
 
     will: DetachedPublication
-    session_key: int
+    session_key: int  # 0 for the held will of a clean session
     guest: GuestLogin | None
     identity: str | None
     """The `Permission.identity` of the session's user; None if the session has never had a user."""
     is_held: bool = False
     """Whether the will still waits for its client to return after a restart (`mqtt/held_wills.py`)."""
+
+    @property
+    def login_us(self) -> int:
+        """The time of the will's login."""
+        is_clean = self.is_held and not self.session_key
+        return login_time_of(self.will.instance if is_clean else self.will.instance ^ WILL_BIT)
 
 
 class OlderValues(msgspec.Struct, array_like=True, tag=2):

@@ -13,6 +13,9 @@ from cluster.connection_point.clients.availability import Availability
 from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.login import Login
+from cluster.connection_point.clients.login_order import LoginOrder
+from cluster.connection_point.clients.notice_board import NoticeBoard
+from cluster.connection_point.clients.older_logins import OlderLogins
 from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.clients.takeovers import Takeovers
 from cluster.connection_point.delivery.client_names import ClientNames
@@ -38,6 +41,7 @@ from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.mqtt.held_wills import HeldWills
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.mqtt.payload_rules import payload_reader
+from cluster.connection_point.mqtt.wills import Wills, WillWatch
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
 from cluster.connection_point.publishing.forwarder import Forwarder
@@ -234,6 +238,11 @@ class Parts:
             finished=finished,
         )
         retained.report = self.detached_publishers.report
+        order = self.login_order = LoginOrder(membership, table)
+        board = self.notice_board = NoticeBoard(incarnation, membership, channel)
+        self.wills = Wills(board, self.detached_publishers, counters, connections.refusal_log)
+        self.will_watch = WillWatch(clock, membership, order, board)
+        channel.on_restart.append(self.will_watch.remove_all)
         mqtt_sessions = self.mqtt_sessions = MqttSessions(
             clock=clock,
             table=table,
@@ -243,6 +252,9 @@ class Parts:
             publishers=self.detached_publishers,
             finished=finished,
             clocks=clocks,
+            order=order,
+            wills=self.wills,
+            watch=self.will_watch,
         )
         durable_sessions = self.durable_sessions = DurableSessions(
             clock=clock,
@@ -275,7 +287,7 @@ class Parts:
             rule_runner=rule_runner,
         )
         wills = self.held_wills = HeldWills(
-            config, clock, out, gate, self.detached_publishers, finished, journal, mqtt_sessions
+            config, clock, out, gate, order, board, self.wills, finished, journal, mqtt_sessions
         )
         release = self.release = ConnectionRelease(
             clock, membership, counters, connections, publication_intake, wills, clocks
@@ -338,6 +350,20 @@ class Parts:
             orphaned=self.publication_intake.outcomes.orphaned_clients,
             clocks=clocks,
         )
+        self.older_logins = OlderLogins(
+            table=table,
+            out=out,
+            order=order,
+            board=board,
+            watch=self.will_watch,
+            connections=connections,
+            takeovers=self.takeovers,
+            resident_sessions=resident_sessions,
+            durable_sessions=durable_sessions,
+            held_wills=wills,
+            client_departure=departure,
+        )
+        board.handle = self.older_logins.handle
         self.login = Login(
             clock=clock,
             membership=membership,
@@ -353,6 +379,11 @@ class Parts:
             receive_permissions=receive_permissions,
             client_departure=departure,
             takeovers=self.takeovers,
+            order=order,
+            older_logins=self.older_logins,
+            board=board,
+            will_watch=self.will_watch,
+            clocks=clocks,
         )
         self.login.referrals.announcers = interest.known.by_client
         self.availability = Availability(out, self.login)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 
 import msgspec
 
@@ -27,7 +26,6 @@ from cluster.messages import (
     Acknowledge,
     AdmitPublishers,
     AskBrokerMetrics,
-    AwaitClient,
     BirthsDeclared,
     BrokerMetrics,
     CancelMove,
@@ -50,6 +48,7 @@ from cluster.messages import (
     FromClient,
     HomeFound,
     Install,
+    LatestLogin,
     ListClients,
     ListUnreadPayloads,
     ListUsage,
@@ -81,7 +80,6 @@ from cluster.messages import (
     TransferRules,
     TransferSession,
     Users,
-    slot_of,
 )
 from cluster.messages.conditions import DividePart
 from cluster.messages.groups import EndPartition, ToMember
@@ -91,6 +89,7 @@ from cluster.messages.interest import AboutInterest
 from cluster.messages.rebalancing import ChooseClients, MeasureLoad, ShedClients
 from cluster.messages.relay import FindProgress, FoundProgress, SharedRuleSkipped
 from cluster.messages.reports import ReadingsWait
+from cluster.messages.sessions import LoginNotices
 from cluster.view import view_of
 from cluster.wire.frames import Bye
 
@@ -170,8 +169,8 @@ class PeerMessages:
                 parts.session_receiver.home_known(message)
             case HomeFound():
                 self.go_on_reading(parts.login.home_found(message))
-            case ClientBegan(client_id):
-                parts.login.began_elsewhere(client_id)
+            case ClientBegan(client_id, login_us):
+                parts.older_logins.began_elsewhere(client_id, login_us)
             case Definitions() | StartCondition():
                 if isinstance(message, Definitions):
                     parts.interest.place(message.definitions)
@@ -201,19 +200,10 @@ class PeerMessages:
                 self._reload(message)
             case ReferralQuotas():
                 self._out.append(Send(peer, parts.login.referrals.set_quotas(message)))
-            case SessionTaken(client, same_instance):
-                # Session numbers are reused, so the whole key is compared below. The session may have ended meanwhile.
-                session = self._table.sessions.get(client & SESSION_MASK)
-                if session is None or slot_of(client) != self._membership.slot or session.key != client:
-                    return
-                # A moving client briefly has two sessions, and closes the old one itself.
-                if same_instance and (parts.client_departure.may_move(session) or self._table.is_mqtt(session)):
-                    return
-                take_over = partial(parts.login.take_over, session, same_instance=same_instance)
-                parts.takeovers.close_after_packets(session, take_over)
-            case AwaitClient(client_id, instance):  # the client of a held will has returned
-                parts.held_wills.returned(client_id, instance)
-                parts.client_departure.schedule_check()
+            case SessionTaken():
+                parts.older_logins.taken(message)
+            case LatestLogin(login_us):
+                parts.login_order.observe(login_us)
             case TakeoverBarrier():
                 parts.takeovers.received(message)
             case Install() | Prepare() | Commit() | Abort() | Retire() | EpochEnd() | Recover() | Rebuild() | Resume():
@@ -297,7 +287,7 @@ class PeerMessages:
     def report_closed(self) -> None:
         """Let the cluster stop, once the wills and QoS 2 messages in flight are acknowledged, or cannot be."""
         parts = self._parts
-        is_busy = parts.publication_intake.outcomes.awaited or parts.detached_publishers.in_flight
+        is_busy = parts.publication_intake.outcomes.awaited or parts.wills.is_busy
         if not is_busy or self._membership.recovering or parts.journal.waits_for:
             self.is_closing = False
             self._out.append(Send(COORDINATOR_PEER, ClientsClosed()))
@@ -346,6 +336,8 @@ class PeerMessages:
                 parts.rule_runner.notices.received(content)
             case FindProgress() | FoundProgress():
                 parts.rule_runner.forwarders.received(content)
+            case LoginNotices():
+                parts.notice_board.received(sender, content)
             case BirthsDeclared():
                 parts.births.received(content)
             case OfferClient():

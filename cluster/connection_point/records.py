@@ -95,6 +95,14 @@ class Connection:
     """The slot of the remote connection point that stores the client's durable session, if any."""
     pending_hello: frames.Hello | None = None
     """The client's login frame, while the coordinator is being asked where its durable session is stored."""
+    login_us: int = 0
+    """The login's time (`clients/login_order.py`); 0 before the client's first bytes, and for a condition."""
+    has_left: bool = False
+    """Whether the client had closed its socket when its first bytes were read."""
+    waited_for: int | None = None
+    """The instance of the client's older connection for which this login has waited last."""
+    is_outdated: bool = False
+    """Whether the client already had a newer login here, so that this connection only publishes what it has sent."""
     had_session_here: bool = False
     """Whether that session was still here, on its way out, when the coordinator was asked."""
     waits: bool = False
@@ -324,6 +332,7 @@ class Session:
 
     The Welcome frame waits until the login is on disk and the matchers are up to date.
     """
+    login_us: int = 0  # the time of its latest login in this process
     awaits_takeover: bool = False
     """Whether the login reply waits until the MQTT client's older connections have published their wills."""
     ends_with_connection: bool = False

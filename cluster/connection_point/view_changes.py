@@ -85,6 +85,8 @@ class ViewChanges:
         """Notify the parts that depend on the current or the next cluster membership view."""
         self._parts.interest.view_changed()
         self._parts.births.view_changed()
+        self._parts.notice_board.view_changed()
+        self._parts.will_watch.view_changed()
         self._parts.initial_delivery.update_peers()
         self._parts.client_departure.schedule_check()
 

@@ -5,6 +5,8 @@ A durable session's *home* is the slot of the connection point that stores it (`
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from cluster.coordinator.shared import SharedState
 from cluster.messages import (
     CONNECTION_POINT,
@@ -14,6 +16,7 @@ from cluster.messages import (
     DurableMoved,
     FindHome,
     HomeFound,
+    LatestLogin,
     Peer,
     Send,
     SessionClosed,
@@ -23,6 +26,8 @@ from cluster.messages import (
 from cluster.messages.sessions import UNKNOWN_HOME
 
 NO_CONNECTION = -1  # in a HomeFound that confirms a migration instead of answering a login
+SPREAD_MS = 1000
+"""The minimum interval between two LatestLogin messages to the connection points."""
 
 
 class Logins:
@@ -30,6 +35,9 @@ class Logins:
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
+        self._latest_us = 0  # the highest login time
+        self._is_spread = True  # whether all connection points were sent that time
+        self._spread_ms = -SPREAD_MS
 
     def handle(
         self,
@@ -37,18 +45,38 @@ class Logins:
         message: SessionOpened | SessionClosed | DurableHomes | DurableMoved | DurableEnded | FindHome | ClientBegan,
     ) -> None:
         match message:
-            case SessionOpened() | SessionClosed():
+            case SessionOpened():
+                self.observe(message.login_us)
+                self._shared.out += self._shared.sessions.handle(message)
+            case SessionClosed():
                 self._shared.out += self._shared.sessions.handle(message)
             case DurableHomes() | DurableEnded():
+                if isinstance(message, DurableHomes) and self._latest_us:  # the process may be new
+                    self._shared.out.append(Send(peer, LatestLogin(self._latest_us)))
                 self._shared.sessions.update_homes(peer.slot, message)
             case DurableMoved(client_id):
                 self._shared.sessions.update_homes(peer.slot, message)
                 self._shared.out.append(Send(peer, HomeFound(client_id, NO_CONNECTION, peer.slot, "")))
-            case ClientBegan(client_id):
-                for home in self._shared.sessions.stored_at(client_id):
-                    self._shared.out.append(Send(Peer(CONNECTION_POINT, home), message))
+            case ClientBegan():
+                self._shared.out += self._shared.sessions.end_durable(message)
             case FindHome():
                 self._shared.out.append(Send(peer, self._home(peer.slot, message)))
+
+    def observe(self, login_us: int) -> None:
+        if login_us > self._latest_us:
+            self._latest_us, self._is_spread = login_us, False
+
+    def tick(self) -> None:
+        """Send the highest login time to all connection points, so that a slow clock does not make logins older."""
+        shared = self._shared
+        if not self._is_spread and shared.now_ms - self._spread_ms >= SPREAD_MS:
+            self._is_spread, self._spread_ms = True, shared.now_ms
+            peers = [peer for peer in shared.records if peer.layer == CONNECTION_POINT and self._is_running(peer)]
+            shared.out += [Send(peer, LatestLogin(self._latest_us)) for peer in peers if len(peers) > 1]
+
+    def _is_running(self, peer: Peer) -> bool:
+        record = self._shared.records.get(peer)
+        return record is not None and record.has_joined and not self._shared.lost(record)
 
     def route(self, barrier: TakeoverBarrier) -> None:
         """Forward an MQTT session takeover barrier to the next connection point.
@@ -57,10 +85,12 @@ class Logins:
         """
         shared = self._shared
         slot = barrier.visited[0]  # the sender, unless a connection point remains to be visited
-        for other in sorted(shared.sessions.slots_of(barrier.client_id).difference(barrier.visited)):
-            record = shared.records.get(Peer(CONNECTION_POINT, other))
-            if record is not None and record.has_joined and not shared.lost(record):
+        others = shared.sessions.slots_of(barrier.client_id) - {slot}
+        for other in sorted(others.difference(barrier.visited)):
+            if self._is_running(Peer(CONNECTION_POINT, other)):
                 slot = other
+        if not others and shared.view is not None and shared.sessions.knows_all(shared.view.connection_points):
+            barrier = replace(barrier, is_confirmed=True)
         shared.out.append(Send(Peer(CONNECTION_POINT, slot), barrier))
 
     def _home(self, slot: int, request: FindHome) -> HomeFound:

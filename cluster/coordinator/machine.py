@@ -70,7 +70,6 @@ from cluster.messages import (
     CONNECTION_POINT,
     Answer,
     AskSeen,
-    AwaitClient,
     ClientBegan,
     ClientsClosed,
     ClientsMoved,
@@ -95,6 +94,7 @@ from cluster.messages import (
     Join,
     LaneDown,
     LaneUp,
+    LatestLogin,
     Left,
     Loads,
     Nodes,
@@ -312,6 +312,7 @@ class Coordinator:
                 self.drains.tick()
                 if self._balancing is not None:
                     self._balancing.tick()
+                self._logins.tick()
                 self._conditions.tick()
                 self._groups.tick()
                 self._rebalancing.tick()
@@ -361,8 +362,8 @@ class Coordinator:
                 | ClientBegan()
             ):
                 self._logins.handle(peer, message)
-            case AwaitClient():
-                self._shared.out += self._shared.sessions.await_client(peer.slot, message)
+            case LatestLogin(login_us):
+                self._logins.observe(login_us)
             case TakeoverBarrier():
                 self._logins.route(message)
             case ConditionRequest() | ConditionReport() | DefinitionsInForce() | DeviceRetired() | PartReport():

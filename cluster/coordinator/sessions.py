@@ -3,9 +3,9 @@
 A *client id* is the name that a client chooses, an *instance* is one run of that client, and a *client number*
 identifies one login and contains its connection point's slot.
 
-Each client id has one login. If it logs in at two connection points, the login reported last wins and the other is
-closed. Reports can arrive out of order when a client switches connection points. A session displaced by the same client
-instance therefore closes with the reason `moved`, and the client reconnects if that session was the newer one.
+Each client id has one login. If it logs in at two connection points, the newer login wins and the other is closed,
+whichever is reported first (`connection_point/clients/login_order.py`). A session displaced by the same client instance
+closes with the reason `moved`, and the client reconnects if it still uses that session.
 
 Each durable session has one *home*: the connection point that stores it, even while the client is offline. A connection
 point sends FindHome before it creates a session, and the first to ask becomes the home. Connection points list their
@@ -14,17 +14,16 @@ done so. A crashed connection point's sessions stay assigned to its slot until i
 
 A connection point can hand its sessions over to others. During a handover both store the session, and the one that
 reported it last is the home. The old home deletes its copy only after the coordinator confirms the new home.
-
-A connection point that holds back an MQTT client's will sends AwaitClient, to learn when the client logs in again.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from operator import attrgetter
 
 from cluster.messages import (
     CONNECTION_POINT,
-    AwaitClient,
+    ClientBegan,
     DurableEnded,
     DurableHomes,
     DurableMoved,
@@ -45,11 +44,9 @@ class SessionRegistry:
     """Records at which connection point each client is logged in, and which one stores its durable session."""
 
     def __init__(self) -> None:
-        self._logins: dict[str, dict[int, int]] = {}  # client id -> client number -> instance, newest last
+        self._logins: dict[str, dict[int, SessionOpened]] = {}  # by client id and client number, newest last
         self._homes: dict[str, list[int]] = {}  # client id -> slots, with the current home last
         self._listed_slots: set[int] = set()  # slots that have listed their durable sessions
-        self._awaited: dict[str, dict[int, AwaitClient]] = {}  # client id -> slot that holds its will -> request
-        self._by_will: dict[bytes, str] = {}  # will digest -> awaited client id, or "" if several have had that will
 
     def __len__(self) -> int:
         return len(self._logins)
@@ -70,8 +67,6 @@ class SessionRegistry:
 
     def close_all(self, slot: int) -> None:
         """Log out the clients of a dead connection point. Its durable sessions stay assigned to its slot."""
-        for request in [waiting[slot] for waiting in self._awaited.values() if slot in waiting]:
-            self.await_client(slot, AwaitClient(request.client_id, request.instance, is_over=True))
         for client_id, logins in list(self._logins.items()):
             for client in [client for client in logins if slot_of(client) == slot]:
                 self._remove_login(client_id, client)
@@ -144,43 +139,26 @@ class SessionRegistry:
         if isinstance(message, SessionClosed):
             self._remove_login(client_id, client)
             return []
-        logins = self._logins.setdefault(client_id, {})
-        logins.pop(client, None)  # so that it becomes the newest
-        logins[client] = instance = message.instance
-        if message.continues:
-            # A moved MQTT connection yields to a newer login. MQTT instances are ordered by login time.
-            is_outdated = any(other > instance for other in logins.values())
-            return [Send(Peer(CONNECTION_POINT, slot_of(client)), SessionTaken(client, False))] if is_outdated else []
+        others = [one for one in self._logins.get(client_id, {}).values() if one.client != client]
+        # The sort is stable, so among equal times a new report wins, and a moved connection only over its former self.
+        yields = message.continues and any(one.instance != message.instance for one in others)
+        logins = sorted([message, *others] if yields else [*others, message], key=attrgetter("login_us"))
+        self._logins[client_id] = {one.client: one for one in logins}
+        newest = logins.pop()
         # Notify all older sessions: one may have ignored an earlier notice during a client migration.
         notices: list[Instruction] = [
-            Send(Peer(CONNECTION_POINT, slot_of(older)), SessionTaken(older, older_instance == instance))
-            for older, older_instance in logins.items()
-            if slot_of(older) != slot_of(client)
+            Send(
+                Peer(CONNECTION_POINT, slot), SessionTaken(one.client, one.instance == newest.instance, newest.login_us)
+            )
+            for one in logins
+            if (slot := slot_of(one.client)) != slot_of(newest.client) or one is message
         ]
-        # A device that returns under a new client id is recognised by its will.
-        awaited_id = client_id if client_id in self._awaited else self._by_will.get(message.will_digest, "")
-        for slot, request in list(self._awaited.get(awaited_id, {}).items()):
-            notices += self.await_client(slot, request, has_returned=awaited_id != client_id)
-        return notices
+        clean = newest if newest.is_clean else message
+        return notices + self.end_durable(ClientBegan(client_id, clean.login_us)) if clean.is_clean else notices
 
-    def await_client(self, slot: int, request: AwaitClient, *, has_returned: bool = False) -> list[Instruction]:
-        """Return the reply if the client has logged in again, and otherwise keep the request until it does."""
-        has_returned |= any(
-            instance != request.instance for instance in self._logins.get(request.client_id, {}).values()
-        )
-        client_id, digest = request.client_id, request.will_digest
-        waiting = self._awaited.pop(client_id, {})
-        if (earlier := waiting.pop(slot, None)) and self._by_will.get(earlier.will_digest) == client_id:
-            del self._by_will[earlier.will_digest]
-        if not (has_returned or request.is_over):
-            waiting[slot] = request
-            if digest and self._by_will.setdefault(digest, client_id) != client_id:
-                self._by_will[digest] = ""
-        if waiting:
-            self._awaited[client_id] = waiting
-        elif not self._awaited:
-            self._by_will.clear()
-        return [Send(Peer(CONNECTION_POINT, slot), request)] if has_returned else []
+    def end_durable(self, message: ClientBegan) -> list[Instruction]:
+        """Return the messages that end a client's durable session, if it is older than this clean start."""
+        return [Send(Peer(CONNECTION_POINT, home), message) for home in self._homes.get(message.client_id, ())]
 
     def _remove_login(self, client_id: str, client: int) -> None:
         logins = self._logins.get(client_id, {})

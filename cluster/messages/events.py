@@ -53,6 +53,21 @@ class ClientPassable(NamedTuple):
     connection: int
 
 
+class ClientWaited(NamedTuple):
+    """The client's first bytes, which follow, have waited in the kernel."""
+
+    connection: int
+    now_us: int
+    waited_us: int
+    has_left: bool  # whether the client has closed its socket meanwhile
+
+
+class ClientCaughtUp(NamedTuple):
+    """Answers CatchUpClient, unless ClientClosed does."""
+
+    connection: int
+
+
 class HandshakeFailed(NamedTuple):
     """A client's TLS handshake failed, so there is no ClientConnected event for this connection."""
 
@@ -303,6 +318,8 @@ Event = (
     | Nodes
     | ClientConnected
     | ClientPassable
+    | ClientWaited
+    | ClientCaughtUp
     | HandshakeFailed
     | Authenticated
     | FilterParsed

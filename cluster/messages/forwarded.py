@@ -24,6 +24,7 @@ class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     """If not None, the message has no frames, and reports whether the write buffer of the client's socket is full."""
     is_barrier: bool = False
     """Whether this only answers a ToClient barrier."""
+    login_us: int = 0  # the login's time, in the first message
 
 
 class ToClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=20, gc=False):
@@ -36,7 +37,7 @@ class ToClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content"
     taken: int = 0
     """Acknowledges this many more bytes of an SDK client's `FromClient.data`."""
     is_barrier: bool = False
-    """Whether this only asks for a FromClient barrier, behind all frames that were forwarded so far."""
+    """Whether this only asks for a FromClient barrier, behind all that the client's socket has received so far."""
 
 
 AboutClient = FromClient | ToClient

@@ -60,6 +60,12 @@ class DivertClients(NamedTuple):
     addresses: list[str]
 
 
+class CatchUpClient(NamedTuple):
+    """Report everything that the client's socket has received so far, and then ClientCaughtUp."""
+
+    connection: int
+
+
 class PauseClient(NamedTuple):
     """Stop reading from the client's socket until ResumeClient. Bytes already read may still arrive."""
 
@@ -291,6 +297,7 @@ Instruction = (
     | CloseClient
     | PassClient
     | DivertClients
+    | CatchUpClient
     | PauseClient
     | ResumeClient
     | Authenticate

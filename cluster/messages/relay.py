@@ -10,6 +10,7 @@ from cluster.messages.forwarded import AboutClient
 from cluster.messages.handover import AboutOffer, AboutSession, ExpectClients, OfferClient
 from cluster.messages.interest import AboutInterest
 from cluster.messages.retained import AboutRetained
+from cluster.messages.sessions import LoginNotices
 
 
 class SharedRuleSkipped(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=50, gc=False):
@@ -60,6 +61,7 @@ Relayed = (
     | OfferClient
     | AboutOffer
     | ExpectClients
+    | LoginNotices
 )
 
 

@@ -5,18 +5,24 @@ That connection point is called the session's home. See `cluster/coordinator/ses
 
 from __future__ import annotations
 
+from typing import Literal
+
+import msgspec
+
 from cluster.messages.base import Message
 
 
 class SessionOpened(Message, frozen=True, array_like=True, tag=25, gc=False):
-    """Connection point to coordinator: a client logged in, so any session that it has elsewhere must be closed."""
+    """Connection point to coordinator: a client logged in, so all but its newest connection must be closed."""
 
     client_id: str
     client: int  # the session's client key (`ids.py`)
     instance: int
+    login_us: int = 0  # the login's time (`connection_point/clients/login_order.py`)
+    is_clean: bool = False
+    """Whether the login is an MQTT clean start, which ends an older durable session."""
     continues: bool = False
-    """Whether an MQTT connection has moved here. It then yields to a newer login, instead of closing it."""
-    will_digest: bytes = b""  # see `AwaitClient.will_digest`
+    """Whether an MQTT connection has moved here. It then yields to another login with the same time."""
 
 
 class SessionClosed(Message, frozen=True, array_like=True, tag=26, gc=False):
@@ -32,6 +38,7 @@ class SessionTaken(Message, frozen=True, array_like=True, tag=27, gc=False):
     client: int
     same_instance: bool
     """Whether the same client instance logged in. The disconnect code is then `moved`, otherwise `taken_over`."""
+    login_us: int = 0  # the time of the newer login
 
 
 class DurableHomes(Message, frozen=True, array_like=True, tag=80, gc=False):
@@ -86,6 +93,7 @@ class ClientBegan(Message, frozen=True, array_like=True, tag=97, gc=False):
     """An MQTT client made a clean start, so its durable session must be deleted. Routed via the coordinator."""
 
     client_id: str
+    login_us: int
 
 
 class TakeoverBarrier(Message, frozen=True, array_like=True, tag=98, gc=False):
@@ -99,17 +107,40 @@ class TakeoverBarrier(Message, frozen=True, array_like=True, tag=98, gc=False):
     connection: int
     visited: list[int]
     """The slots of the connection points that the barrier has passed. The first is the sender."""
+    is_confirmed: bool = False
+    """Whether the coordinator knows that no other connection point still has a session of the client."""
 
 
-class AwaitClient(Message, frozen=True, array_like=True, tag=99, gc=False):
-    """Asks the coordinator to send this message back once the client has logged in as another instance."""
+class LatestLogin(Message, frozen=True, array_like=True, tag=99, gc=False):
+    """The highest login time that the sender knows. The coordinator passes it on to all connection points."""
 
-    client_id: str
-    instance: int
-    is_over: bool = False
-    """Whether this withdraws the request."""
+    login_us: int
+
+
+class LoginNotice(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What one connection point reports to all others about an MQTT client, or their answer.
+
+    word         meaning                                                  answer
+    held         this login's will waits for the device's return          `returned`, if that happens
+    due          this login's will is about to be published               `returned` or `clear`
+    login        the coordinator has not confirmed this login             `clear`, once it is applied
+    clean        the same, for a clean start                              `clear`, once it is applied and stored
+    waiting      a login of this client waits for its persistent session
+    withdrawn    the notice with this number is obsolete
+    """
+
+    word: Literal["held", "due", "login", "clean", "waiting", "withdrawn", "returned", "clear"]
+    number: int  # chosen by the connection point that asks
+    client_id: str = ""
+    login_us: int = 0
     will_digest: bytes = b""
-    """Identifies a device that returns under another client id, by its user and its will."""
+    """For a will that is or was held: identifies a device that returns under another client id, by user and will."""
+    held_us: int = 0
+    """The login time from which such a return counts."""
+
+
+class LoginNotices(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=54, gc=False):
+    notices: list[LoginNotice]
 
 
 SessionMessage = (
@@ -123,5 +154,5 @@ SessionMessage = (
     | DurableEnded
     | ClientBegan
     | TakeoverBarrier
-    | AwaitClient
+    | LatestLogin
 )

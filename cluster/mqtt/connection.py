@@ -74,6 +74,7 @@ from cluster.wire.frames import (
     Move,
     Notify,
     NotifyValid,
+    Outdated,
     Ping,
     Pong,
     Refused,
@@ -177,6 +178,11 @@ class MqttConnection:
         return bool(self._waiting or self._suspension) and not self.link.is_over
 
     @property
+    def has_only_connect(self) -> bool:
+        """Whether the login is pending, and the client has sent nothing after CONNECT."""
+        return not (self.login.is_in or self._waiting or self._reader.pending)
+
+    @property
     def is_leaving(self) -> bool:
         """Whether the client's DISCONNECT waits."""
         return bool(self._waiting) and isinstance(self._waiting[-1], DisconnectPacket)
@@ -261,7 +267,9 @@ class MqttConnection:
                     break
                 if self.login.connect is not None and not self.login.is_in:
                     break  # packets after CONNECT wait for CONNACK
-                if isinstance(packet, PublishPacket):
+                if self.login.is_outdated and not self.login.still_applies(packet):
+                    pass
+                elif isinstance(packet, PublishPacket):
                     if not self._publishing.publish(packet):
                         self._handle_acks_first()
                         break
@@ -280,7 +288,8 @@ class MqttConnection:
         self._waiting = self._waiting or NO_DEQUE
         if not self._waiting and (self.login.is_in or self.login.connect is None):
             self._backlog_bytes = 0
-        self._is_idle = self.login.is_in and not (self._waiting or self._reader.pending or self._suspension)
+        is_running = self.login.is_in and not (self._suspension or self.login.is_outdated)
+        self._is_idle = is_running and not (self._waiting or self._reader.pending)
         self._flush()
         if self._suspension == _SUSPENDING and not (
             self._publishing.awaits_broker or self._subscribing.awaits_broker or self._exchanges.awaits_broker
@@ -422,6 +431,8 @@ class MqttConnection:
         elif isinstance(frame, Welcome | Held):
             self.login.accepted(frame)
             self._complete_login_if_ready()
+        elif isinstance(frame, Outdated):
+            self.login.outdate()
         elif isinstance(frame, Move):
             self.link.disconnect(Reason.USE_ANOTHER_SERVER, "the client moves to another connection point")
         elif isinstance(frame, Bye):
@@ -506,4 +517,4 @@ class MqttConnection:
         link = self.link
         frames, link.to_broker = link.to_broker, []
         data, link.to_client = b"".join(link.to_client), []
-        return frames, data
+        return frames, b"" if self.login.is_outdated else data

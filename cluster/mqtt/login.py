@@ -17,53 +17,54 @@ from cluster.mqtt.client_ids import CLIENT_ID_BYTES, shortened
 from cluster.mqtt.delivering import RECEIVE_WINDOW
 from cluster.mqtt.exchanges import IN_FLIGHT_MAX, Exchanges
 from cluster.mqtt.link import CLOSED, MqttLink, MqttSettings
-from cluster.mqtt.packets import NO_PROPERTIES, ConnackPacket, ConnectPacket, DisconnectPacket, Properties, Will
+from cluster.mqtt.packets import (
+    NO_PROPERTIES,
+    ConnackPacket,
+    ConnectPacket,
+    DisconnectPacket,
+    Packet,
+    Properties,
+    PublishPacket,
+    Will,
+)
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.publishing import MqttPublishing
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
 from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.subscribing import Subscribing
-from cluster.wire.frames import VERSION, Bye, ClientFrame, Goodbye, Held, Hello, KeptIdentifiers, SetWill, Welcome
+from cluster.wire.frames import VERSION, Bye, ClientFrame, Goodbye, Held, Hello, KeptIdentifiers, Pong, SetWill, Welcome
+from cluster.wire.mqtt_state import instance_of
 
 DELIVERIES: Final = 1 << 30
 """The delivery attempts allowed per notification in a persistent session: effectively unlimited, as in MQTT."""
 
 _NO_IDENTIFIERS: Final = KeptIdentifiers({}, {}, [])
 
-_BYES = {
+_REFUSALS = {
     "login": Reason.BAD_USER_NAME_OR_PASSWORD,
     "expired": Reason.NOT_AUTHORIZED,
     "client_id": Reason.CLIENT_IDENTIFIER_NOT_VALID,
-    "timeout": Reason.KEEP_ALIVE_TIMEOUT,
     "too_large": Reason.PACKET_TOO_LARGE,
-    "too_many": Reason.SERVER_BUSY,
-    "over_credit": Reason.MESSAGE_RATE_TOO_HIGH,
-    "taken_over": Reason.SESSION_TAKEN_OVER,
-    "moved": Reason.SESSION_TAKEN_OVER,
-    "slow": Reason.QUOTA_EXCEEDED,
     "durable": Reason.QUOTA_EXCEEDED,
-    "shutdown": Reason.SERVER_SHUTTING_DOWN,
-    "redirect": Reason.SERVER_UNAVAILABLE,
-    "unavailable": Reason.SERVER_UNAVAILABLE,
 }
-"""The MQTT reason code, in CONNACK or DISCONNECT, for each code with which the broker closes a connection."""
+"""The reason code in CONNACK for each Bye whose cause lasts until somebody changes the client or the broker.
 
-_WITHOUT_CONNACK = frozenset({"shutdown", "redirect", "timeout"})
-"""The codes that end a login by just closing the socket.
-
-MQTT.js and `mosquitto_sub` then try again, whereas a CONNACK with an error ends them for good.
+Any other Bye ends a login by just closing the socket. MQTT.js and `mosquitto_sub` then try again, whereas a CONNACK
+with an error ends them for good.
 """
 
-_IN_CONNACK = {
-    Reason.MESSAGE_RATE_TOO_HIGH: Reason.QUOTA_EXCEEDED,
-    Reason.SESSION_TAKEN_OVER: Reason.SERVER_UNAVAILABLE,
+_DISCONNECTS = {
+    **dict.fromkeys(("login", "expired", "client_id"), Reason.NOT_AUTHORIZED),
+    **dict.fromkeys(("taken_over", "moved"), Reason.SESSION_TAKEN_OVER),
+    **dict.fromkeys(("slow", "durable"), Reason.QUOTA_EXCEEDED),
+    "too_large": Reason.PACKET_TOO_LARGE,
+    "over_credit": Reason.MESSAGE_RATE_TOO_HIGH,
+    "shutdown": Reason.SERVER_SHUTTING_DOWN,
 }
-_IN_DISCONNECT = {
-    Reason.BAD_USER_NAME_OR_PASSWORD: Reason.NOT_AUTHORIZED,
-    Reason.CLIENT_IDENTIFIER_NOT_VALID: Reason.NOT_AUTHORIZED,
-    Reason.SERVER_UNAVAILABLE: Reason.SERVER_BUSY,
-}
-"""Substitutes for reason codes that the standard does not allow in CONNACK or in DISCONNECT."""
+"""The reason code in DISCONNECT for each Bye."""
+
+_LIKE_A_CRASH = frozenset({"unavailable", "redirect", "timeout"})
+"""These report a failure between two connection points. They get no DISCONNECT, on which `mosquitto_sub` would exit."""
 
 
 class MqttLogin:
@@ -72,7 +73,7 @@ class MqttLogin:
     __slots__ = (
         "_asked_expiry_s", "_assigned_id", "_exchanges", "_expiry_s", "_has_users", "_identifiers", "_instance",
         "_link", "_number", "_payloads", "_publishing", "_settings", "_subscribing", "_subscriptions_awaited",
-        "_unparsed", "_welcome", "connect", "hello", "is_in", "is_persistent",
+        "_unparsed", "_welcome", "connect", "hello", "is_in", "is_outdated", "is_persistent",
     )  # fmt: skip
 
     def __init__(
@@ -105,6 +106,8 @@ class MqttLogin:
         """The client uses a persistent session."""
         self.is_in = False
         """The broker has accepted the login, and CONNACK is written."""
+        self.is_outdated = False
+        """The client has a newer login. This connection is sent nothing, and only its publications are handled."""
         self._welcome: Welcome | None = None
         """The broker's reply, until CONNACK is sent."""
         self._subscriptions_awaited = 0
@@ -135,8 +138,7 @@ class MqttLogin:
         self._exchanges.in_flight_max = min(packet.properties.receive_maximum or IN_FLIGHT_MAX, RECEIVE_WINDOW)
         self._exchanges.aliases_max = packet.properties.topic_alias_maximum or 0
         # Each connection gets a new instance, so its publications are not mistaken for an earlier one's duplicates.
-        # It has 64 bits: the time, followed by the low 12 bits of the connection's number.
-        instance = self._instance = (link.now_us << 12 | self._number & 0xFFF) & (1 << 64) - 1
+        instance = self._instance = instance_of(link.now_us, self._number)
         client_id = packet.client_id
         if not client_id:
             client_id = self._assigned_id = f"mqtt-{instance:x}"
@@ -184,6 +186,18 @@ class MqttLogin:
             if self.is_persistent:
                 self._link.to_broker.append(SetWill(None))
         self._link.is_over = True
+
+    def outdate(self) -> None:
+        """Give up the will and the persistent session, which belong to the client's newer login."""
+        self.is_outdated, self.is_persistent = True, False
+        self._publishing.drop_will()
+        self._link.to_broker.append(Pong())  # shows a remote home that the waiting packets, if any, have come
+
+    def still_applies(self, packet: Packet) -> bool:
+        """Return whether an outdated connection handles a packet. A resumed session repeats its QoS 2 messages."""
+        assert self.connect is not None, "outdated before CONNECT"
+        is_repeated = bool(self._asked_expiry_s) or not self.connect.clean_start
+        return isinstance(packet, PublishPacket) and not (packet.qos == 2 and is_repeated)
 
     def take_identifiers(self, frame: KeptIdentifiers) -> None:
         self._identifiers = frame
@@ -274,22 +288,21 @@ class MqttLogin:
 
     def bye(self, frame: Bye) -> None:
         """Refuse or disconnect the client, because the broker has closed its connection."""
-        reason = _BYES.get(frame.code, Reason.UNSPECIFIED_ERROR)
         if self.is_in:
-            self._link.disconnect(_IN_DISCONNECT.get(reason, reason), frame.reason)
-        elif frame.code in _WITHOUT_CONNACK:
-            if frame.code != "timeout":  # the sender logs a timeout
-                self._link.log(CLOSED, f"before CONNACK: {frame.reason}")
-        elif self.connect is not None:
-            self._link.write(ConnackPacket(False, _IN_CONNACK.get(reason, reason), self._link.explained(frame.reason)))
+            if frame.code not in _LIKE_A_CRASH:
+                self._link.disconnect(_DISCONNECTS.get(frame.code, Reason.UNSPECIFIED_ERROR), frame.reason)
+        elif frame.code in ("shutdown", "redirect"):  # the sender logs all others
+            self._link.log(CLOSED, f"before CONNACK: {frame.reason}")
+        elif frame.code in _REFUSALS and self.connect is not None:
+            self._link.write(ConnackPacket(False, _REFUSALS[frame.code], self._link.explained(frame.reason)))
         self._link.is_over = True
 
     def will_digest(self, user: str) -> bytes:
         return self._publishing.will_digest(user)
 
     def will_frames(self) -> list[ClientFrame]:
-        """Return the frames that publish the client's will; none if the client disconnected cleanly."""
-        return [] if self._instance is None else self._publishing.take_will(self._instance)
+        """Return the frames that publish the client's will; none before CONNACK or after a clean DISCONNECT."""
+        return [] if self._instance is None or not self.is_in else self._publishing.take_will(self._instance)
 
     def goodbye(self) -> Goodbye:
         """Return the frame that ends the connection and either keeps or ends the session."""

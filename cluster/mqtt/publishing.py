@@ -50,7 +50,7 @@ from cluster.wire.frames import (
     PublishAgain,
     Unpublish,
 )
-from cluster.wire.mqtt_state import DetachedPublication, ReceivedMessage
+from cluster.wire.mqtt_state import WILL_BIT, DetachedPublication, ReceivedMessage
 from cluster.wire.split import is_split, reading_count, split_message
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -76,7 +76,7 @@ _REFUSED = Reason.NOT_AUTHORIZED, ""
 
 
 def digest_of_will(user: str, publication: bytes) -> bytes:
-    """Return the `AwaitClient.will_digest` of a will. The user is "" in a broker without users."""
+    """Return the `LoginNotice.will_digest` of a will. The user is "" in a broker without users."""
     return sha256(user.encode() + b"\0" + publication).digest()[:16]
 
 
@@ -491,7 +491,7 @@ class MqttPublishing:
             return None
         (packet, data), self._will = self._will, None
         # Use a separate instance. A later sequence would make a retransmitted QoS 2 message look like a duplicate.
-        return DetachedPublication(instance ^ 1 << 63, 1, data, *_retention(packet))
+        return DetachedPublication(instance ^ WILL_BIT, 1, data, *_retention(packet))
 
     def take_will(self, instance: int) -> list[ClientFrame]:
         """Remove the will, and return the frame that publishes it as this connection's last publication."""

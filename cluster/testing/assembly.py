@@ -27,6 +27,8 @@ from cluster.messages import (
     Authenticate,
     Authenticated,
     Broadcast,
+    CatchUpClient,
+    ClientCaughtUp,
     ClockSynced,
     CloseClient,
     Connect,
@@ -275,6 +277,8 @@ class Assembly:
                 self._client_output(peer, connection, data)
             case CloseClient(connection):
                 self._client_output(peer, connection, None)
+            case CatchUpClient(connection):
+                self.feed(peer, ClientCaughtUp(connection))
             case Connect(member):
                 if self.incarnations.get(member.peer) != member.incarnation:
                     return  # that incarnation has died

@@ -1122,6 +1122,10 @@ class Relocate(Frame, frozen=True, array_like=True, tag=98, gc=False):
     session: bytes = b""
 
 
+class Outdated(Frame, frozen=True, array_like=True, tag=110, gc=False):
+    """The MQTT client has a newer login. The Welcome that follows only lets this one publish what it has sent."""
+
+
 class HoldWill(Frame, frozen=True, array_like=True, tag=36, gc=False):
     """The connection point that forwards an MQTT client disconnects it, and expects it to return."""
 
@@ -1193,6 +1197,7 @@ ServerFrame = (
     | KeptIdentifiers
     | Suspend
     | Relocate
+    | Outdated
     | FitChecked
     | SourcesListed
     | Defined

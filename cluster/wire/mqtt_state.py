@@ -4,6 +4,18 @@ from __future__ import annotations
 
 import msgspec
 
+WILL_BIT = 1 << 63
+"""A persistent session's will has the instance of its connection, with this bit inverted."""
+
+
+def instance_of(login_us: int, connection: int) -> int:
+    """Return an MQTT connection's instance, which has 64 bits: its login's time, and the low 12 bits of its number."""
+    return (login_us << 12 | connection & 0xFFF) & (1 << 64) - 1
+
+
+def login_time_of(instance: int | None) -> int:
+    return (instance or 0) >> 12
+
 
 class SentMessage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """An outgoing PUBLISH of QoS 1 or 2."""
@@ -76,9 +88,3 @@ class MqttState(msgspec.Struct, array_like=True):
     """The instance of the session's latest MQTT connection."""
     will_hold_s: int = 0
     """If a move or a stop has ended that connection: how long the will and the session's expiry wait at least."""
-
-    def returned(self, instance: int | None) -> None:
-        """End `will_hold_s`, because the client is back. A held will is dropped unless its connection continues."""
-        if self.will_hold_s and instance != self.instance:
-            self.will = None
-        self.will_hold_s = 0

@@ -82,6 +82,7 @@ from cluster.messages import (
     Install,
     Installed,
     Join,
+    LatestLogin,
     Left,
     Mark,
     Message,
@@ -313,7 +314,7 @@ class Player:
             while (lane := self._oldest()) is not None:
                 sender, receiver = lane
                 message = decode_message(encode_message(assembly.take(sender, receiver)))
-                if not isinstance(message, Heartbeat) and message != DurableHomes([], []):
+                if not isinstance(message, Heartbeat | LatestLogin) and message != DurableHomes([], []):
                     self.lines.append(f"{short(sender)} -> {short(receiver)}  {self._show(message)}")
                 assembly.feed(receiver, Received(sender, message))
                 assembly.see_flushed(sender)

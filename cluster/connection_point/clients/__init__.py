@@ -10,6 +10,9 @@ authentication     checks credentials, and delays refusals
 login              validates Hello and attaches a session
 referrals          sends new subscribers to a partner cluster during a burst
 sessions           creates sessions and sends Welcome
+login_order        decides which of two logins is newer
+older_logins       ends what a newer login has made obsolete
+notice_board       carries notices about logins and wills to all connection points
 takeovers          orders an MQTT client's new connection after its old one
 clock_sync         orders a device's rows across the exit points' logs
 admission          throttles accepting after failed connections

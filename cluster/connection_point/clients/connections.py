@@ -118,7 +118,7 @@ class Connections:
         """Open a connection unless too many are open. If too many await their login, evict the oldest of those.
 
         The user is not known yet, so any connection may enter the reserve. `check_share` decides whether it stays.
-        Without users, only MQTT clients enter it, because they cannot be sent a reason before their CONNECT.
+        Without users, only MQTT clients enter it, because their CONNECT may take over an older connection.
         """
         reserve = self._reserve if connection.is_mqtt or not self._gate.is_open else 0
         is_full = max(len(self._table.connections) + 1, len(self.sockets)) > self._limits.connections + reserve
@@ -248,7 +248,8 @@ class Connections:
         if self._table.connections.pop(connection.number, None) is not None:
             if connection.abort_reason:
                 code, reason = "aborted", connection.abort_reason
-            self.events.record("disconnected", connection, code=code, reason=reason)
+            if not connection.is_outdated:
+                self.events.record("disconnected", connection, code=code, reason=reason)
             trace_event(connection, "disconnected", f"{code}: {reason}")
         self._waiting.pop(connection.number, None)
         self._counters["connections"] = len(self._table.connections)

@@ -12,7 +12,7 @@ An endpoint passes its client's frames to `Turns.submit`. The connection point r
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from cluster.messages import Instruction, PassClient
 from cluster.mqtt.connection import MqttConnection
@@ -59,6 +59,10 @@ class ClientEndpoint(ABC):
     def catch_up(self, time_ms: int) -> None:  # noqa: B027
         """Make `has_unsubmitted` true until everything that the socket had received by `time_ms` is here."""
 
+    def after_reading(self, action: Callable[[], None]) -> None:
+        """Call `action` once everything that an MQTT socket here has received is read, or the socket has closed."""
+        action()
+
     def set_paused(self, paused: bool) -> None:  # noqa: B027
         """Stop or resume reading from the client. Clients without a socket are limited by their credit instead."""
 
@@ -74,6 +78,11 @@ class ClientEndpoint(ABC):
     @property
     def is_ending(self) -> bool:
         """Whether an MQTT client has left, and only its last packets remain to be handled."""
+        return False
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether an MQTT client has closed its socket before CONNACK, and has sent nothing but CONNECT."""
         return False
 
     @property

@@ -16,6 +16,7 @@ would arrive during a recovery, so that the client would reconnect. The home pin
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Protocol
 
 import msgspec
@@ -48,6 +49,8 @@ class ForwardedSocket(Protocol):
     connection: Connection
 
     def received_from_home(self, message: ToClient) -> None: ...
+
+    def after_reading(self, action: Callable[[], None]) -> None: ...
 
     def lose_home(self, reason: str) -> None:
         """Disconnect the client, because the connection point with its session is gone."""
@@ -128,7 +131,11 @@ class ForwardedClients:
         if isinstance(message, ToClient):
             home = self.homes.get(message.client)
             if message.is_barrier:
-                self.channel.send(sender, FromClient(message.client, b"", is_barrier=True))
+                echo = partial(self.channel.send, sender, FromClient(message.client, b"", is_barrier=True))
+                if home is None:
+                    echo()
+                else:
+                    home.client.after_reading(echo)
             elif home is not None and home.slot == sender:
                 home.client.received_from_home(message)
         elif self._is_serving:
@@ -141,6 +148,7 @@ class ForwardedClients:
         if message.identity is not None:  # only a client's first message has it
             kind = ForwardedSdkEndpoint if message.is_sdk else ForwardedEndpoint
             self.endpoints[key] = kind(self, self._connections, self.new_number(), key, message.identity)
+            self.endpoints[key].connection.login_us = message.login_us
             self._connections.accept(self.endpoints[key].connection)
         endpoint = self.endpoints.get(key)
         if endpoint is None:
@@ -251,9 +259,9 @@ class HomeChannel:
         """Forward an MQTT client's frames or an SDK client's encoded frames, and return the size of the message."""
         connection, data = self._connection, _encode(frames)
         identity = (connection.address, connection.certificate_name, connection.listener) if opens else None
-        self._owner.channel.send(
-            self.slot, FromClient(connection.number, data, ended, identity, not connection.is_mqtt)
-        )
+        login_us = connection.login_us if opens else 0
+        message = FromClient(connection.number, data, ended, identity, not connection.is_mqtt, login_us=login_us)
+        self._owner.channel.send(self.slot, message)
         return len(data)
 
     def set_full(self, full: bool) -> None:

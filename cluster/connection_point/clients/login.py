@@ -13,9 +13,15 @@ from __future__ import annotations
 from collections import Counter
 from functools import partial
 
+from msgspec.structs import replace
+
 from cluster.config import Config
 from cluster.connection_point.clients.authentication import Authentication
+from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.clients.login_order import LoginOrder
+from cluster.connection_point.clients.notice_board import NoticeBoard
+from cluster.connection_point.clients.older_logins import OlderLogins
 from cluster.connection_point.clients.referrals import Referrals
 from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.clients.takeovers import Takeovers
@@ -23,6 +29,7 @@ from cluster.connection_point.clients.traces import describe, trace_event
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.mqtt.wills import WillWatch
 from cluster.connection_point.records import Connection, Refusal, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters, decrement
@@ -34,16 +41,16 @@ from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
     Authenticated,
-    ClientBegan,
     DurableEnded,
     DurableHomes,
     FindHome,
     HomeFound,
+    LatestLogin,
     Peer,
     Send,
     SessionOpened,
 )
-from cluster.messages.sessions import UNKNOWN_HOME
+from cluster.messages.sessions import UNKNOWN_HOME, LoginNotice
 from cluster.users.permission import Permission
 from cluster.wire import frames
 from cluster.wire.frames import Bye
@@ -57,12 +64,8 @@ SDK's login timeout. An MQTT login that waits longer is *overdue*.
 """
 OVERDUE_ASK_AGAIN_MS = 1500
 """How often an overdue login asks. A whole fleet may be waiting while the coordinator replaces its home."""
-OVERTAKEN_MS = 2000
-"""The time after a client connects in which a forwarded login with its client id is refused as `unavailable`.
-
-Such a login may be from the client's predecessor, which has crashed since, and a takeover would end the client for
-good. A crashed process does not try again.
-"""
+SLOW_LOGIN_US = 400_000
+"""The duration of an MQTT login after which its client may have given up, so that its socket is read before CONNACK."""
 
 
 class Login:
@@ -84,7 +87,19 @@ class Login:
         receive_permissions: ReceivePermissions,
         client_departure: ClientDeparture,
         takeovers: Takeovers,
+        order: LoginOrder,
+        older_logins: OlderLogins,
+        board: NoticeBoard,
+        will_watch: WillWatch,
+        clocks: ClockSync,
     ) -> None:
+        self._order = order
+        self._older_logins = older_logins
+        self._board = board
+        self._will_watch = will_watch
+        self._clocks = clocks
+        self._mqtt = config.mqtt
+        self._reminded_ms = 0  # when `prolong_holds` last reported
         self._takeovers = takeovers
         self._clock = clock
         self._flow = config.flow
@@ -118,6 +133,7 @@ class Login:
         """Validate a client's first frame, then authenticate the client and log it in. Raises Refusal."""
         assert self._membership.view is not None, "clients are let in before a view"
         connection.client_id = hello.client_id
+        connection.login_us = connection.login_us or self._order.assign(connection.now_us)
         self._connections.traces.attach(connection, hello.user)
         if connection.traces:
             trace_event(connection, "login", f"{describe(connection)}, user {hello.user!r}")
@@ -164,6 +180,8 @@ class Login:
     def enter(self, connection: Connection, hello: frames.Hello) -> None:
         """Log in an authenticated client, first locating its durable session if needed. Raises Refusal."""
         connection.client_id = hello.client_id
+        if connection.endpoint.is_abandoned:
+            raise Refusal("unavailable", "the client has left while its login waited")
         if self._client_departure.is_closed:
             raise self._turn_away(connection)
         if self.stops:
@@ -202,12 +220,16 @@ class Login:
         """Attach a new or resumed session to the connection. Raises Refusal."""
         assert self._membership.view is not None, "clients are let in before a view"
         older = self._table.by_client_id.get(hello.client_id)
-        # The older connection's queued packets are handled first. The login is then tried again.
         former = self._session_of(hello.client_id)
-        if former is not None and connection.is_mqtt and self._takeovers.must_wait(connection, former):
-            self._takeovers.after_wait(former, partial(self._enter_later, connection, hello))
-            return
-        if older is not None and older.instance != hello.instance and self._may_be_overtaken(connection, older):
+        if connection.is_mqtt:
+            if connection.login_us < self._order.newest(hello.client_id, former):
+                self._open_outdated(connection, hello)
+                return
+            retry = partial(self._enter_later, connection, hello)
+            if former is not None and self._takeovers.delays(connection, former, retry):
+                return
+        elif older is not None and connection.login_us < older.login_us:
+            # The sender has probably crashed or given up. If not, its next attempt is the newest login.
             raise Refusal("unavailable", f"another process with client id {hello.client_id!r} has just connected")
         # After a cancelled removal, a load balancer may lead a moving client back here. A takeover would close its
         # subscriptions before the new session has them, so it must try again.
@@ -224,27 +246,37 @@ class Login:
             limit, setting = self._durable.session_limit
             raise Refusal("durable", f"{limit} durable sessions live here, the limit ({setting})")
         if older is not None:
-            self.take_over(older, same_instance=older.instance == hello.instance)
-        if connection.endpoint.discards_durable_session:
-            self.end_durable(hello.client_id)
+            self._older_logins.take_over(older, same_instance=older.instance == hello.instance)
+        if is_clean := connection.endpoint.discards_durable_session:
+            self._older_logins.end_durable(hello.client_id, connection.login_us)
         session = self.attach(connection, hello)
         # Only a plain SDK session is welcomed at once. A durable one waits for the disk, and an MQTT client for the
         # will of its older connection.
         if session.durable is None and not connection.is_mqtt:
             self._sessions.welcome(session, resumed=False, listed=[])
-        if connection.endpoint.discards_durable_session:  # after SessionOpened, which closes that session's connection
-            self._out.append(Send(COORDINATOR_PEER, ClientBegan(hello.client_id)))
         session.awaits_takeover = connection.is_mqtt
         if connection.is_mqtt:
             session.greeting = session.greeting or (False, [])  # marks Welcome as pending: not resumed, nothing listed
-            self._takeovers.after_wills(connection.number, hello.client_id, partial(self._welcome, connection))
+            announce = partial(self._older_logins.announce, hello.client_id, connection.login_us, is_clean=is_clean)
+            self._takeovers.after_wills(connection.number, hello.client_id, partial(self._finish, connection), announce)
+
+    def _open_outdated(self, connection: Connection, hello: frames.Hello) -> None:
+        """Close an MQTT login that a newer one has overtaken, after publishing what it has sent without waiting."""
+        connection.is_outdated = True
+        session = self.attach(connection, replace(hello, durable=False))
+        connection.endpoint.send(frames.Outdated())
+        self._sessions.welcome(session, resumed=False, listed=[])
+        self._older_logins.close(session)
+        if hello.durable:
+            self._release_unused_home(hello.client_id)
 
     def attach(self, connection: Connection, hello: frames.Hello) -> Session:
         """Create or resume the session of a client that has been admitted, here or before a move."""
         window = min(hello.receive_window, self._flow.receive_window)
         session = self._durable_sessions.attach(hello, window) if hello.durable else self._sessions.new(hello, window)
         session.connection, session.awaits_socket = connection.number, False
-        session.instance = hello.instance
+        session.instance, session.login_us = hello.instance, connection.login_us
+        self._order.observe(session.login_us)
         if connection.is_mqtt and session.durable and (stored := session.durable.mqtt) and stored.will is None:
             stored.instance = hello.instance  # now, because it would cost a second write after CONNACK
         session.knows_past = hello.past
@@ -257,6 +289,9 @@ class Login:
         forwards = hello.forwards and connection.permission.carries
         connection.frame_bytes = self._connections.forwarded_frame_bytes if forwards else self._connections.frame_bytes
         self._receive_permissions.apply(session, connection.permission)
+        if connection.is_outdated:
+            self._connections.logged_in(connection)
+            return session
         self._connections.session_opened(connection)
         self._counters["logins_accepted"] += not connection.is_relocating
         if connection.permission.user:
@@ -264,11 +299,13 @@ class Login:
             self._user_connections[connection.counted_user] += 1
         self._table.by_client_id[hello.client_id] = session
         self._sessions.count()
-        mqtt = connection.endpoint.mqtt
-        will = b"" if mqtt is None else mqtt.login.will_digest(connection.permission.user)
-        opened = SessionOpened(hello.client_id, session.key, hello.instance, connection.is_relocating, will)
-        self._out.append(Send(COORDINATOR_PEER, opened))
+        self._report_login(connection, session)
         return session
+
+    def _report_login(self, connection: Connection, session: Session) -> None:
+        login = session.client_id, session.key, session.instance, session.login_us
+        is_clean = connection.is_mqtt and session.durable is None
+        self._out.append(Send(COORDINATOR_PEER, SessionOpened(*login, is_clean, connection.is_relocating)))
 
     def _session_of(self, client_id: str) -> Session | None:
         """Return the client's connected session, or else its durable one, which may still be arriving."""
@@ -276,12 +313,6 @@ class Login:
         return self._table.by_client_id.get(
             client_id, None if durable is None else self._table.sessions[durable.number]
         )
-
-    def _may_be_overtaken(self, connection: Connection, older: Session) -> bool:
-        if connection.number >= 0 or connection.is_mqtt:  # only forwarded clients have negative numbers
-            return False
-        assert older.connection is not None, f"{older.client_id} is not connected"
-        return self._clock.now_ms - self._table.connections[older.connection].since_ms < OVERTAKEN_MS
 
     def _enter_later(self, connection: Connection, hello: frames.Hello) -> None:
         """Repeat a login that has waited for the client's older connection."""
@@ -293,15 +324,28 @@ class Login:
         if hello.durable:
             self._release_unused_home(hello.client_id)
 
+    def _finish(self, connection: Connection) -> None:
+        """Complete an MQTT login that has waited for the client's older connections."""
+        is_slow = max(self._clock.time_us, self._order.floor_us) - connection.login_us > SLOW_LOGIN_US
+        if is_slow and connection.session is not None and not connection.endpoint.has_unsubmitted:
+            connection.endpoint.after_reading(partial(self._welcome, connection))
+        else:
+            self._welcome(connection)
+
     def _welcome(self, connection: Connection) -> None:
-        """Complete an MQTT login that waited for the client's older connection, unless the new one has closed too."""
-        session = connection.session
-        if session is None:
+        """Send CONNACK, unless the client has left, or an older will is being published."""
+        session, mqtt = connection.session, connection.endpoint.mqtt
+        if session is None or connection.endpoint.is_abandoned:
+            return
+        digest = b"" if mqtt is None else mqtt.login.will_digest(connection.permission.user)
+        retry = partial(self._clocks.after, connection.number, partial(self._finish, connection))
+        if self._will_watch.delays(session.client_id, session.login_us, digest, retry):
             return
         session.awaits_takeover = False
         if session.durable is None:
             session.greeting = None
             self._sessions.welcome(session, resumed=False, listed=[])
+            self._will_watch.logged_in(session.client_id, session.login_us, digest)
         else:
             self._durable_sessions.greet(session)
 
@@ -312,31 +356,6 @@ class Login:
         if connection.permission != session.permission:
             self._receive_permissions.apply(session, connection.permission)
         self._out.write(session, answer)
-
-    def began_elsewhere(self, client_id: str) -> None:
-        """End a client's durable session here, because it has made an MQTT clean start at another connection point.
-
-        If the client still has a connection here, the packets that it has already sent are handled first.
-        """
-        older = self._table.by_client_id.get(client_id)
-        if older is None:
-            self.end_durable(client_id)
-        else:
-            self._takeovers.after_packets(older, partial(self.end_durable, client_id))
-
-    def end_durable(self, client_id: str) -> None:
-        """End a client's durable session after an MQTT clean start, unless the client has reconnected to it."""
-        durable = self._resident_sessions.find(client_id)
-        if durable is None or self._table.sessions[durable.number].connection is not None:
-            return
-        if durable.mqtt is not None:
-            durable.mqtt.returned(None)
-        if durable.frozen_to is not None:  # the receiver may have the session already
-            self._takeovers.hold_barriers(self._table.sessions[durable.number])
-            ended = Send(COORDINATOR_PEER, ClientBegan(client_id))
-            self._client_departure.session_sender.when_taken(client_id, partial(self._out.append, ended))
-        else:
-            self._durable_sessions.end(self._table.sessions[durable.number])
 
     def connections_of(self, user: str) -> int:
         return self._user_connections[user]
@@ -361,13 +380,6 @@ class Login:
         if connection.counted_user:
             decrement(self._user_connections, connection.counted_user)
 
-    def take_over(self, older: Session, *, same_instance: bool) -> None:
-        """Close a client's older connection because the client has logged in again."""
-        assert older.connection is not None, f"{older.client_id} is not connected"
-        connection = self._table.connections[older.connection]
-        code = "moved" if same_instance else "taken_over"
-        self._connections.refuse(connection, Bye(code, f"client id {older.client_id!r} has connected again"))
-
     def report(self) -> None:
         """Send all logins and durable sessions to the coordinator, which may have restarted."""
         connections = self._table.connections.values()
@@ -379,9 +391,11 @@ class Login:
             retries.clear()
         for number, hello in asked:
             self._look_up_home(number, hello)
-        for session in self._table.by_client_id.values():
-            opened = SessionOpened(session.client_id, session.key, session.instance)
-            self._out.append(Send(COORDINATOR_PEER, opened))
+        for connection in connections:
+            if connection.session is not None and not connection.is_outdated:
+                self._report_login(connection, connection.session)
+        if self._order.floor_us:  # the stored sessions may be from a clock that was ahead
+            self._out.append(Send(COORDINATOR_PEER, LatestLogin(self._order.floor_us)))
 
     def _look_up_home(self, connection: int, hello: frames.Hello) -> None:
         self._lookups[hello.client_id] += 1
@@ -395,6 +409,15 @@ class Login:
                 del waiting[number]
                 if (hello := self._table.connections[number].pending_hello) is not None:
                     self._look_up_home(number, hello)
+
+    def prolong_holds(self) -> None:
+        """Report the logins that wait for their sessions three times per `will_hold_s`, so that the wills stay held."""
+        has_waiting = self._lookups or any(self._retry_ms.values())
+        if has_waiting and self._clock.now_ms - self._reminded_ms > 1000 * self._mqtt.will_hold_s // 3 > 0:
+            self._reminded_ms = self._clock.now_ms
+            for connection in self._table.connections.values():
+                if connection.is_mqtt and connection.pending_hello is not None:
+                    self._board.broadcast(LoginNotice("waiting", 0, connection.client_id))
 
     def home_found(self, message: HomeFound) -> Connection | None:
         """Handle the location of a durable session: log the client in here, or redirect or forward the client.
@@ -446,7 +469,7 @@ class Login:
             if connection.endpoint.is_ending:
                 return False
             if (older := self._overdue.get(connection.client_id, connection)) is not connection:
-                self._connections.refuse(older, Bye("timeout", "a newer login waits for the same session"))
+                self._connections.refuse(older, Bye("unavailable", "a newer login waits for the same session"))
             self._overdue[connection.client_id] = connection
         connection.heard_ms = self._clock.now_ms  # restarts the login timeout
         return True
@@ -459,16 +482,15 @@ class Login:
 
     def _send_to_home(self, connection: Connection, home: int, address: str) -> None:
         """End the login here. The client goes to its session's home, or must retry if that has no address."""
-        code = "timeout" if connection.is_mqtt else "unavailable"  # an MQTT client has stopped waiting
         if address:
             # With shared ports the frame has no address: the endpoint forwards the client, or the client retries.
             connection.home = None if self.is_closed else home
             reason = f"the durable session lives at {Peer(CONNECTION_POINT, home)}"
             bye = Bye("redirect", reason, "" if self.is_shared else address)
         elif home == UNKNOWN_HOME:
-            bye = Bye(code, "where the durable session lives is not known yet")
+            bye = Bye("unavailable", "where the durable session lives is not known yet")
         else:
-            bye = Bye(code, f"the durable session lives at {Peer(CONNECTION_POINT, home)}, which is away")
+            bye = Bye("unavailable", f"the durable session lives at {Peer(CONNECTION_POINT, home)}, which is away")
         self._connections.refuse(connection, bye)
 
     def _is_frozen(self, client_id: str) -> bool:

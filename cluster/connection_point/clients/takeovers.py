@@ -9,11 +9,12 @@ first. So CONNACK waits until the old connection is closed and its will is ackno
 
 If the two connections can have different routes, the old one's last publications are awaited like its will.
 
-The old connection may itself have packets that wait, if the device sent them without waiting for CONNACK, or while the
-connection moves. It is taken over only when these are handled.
+The old connection may itself have packets that wait: in its socket, behind its own login, or while it moves. It is
+taken over only when these are handled.
 
-Each of these waits ends after WAIT_MS, so a crashed process delays a login but cannot prevent it. With a matched
-output, CONNACK then waits for a sync of the exit points' clocks (`clock_sync.py`).
+Each of these waits ends after WAIT_MS, so a crashed process delays a login but cannot prevent it. A will that comes too
+late is dropped (`mqtt/wills.py`). With a matched output, CONNACK then waits for a sync of the exit points' clocks
+(`clock_sync.py`).
 """
 
 from __future__ import annotations
@@ -40,10 +41,12 @@ class _Waiting(NamedTuple):
     is_blocked: Callable[[], bool]
     action: Action
     since_ms: int
+    older: Session | None  # the time does not run while this session's own login waits, which has its own limits
 
 
 class _Barrier(NamedTuple):
     complete_login: Action
+    announce: Action
     since_ms: int
 
 
@@ -72,26 +75,36 @@ class Takeovers:
         self._barriers: dict[int, _Barrier] = {}  # those in flight, by connection number, oldest first
         self._closing: set[str] = set()
         """The ids of clients that have logged in elsewhere, and whose connection here is about to be closed."""
+        self.stalled_ms = 0
+        """For how long this process has not run in all. That time does not count towards a wait."""
 
-    def must_wait(self, connection: Connection, older: Session) -> bool:
-        """Return whether a new connection must let the older one handle its received packets, or move, first."""
-        if older.connection in self._table.connections:
-            # The DISCONNECT of a forwarded connection, which discards its will, may still be on its way here.
-            self._table.connections[older.connection].endpoint.catch_up(connection.since_ms)
-        return self._delays_login(older) and self._clock.now_ms - connection.heard_ms < WAIT_MS
+    @property
+    def _now_ms(self) -> int:
+        return self._clock.now_ms - self.stalled_ms
 
-    def after_wait(self, older: Session, action: Action) -> None:
-        """Call `action` once the reason for `must_wait` is over."""
-        self._run_when_unblocked(partial(self._delays_login, older), action)
+    def delays(self, connection: Connection, older: Session, retry: Action) -> bool:
+        """Return whether a login must wait for the older connection's packets or move. If so, call `retry` later."""
+        is_blocked = partial(self._delays_login, older, connection.since_ms)
+        has_waited = connection.waited_for == older.instance and self._clock.now_ms - connection.heard_ms >= WAIT_MS
+        if has_waited or not is_blocked():
+            return False
+        connection.waited_for = older.instance
+        self._run_when_unblocked(is_blocked, retry, older)
+        return True
 
     def hold_barriers(self, departing: Session) -> None:
         """Hold the barriers of a client until its session has moved, so that they find its older connection."""
         self._closing.add(departing.client_id)
-        self.after_wait(departing, partial(self._closing.discard, departing.client_id))
+        is_blocked = partial(self._delays_login, departing, self._clock.now_ms)
+        self._run_when_unblocked(is_blocked, partial(self._closing.discard, departing.client_id))
 
     def after_packets(self, older: Session, action: Action) -> None:
         """Call `action` once the session's connection has handled the packets that it has received."""
-        self._run_when_unblocked(partial(self._has_unhandled_packets, older), action)
+        self._run_when_unblocked(partial(self._has_unhandled_packets, older, self._clock.now_ms), action, older)
+
+    def after_closing(self, client_id: str, action: Action) -> None:
+        """Call `action` once the client has no connection here that waits to be taken over."""
+        self._run_when_unblocked(partial(self._closing.__contains__, client_id), action)
 
     def close_after_packets(self, older: Session, close: Action) -> None:
         """Call `close` like `after_packets`, and hold the barriers of the client's new connection until then."""
@@ -116,15 +129,19 @@ class Takeovers:
         is_pending = self._could_overtake if session.publications.is_mqtt else self._publishers.has_pending
         self._run_when_unblocked(partial(is_pending, session.client_id), report)
 
-    def after_wills(self, connection: int, client_id: str, action: Action) -> None:
-        """Call `action` once the client's older connections are closed and their wills are acknowledged."""
+    def after_wills(self, connection: int, client_id: str, action: Action, announce: Action) -> None:
+        """Call `action` once the client's older connections are closed and their wills are acknowledged.
+
+        Args:
+            announce: Called first, unless the coordinator has confirmed that no older session is left elsewhere.
+        """
         view, slot = self._membership.view, self._membership.slot
         after_sync = partial(self._clocks.after, connection, action)
         finish = partial(self._run_when_unblocked, partial(self._could_overtake, client_id), after_sync)
         if view is None or all(one == slot for one in view.connection_points):
             finish()
         else:
-            self._barriers[connection] = _Barrier(finish, self._clock.now_ms)
+            self._barriers[connection] = _Barrier(finish, announce, self._now_ms)
             self._out.append(Send(COORDINATOR_PEER, TakeoverBarrier(client_id, connection, [slot])))
 
     def received(self, barrier: TakeoverBarrier) -> None:
@@ -137,26 +154,33 @@ class Takeovers:
                 partial(self._out.append, passed),
             )
         elif barrier.connection in self._barriers:
-            self._barriers.pop(barrier.connection).complete_login()
+            self._end_barrier(barrier.connection, is_confirmed=barrier.is_confirmed)
+
+    def _end_barrier(self, connection: int, *, is_confirmed: bool) -> None:
+        barrier = self._barriers.pop(connection)
+        if not is_confirmed:
+            barrier.announce()
+        barrier.complete_login()
 
     def step(self) -> None:
         """Run the actions that no longer have to wait."""
         if not self._barriers and not self._waiting:
             return
-        oldest_ms = self._clock.now_ms - WAIT_MS
+        oldest_ms = self._now_ms - WAIT_MS
         while self._barriers and self._barriers[first := next(iter(self._barriers))].since_ms <= oldest_ms:
-            self._barriers.pop(first).complete_login()
+            self._end_barrier(first, is_confirmed=False)
         waiting, self._waiting = self._waiting, []
         for one in waiting:
-            if one.since_ms > oldest_ms and one.is_blocked():
-                self._waiting.append(one)
+            is_paused = one.older is not None and one.older.awaits_takeover and one.older.connection is not None
+            if (is_paused or one.since_ms > oldest_ms) and one.is_blocked():
+                self._waiting.append(one._replace(since_ms=self._now_ms) if is_paused else one)
             else:
                 one.action()
                 self._out.append(Again())  # a client that got CONNACK may now submit its waiting packets
 
-    def _run_when_unblocked(self, is_blocked: Callable[[], bool], action: Action) -> None:
+    def _run_when_unblocked(self, is_blocked: Callable[[], bool], action: Action, older: Session | None = None) -> None:
         if is_blocked():
-            self._waiting.append(_Waiting(is_blocked, action, self._clock.now_ms))
+            self._waiting.append(_Waiting(is_blocked, action, self._now_ms, older))
         else:
             action()
 
@@ -166,16 +190,18 @@ class Takeovers:
         has_several_routes = view is not None and len(view.connection_points) * len(view.access_points) > 1
         return (has_several_routes and client_id in self._orphaned) or self._publishers.has_pending(client_id)
 
-    def _delays_login(self, session: Session) -> bool:
+    def _delays_login(self, session: Session, time_ms: int) -> bool:
         durable = session.durable
         if durable is not None and (durable.frozen_to is not None or durable.arriving is not None):
             return self._table.sessions.get(durable.number) is session  # it is moving, and has not left yet
-        return self._has_unhandled_packets(session)
+        return self._has_unhandled_packets(session, time_ms)
 
-    def _has_unhandled_packets(self, session: Session) -> bool:
+    def _has_unhandled_packets(self, session: Session, time_ms: int) -> bool:
+        """Return whether a packet that the socket had received by `time_ms` may be unhandled, and ask for it."""
         if session.awaits_socket:
             return True
         connection = None if session.connection is None else self._table.connections.get(session.connection)
         if connection is None or not connection.is_mqtt:
             return False
+        connection.endpoint.catch_up(time_ms)
         return bool(connection.backlog) or connection.endpoint.has_unsubmitted

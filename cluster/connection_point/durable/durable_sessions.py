@@ -155,10 +155,12 @@ class DurableSessions:
             session.make_durable(durable)
         else:
             session = self._table.sessions[durable.number]
-            self._mqtt_sessions.publish_will_if_due(durable)  # after a restart, the client can beat `publish_wills`
-            if durable.mqtt is not None:
+            if durable.mqtt is None or not durable.will_hold_s:
+                self._mqtt_sessions.publish_will_if_due(durable)  # after a restart, the client can beat `publish_wills`
+            else:
                 self._mqtt_sessions.count_return(durable.will_hold_s)
-                durable.mqtt.returned(hello.instance)
+                if durable.mqtt.instance == hello.instance:  # its connection has moved; a new one ends the hold later
+                    durable.mqtt.will_hold_s = 0
             if hello.session != durable.name:  # the client does not know this session's subscriptions
                 listed = [(number, held.filter, held.policy) for number, held in sorted(durable.subscriptions.items())]
         number = self._sessions.number()

@@ -11,7 +11,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.users.gate import ENDED, Gate, LoggedIn, LoginRefused
 from cluster.users.names import client_name
 from cluster.wire.frames import Hello
-from cluster.wire.mqtt_state import GuestLogin
+from cluster.wire.mqtt_state import GuestLogin, login_time_of
 
 
 class MovedLogin(msgspec.Struct, array_like=True):
@@ -36,6 +36,7 @@ class MovedLogin(msgspec.Struct, array_like=True):
     def apply(self, connection: Connection, gate: Gate, clock: Clock) -> None:
         """Give a connection this login, under the current users. Raises Refusal if the login has ended."""
         client_id = connection.client_id = self.hello.client_id
+        connection.login_us = login_time_of(self.hello.instance)
         if gate.is_open:
             return
         permission = gate.permission(self.user, self.guest, client_name(client_id))

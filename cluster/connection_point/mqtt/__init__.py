@@ -2,6 +2,7 @@
 
 mqtt_clients          the endpoints of MQTT sockets
 mqtt_sessions         the packet identifiers and wills of persistent sessions
+wills                 publishes a will unless its device has returned
 held_wills            the wills that wait for their client after a move or a restart
 detached_publishers   publishing for a client without its connection
 system_topics         the cluster's metrics for `$SYS`

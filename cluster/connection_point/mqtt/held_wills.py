@@ -2,8 +2,9 @@
 
 The will is dropped if the client returns to any connection point within `mqtt.will_hold_s`. A persistent session stores
 the hold with its will (`mqtt_sessions.py`). A clean session's will stays in memory here, as it did while the client was
-connected, and the coordinator reports the client's return. Many such devices have a new client id for each connection,
-so a login of the same user with the same will counts too. Otherwise their "offline" would follow their "online".
+connected, and all connection points watch for the client's return (`wills.py`). Many such devices have a new client id
+for each connection, so a login of the same user with the same will counts too. Otherwise their "offline" would follow
+their "online".
 
 Every clean stop counts as part of a restart. A signal cannot distinguish the two, and no subscriber could receive
 a will before the next start anyway. The stop stores the clean sessions' wills as notes (`notes.py`). Their hold begins
@@ -16,17 +17,21 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from cluster.config import Config
+from cluster.connection_point.clients.login_order import LoginOrder
+from cluster.connection_point.clients.notice_board import NoticeBoard
 from cluster.connection_point.journal import Journal, Recovered
-from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
+from cluster.connection_point.mqtt.wills import Wills
 from cluster.connection_point.notes import DueWill, remove_note, save_note, stored_notes
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
-from cluster.connection_point.records import Connection
+from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
-from cluster.messages import COORDINATOR_PEER, Log, Send
-from cluster.messages.sessions import AwaitClient
+from cluster.messages import Log
+from cluster.messages.sessions import LoginNotice
 from cluster.mqtt.publishing import digest_of_will
 from cluster.users.gate import Gate, LoggedIn
 from cluster.users.names import owner_of
@@ -43,6 +48,7 @@ class _HeldWill(NamedTuple):
     since_ms: int  # the start of the hold; 0 for a restored will, whose hold begins when the cluster serves
     owner: LoggedIn | DueWill  # identifies the user: the login while the will is only in memory, then the stored note
     will: DetachedPublication
+    notice: LoginNotice
 
 
 class HeldWills:
@@ -54,7 +60,9 @@ class HeldWills:
         clock: Clock,
         out: Output,
         gate: Gate,
-        publishers: DetachedPublishers,
+        order: LoginOrder,
+        board: NoticeBoard,
+        wills: Wills,
         finished: FinishedPublishers,
         journal: Journal,
         sessions: MqttSessions,
@@ -67,15 +75,17 @@ class HeldWills:
         self._clock = clock
         self._out = out
         self._gate = gate
-        self._publishers = publishers
+        self._order = order
+        self._board = board
+        self._wills = wills
         self._finished = finished
         self._quiet_until_ms = 0  # no wait is logged before this time
         self.held: OrderedDict[str, _HeldWill] = OrderedDict()  # by client id, oldest first
 
     @property
     def is_busy(self) -> bool:
-        """Whether a will is held, or is published and not acknowledged."""
-        return bool(self.held or self._publishers.in_flight)
+        """Whether a will is held, or is due and not acknowledged."""
+        return bool(self.held) or self._wills.is_busy
 
     def hold(self, connection: Connection, at_least_s: int = 0) -> None:
         """Hold the will of a connection that is about to end."""
@@ -90,12 +100,26 @@ class HeldWills:
         for frame in protocol.login.will_frames():
             assert isinstance(frame, PublishAgain), "a will is a detached publication"
             login = connection.login or LoggedIn(connection.permission, connection.client_id)
-            self._drop(connection.client_id)
-            self.held[connection.client_id] = _HeldWill(self._clock.now_ms, login, frame.publication)
-            if self._is_stopping:
+            self._add(connection.client_id, connection.login_us, self._clock.now_ms, login, frame.publication)
+            if self._is_stopping and connection.client_id in self.held:
                 self._store(connection.client_id)
-            else:
-                self._watch_for_return(connection.client_id)
+
+    def adopt(self, session: Session) -> None:
+        """Keep holding the will of a persistent session that a clean start ends. That login may yet be abandoned."""
+        if session.as_durable.will_hold_s and (due := self._sessions.take_will(session)) is not None:
+            note = replace(due, is_held=True)
+            self._journal.write(save_note((session.client_id, due.will.instance, due.will.sequence), note))
+            self._add(session.client_id, due.login_us, self._clock.now_ms, note, due.will)
+
+    def _add(
+        self, client_id: str, login_us: int, since_ms: int, owner: LoggedIn | DueWill, will: DetachedPublication
+    ) -> None:
+        self._drop(client_id)
+        has_user = owner.identity is not None if isinstance(owner, DueWill) else bool(owner.permission.user)
+        digest = digest_of_will(owner_of(client_id) if has_user else "", will.payload)
+        notice = self._wills.describe(client_id, login_us, digest, self._order.floor_us)
+        self.held[client_id] = _HeldWill(since_ms, owner, will, notice)
+        self._board.post(notice, lambda _: self._returned(client_id))
 
     def stop(self, connections: Iterable[Connection]) -> None:
         """Store the wills of these connections, and those that are held already, for the next start."""
@@ -112,27 +136,28 @@ class HeldWills:
                 self.hold(connection)
 
     def _store(self, client_id: str) -> None:
-        since_ms, login, will = self.held[client_id]
+        since_ms, login, will, notice = self.held[client_id]
         if isinstance(login, LoggedIn) and (permission := self._permission(login)) is not None:
             identity = permission.identity if permission.user else None
             note = DueWill(will, session_key=0, guest=login.guest, identity=identity, is_held=True)
-            self.held[client_id] = _HeldWill(since_ms, note, will)
+            self.held[client_id] = _HeldWill(since_ms, note, will, notice)
             self._journal.write(save_note((client_id, will.instance, will.sequence), note))
 
     def restore(self, recovered: Recovered) -> None:
         """Load the stored wills, and pass on those that were already due."""
         for key, note in stored_notes(recovered, DueWill).items():
+            self._order.observe(note.login_us)
             if note.is_held:
                 client_id, _, _ = key
-                self._drop(client_id)
-                self.held[client_id] = _HeldWill(0, note, note.will)
+                self._add(client_id, note.login_us, 0, note, note.will)
                 self._sessions.has_restored_holds = True
             else:
                 self._sessions.publish_noted(key, note)
 
     def _drop(self, client_id: str) -> None:
         if client_id in self.held:
-            _, owner, will = self.held.pop(client_id)
+            _, owner, will, notice = self.held.pop(client_id)
+            self._board.withdraw(notice.number)
             if isinstance(owner, DueWill):
                 self._journal.write(remove_note((client_id, will.instance, will.sequence)))
 
@@ -140,22 +165,9 @@ class HeldWills:
         permission = self._gate.current(login, self._clock.time_us // 1000)
         return permission if isinstance(permission, Permission) else None
 
-    def report(self) -> None:
-        """Repeat the requests to the coordinator, which may have restarted."""
-        for client_id in self.held:
-            self._watch_for_return(client_id)
-
-    def _watch_for_return(self, client_id: str) -> None:
-        _, owner, will = self.held[client_id]
-        has_user = owner.identity is not None if isinstance(owner, DueWill) else bool(owner.permission.user)
-        digest = digest_of_will(owner_of(client_id) if has_user else "", will.payload)
-        self._out.append(Send(COORDINATOR_PEER, AwaitClient(client_id, will.instance, will_digest=digest)))
-
-    def returned(self, client_id: str, instance: int) -> None:
-        """Drop the will of the connection with this instance."""
-        if client_id in self.held and self.held[client_id].will.instance == instance:
-            self._sessions.count_return(self._settings.will_hold_s)
-            self._drop(client_id)
+    def _returned(self, client_id: str) -> None:
+        self._sessions.count_return(self._settings.will_hold_s)
+        self._drop(client_id)
 
     def publish_due(self) -> None:
         """Publish the wills whose clients have not returned in time."""
@@ -163,17 +175,16 @@ class HeldWills:
             return
         self._serving_ms = self._serving_ms or self._clock.now_ms
         for _ in range(min(len(self.held), AT_ONCE)):
-            client_id, (since_ms, owner, will) = next(iter(self.held.items()))
+            client_id, (since_ms, owner, will, notice) = next(iter(self.held.items()))
             since_ms = since_ms or self._serving_ms
             if self._clock.now_ms - since_ms < 1000 * self._settings.will_hold_s or self._sessions.is_fleet_returning:
                 self._log_wait(client_id, since_ms)
                 return
             del self.held[client_id]
-            self._out.append(Send(COORDINATOR_PEER, AwaitClient(client_id, will.instance, is_over=True)))
             if isinstance(owner, DueWill):
-                self._sessions.publish_noted((client_id, will.instance, will.sequence), owner)
-            elif (permission := self._permission(owner)) is not None:
-                self._publishers.publish(client_id, None, permission, will)
+                self._sessions.publish_noted((client_id, will.instance, will.sequence), owner, notice)
+            else:
+                self._wills.publish(notice, None, self._permission(owner), will)
                 self._finished.add((client_id, will.instance))
 
     def _log_wait(self, client_id: str, since_ms: int) -> None:

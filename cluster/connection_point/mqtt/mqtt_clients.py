@@ -10,7 +10,7 @@ Likewise, a persistent session's QoS 1 notifications are sent and settled in bat
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -24,6 +24,7 @@ from cluster.connection_point.clients.forwarded_clients import (
     HomeChannel,
     decode_server_frames,
 )
+from cluster.connection_point.clients.login_order import LoginOrder
 from cluster.connection_point.clients.sweep import REST_MS, Sweep
 from cluster.connection_point.clients.traces import trace_event
 from cluster.connection_point.clients.turns import Turns
@@ -35,6 +36,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.messages import (
     Again,
+    CatchUpClient,
     ClientConnected,
     CloseClient,
     PassClient,
@@ -77,7 +79,9 @@ class MqttClients:
         forwarded: ForwardedClients,
         sessions: MqttSessions,
         system_topics: SystemTopics,
+        order: LoginOrder,
     ) -> None:
+        self.order = order
         self.sessions = sessions
         self.clock = clock
         self.out = out
@@ -112,6 +116,8 @@ class MqttClients:
         """Endpoints by connection number."""
         self.pending: dict[int, MqttEndpoint] = {}
         """The endpoints that need a flush."""
+        self.catching_up: dict[int, list[Callable[[], None]]] = {}
+        """By connection number, the actions that wait for the answer to a CatchUpClient."""
         self.next_tick = TickTime()
         self._sweep = Sweep(self.clients)
 
@@ -138,6 +144,10 @@ class MqttClients:
         self.out.append(Again())
         return endpoint
 
+    def caught_up(self, number: int) -> None:
+        for action in self.catching_up.pop(number, ()):
+            action()
+
     def flush(self) -> None:
         """Flush all pending endpoints, including those that become pending as a result."""
         while self.pending:
@@ -162,7 +172,7 @@ class MqttEndpoint(SocketEndpoint):
 
     __slots__ = (
         "_home", "_home_heard_ms", "_is_disconnected", "_is_paused", "_is_reading", "_link", "_number", "_owner",
-        "_protocol", "_sent_goodbye", "connection",
+        "_protocol", "_read_ms", "_sent_goodbye", "connection",
     )  # fmt: skip
 
     def __init__(self, owner: MqttClients, event: ClientConnected, protocol: MqttConnection) -> None:
@@ -181,6 +191,7 @@ class MqttEndpoint(SocketEndpoint):
         self.connection.is_pinned = event.is_pinned
         self._home: HomeChannel | None = None  # set while forwarding to the session's connection point (its home)
         self._home_heard_ms = 0
+        self._read_ms = -1  # the `time_ms` of the latest `catch_up`
         self._is_paused = False  # the connection point wants no more frames for now
         self._is_reading = True  # whether the shell was last asked to read the socket
         self._is_disconnected = False  # the socket is closed, but received packets may remain
@@ -204,6 +215,8 @@ class MqttEndpoint(SocketEndpoint):
             owner.intake.publish_reading(connection, reading)
             return
         link = self._link
+        if not link.version:  # these bytes belong to CONNECT, whose time becomes part of the connection's instance
+            now_us = connection.login_us = connection.login_us or owner.order.assign(now_us)
         if self._protocol.received(data, now_us, owner.next_tick) or self._home is not None:
             owner.pending[self._number] = self
         if link.is_over:
@@ -295,6 +308,18 @@ class MqttEndpoint(SocketEndpoint):
         self._home.send([hello], opens=True)
         self.set_paused(False)
 
+    def catch_up(self, time_ms: int) -> None:
+        if time_ms > self._read_ms:
+            self._read_ms = time_ms
+            self.after_reading(lambda: None)
+
+    def after_reading(self, action: Callable[[], None]) -> None:
+        if self._is_disconnected:
+            action()
+        else:
+            self._owner.catching_up.setdefault(self._number, []).append(action)
+            self._owner.out.append(CatchUpClient(self._number))
+
     def set_paused(self, paused: bool) -> None:
         self._is_paused = paused
         self._owner.pending[self._number] = self
@@ -317,8 +342,12 @@ class MqttEndpoint(SocketEndpoint):
         return not self._protocol.login.is_persistent
 
     @property
+    def is_abandoned(self) -> bool:
+        return (self._is_disconnected or self.connection.has_left) and self._protocol.has_only_connect
+
+    @property
     def has_unsubmitted(self) -> bool:
-        return self._protocol.waits_to_publish or bool(self._link.to_broker)
+        return self._protocol.waits_to_publish or bool(self._link.to_broker) or self._number in self._owner.catching_up
 
     def received_from_home(self, message: ToClient) -> None:
         """Handle the frames for this client from the connection point that stores its session."""
@@ -339,7 +368,7 @@ class MqttEndpoint(SocketEndpoint):
             self._link.log(CLOSED, reason)
             if not self._protocol.login.is_in:
                 self._owner.connections.forwarding_failed()
-            self._translate(Bye("unavailable" if self._protocol.login.is_in else "timeout", reason))
+            self._translate(Bye("unavailable", reason))
 
     # Flushing and timers ------------------------------------------------------------------------------------------
 

@@ -20,9 +20,11 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from cluster.connection_point.clients.clock_sync import ClockSync
+from cluster.connection_point.clients.login_order import LoginOrder
 from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
+from cluster.connection_point.mqtt.wills import Wills, WillWatch
 from cluster.connection_point.notes import DueWill, PublicationId, remove_note, save_note
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers, has_receipt
 from cluster.connection_point.records import Connection, Refusal, Session
@@ -31,10 +33,12 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import NotPermittedError
 from cluster.helpers import fast_paths
+from cluster.messages.sessions import LoginNotice
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
+from cluster.users.permission import Permission
 from cluster.wire.frames import Done, KeepIdentifiers, KeptIdentifiers, PublishAgain, Refused, SetWill
-from cluster.wire.mqtt_state import MqttState, ReceivedMessage
+from cluster.wire.mqtt_state import MqttState, ReceivedMessage, login_time_of
 
 TICK_MS = 50
 """Added to every will delay, because the clock may be one tick behind and a will must never be published early."""
@@ -65,7 +69,13 @@ class MqttSessions:
         publishers: DetachedPublishers,
         finished: FinishedPublishers,
         clocks: ClockSync,
+        order: LoginOrder,
+        wills: Wills,
+        watch: WillWatch,
     ) -> None:
+        self._order = order
+        self._wills = wills
+        self._watch = watch
         self._clock = clock
         self._table = table
         self._out = out
@@ -98,7 +108,10 @@ class MqttSessions:
     def restored(self, durable: DurableSession) -> None:
         """Report that a restart has ended a session's MQTT connection."""
         state = durable.mqtt
-        if state is not None and state.instance is not None and not has_receipt(state, state.instance):
+        if state is None or state.instance is None:
+            return
+        self._order.observe(login_time_of(state.instance))
+        if not has_receipt(state, state.instance):
             self._finished.interrupted.append((durable.client_id, state.instance))
 
     def serve(self) -> None:
@@ -110,7 +123,7 @@ class MqttSessions:
                     session.durable.detached_ms = None  # a slow start must not use up the hold
                     self.has_restored_holds = True
             for will_id, due in list(self._table.due_wills.items()):
-                self._publish(will_id, due)
+                self.publish_noted(will_id, due)
 
     def greet(self, session: Session, durable: DurableSession) -> None:
         """Send the packet identifiers in use to an MQTT client's new connection."""
@@ -132,7 +145,8 @@ class MqttSessions:
         """Handle a frame that only MQTT connections may send. Raises Refusal."""
         if isinstance(frame, PublishAgain) and not frame.request and connection.is_mqtt:  # a will has no request
             # Detach the will from its connection, so that it is resent if a slice fails before the acknowledgement.
-            self._publishers.publish(session.client_id, session.key, session.permission, frame.publication)
+            notice = self._wills.describe(session.client_id, session.login_us)
+            self._wills.publish(notice, session.key, session.permission, frame.publication)
             return
         durable = session.durable
         if durable is None or not connection.is_mqtt:
@@ -140,18 +154,10 @@ class MqttSessions:
         if isinstance(frame, PublishAgain):
             self._publish_again(connection, session, frame)
             return
-        if isinstance(frame, SetWill) and frame.begins_anew:
-            self.publish_will(session)
-            durable.mqtt = None
-        state = durable.mqtt = durable.mqtt or MqttState()
         if isinstance(frame, SetWill):
-            if state.will or frame.will or state.instance != session.instance:  # else the login has saved all this
-                durable.save()
-            session.ends_with_connection = frame.ends_with_connection
-            state.instance = session.instance
-            state.will, state.will_delay_s = frame.will, frame.delay_s
-            state.guest = None if frame.will is None else connection.guest
+            self._set_will(connection, session, frame)
             return
+        state = durable.mqtt = durable.mqtt or MqttState()
         # Nothing waits for the identifiers of outgoing QoS 1 messages, or for freed ones.
         durable.save(can_wait=not (frame.request or frame.received))
         _update(state.sent, frame.sent)
@@ -162,6 +168,23 @@ class MqttSessions:
             connection.publishes_after = self._journal.present  # a QoS 2 receipt is stored before its publication
         if frame.request:
             self._journal.then(partial(self._done, connection, frame.request))
+
+    def _set_will(self, connection: Connection, session: Session, frame: SetWill) -> None:
+        """Replace a session's will, at CONNACK or DISCONNECT. A login that is abandoned earlier leaves the old will."""
+        durable = session.as_durable
+        if frame.begins_anew:
+            if not durable.will_hold_s:
+                self.publish_will(session, is_first_publication=True)
+            durable.mqtt = None
+        state = durable.mqtt = durable.mqtt or MqttState()
+        # Otherwise the login has saved all this.
+        if state.will or frame.will or state.will_hold_s or state.instance != session.instance:
+            durable.save()
+        session.ends_with_connection = frame.ends_with_connection
+        state.instance = session.instance
+        state.will, state.will_delay_s, state.will_hold_s = frame.will, frame.delay_s, 0
+        state.guest = None if frame.will is None else connection.guest
+        self._watch.logged_in(session.client_id, session.login_us)
 
     def settle(self, durable: DurableSession, positions: dict[int, int]) -> None:
         """Apply PUBACKs, as their Settle and KeepIdentifiers frames do. `positions` is by packet identifier."""
@@ -236,37 +259,54 @@ class MqttSessions:
         if not delay_s or away_ms > 1000 * delay_s + TICK_MS:
             self.publish_will(self._table.sessions[durable.number])
 
-    def publish_will(self, session: Session) -> None:
-        """Publish a session's will, unless the session has moved away or its user has been removed."""
+    def take_will(self, session: Session) -> DueWill | None:
+        """Remove and return a session's will, unless the session has moved away."""
         durable = session.durable
-        if durable is None or durable.mqtt is None or durable.mqtt.will is None or durable.frozen_to is not None:
-            return
-        will, durable.mqtt.will = durable.mqtt.will, None
+        if durable is None or (state := durable.mqtt) is None or state.will is None or durable.frozen_to is not None:
+            return None
+        will, state.will = state.will, None
         durable.save()
-        will_id = session.client_id, will.instance, will.sequence
-        due = DueWill(will, session.key, durable.mqtt.guest, durable.identity if durable.is_owned else None)
+        identity = durable.identity if durable.is_owned else None
+        return DueWill(will, session.key, state.guest, identity)
+
+    def publish_will(self, session: Session, *, is_first_publication: bool = False) -> None:
+        """Publish a session's will, if any.
+
+        Args:
+            is_first_publication: A new connection has just replaced the session. The will then goes ahead of that
+                connection's publications on their route, so it must not wait for the other connection points.
+        """
+        if (due := self.take_will(session)) is None:
+            return
+        will_id = session.client_id, due.will.instance, due.will.sequence
         self._journal.write(save_note(will_id, due))
-        self.publish_noted(will_id, due)
+        if is_first_publication and self.is_serving and (permission := self._permission(session.client_id, due)):
+            self._publishers.publish(session.client_id, session.key, permission, due.will, self._begin(will_id, due))
+        else:
+            self.publish_noted(will_id, due)
 
-    def publish_noted(self, will_id: PublicationId, due: DueWill) -> None:
-        """Publish a will that is stored as a note, as soon as the cluster serves, and then delete the note."""
-        self._table.due_wills[will_id] = due
-        if self.is_serving:
-            self._publish(will_id, due)
-
-    def _publish(self, will_id: PublicationId, due: DueWill) -> None:
+    def publish_noted(self, will_id: PublicationId, due: DueWill, notice: LoginNotice | None = None) -> None:
+        """Publish a will that is stored as a note, as soon as the cluster serves. A held one has a `notice` already."""
         client_id, _, _ = will_id
+        if not self.is_serving:
+            self._table.due_wills[will_id] = due
+            return
+        notice = notice or self._wills.describe(client_id, due.login_us)
+        self._wills.publish(
+            notice, due.session_key, self._permission(client_id, due), due.will, self._begin(will_id, due)
+        )
+
+    def _permission(self, client_id: str, due: DueWill) -> Permission | None:
+        is_removed = due.identity is not None and self._gate.has_removed(owner_of(client_id), due.identity)
+        return None if is_removed else self._gate.owner_permission(client_id, due.guest)
+
+    def _begin(self, will_id: PublicationId, due: DueWill) -> Callable[[], None]:
+        """Count a noted will as pending, and return the action that deletes its note."""
+        self._table.due_wills[will_id] = due
         # The client's next login waits for the note's deletion, within the limit of `clients/takeovers.py`, so that a
         # crash does not repeat the will after the client's "online".
-        self._publishers.begin_pending(client_id)
-        permission = self._gate.owner_permission(client_id, due.guest)
-        is_removed = due.identity is not None and self._gate.has_removed(owner_of(client_id), due.identity)
-        if permission is None or is_removed:
-            self._delete_note(will_id)
-        else:
-            self._publishers.publish(
-                client_id, due.session_key, permission, due.will, partial(self._delete_note, will_id)
-            )
+        self._publishers.begin_pending(will_id[0])
+        return partial(self._delete_note, will_id)
 
     def _delete_note(self, will_id: PublicationId) -> None:
         self._journal.write(remove_note(will_id))

@@ -31,7 +31,7 @@ def new_counters() -> Counters:
             *("throttled_publish_us", "throttled_filters_us"),
             *("past_read", "past_fallbacks", "past_gaps"),
             "folded_divided",
-            *("clients_moved", "clients_disconnected_to_move"),
+            *("clients_moved", "clients_disconnected_to_move", "wills_outdated"),
             "mqtt_messages",
             *("folded", "told", "told_late", "fold_restarts", "rule_skipped", *SKIPPED_FOR.values()),
         ),

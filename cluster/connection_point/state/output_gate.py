@@ -34,13 +34,14 @@ PASSES: Final[frozenset[type]] = frozenset({
     # Sockets end with the process. The frames that they carry are classified below.
     messages.SendClient, messages.CloseClient, messages.PauseClient, messages.ResumeClient, messages.ServeClients,
     messages.SuspendClients, messages.RestAccepting, messages.PassClient, messages.DivertClients,
+    messages.CatchUpClient,
     # The data path carries all clients' traffic. A changed session's share is held before it enters these messages.
     messages.Publications, messages.ChangeSubscriptions, messages.Delivered, messages.NameClients,
     # These mark a position in the data path, so they must keep their place in it.
     messages.Switch, messages.Renew, messages.EpochEnded, messages.Cut, messages.PublishersFinished,
     # These are about connections, which are not stored, and the logins of ordinary sessions need them.
     messages.SessionOpened, messages.SessionClosed, messages.ClientBegan, messages.TakeoverBarrier, messages.Referred,
-    messages.AwaitClient, messages.PasswordsVerified, messages.ClientsClosed, messages.SyncClock,
+    messages.LatestLogin, messages.PasswordsVerified, messages.ClientsClosed, messages.SyncClock,
     # Queries, their answers, and requests that do not depend on a session's stored state.
     messages.Explained, messages.AskSeen, messages.ConditionRequest, messages.Reloaded, frames.FitChecked,
     frames.SourcesListed,

@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.mqtt.encoding import encode
-from cluster.mqtt.login import _BYES
 from cluster.mqtt.packets import (
     ConnackPacket,
     ConnectPacket,
@@ -33,9 +32,13 @@ from cluster.wire import frames
 from tests.support.mqtt.device import Device
 from tests.support.mqtt.steps import connected, in_cluster, welcome
 
+LASTING = ["login", "expired", "client_id", "too_large", "durable"]
+BETWEEN_PROCESSES = ["unavailable", "redirect", "timeout"]
+OTHERS = ["too_many", "over_credit", "taken_over", "moved", "slow", "shutdown", "malformed"]
 
-@pytest.mark.parametrize("code", [*_BYES, "malformed"])
-def test_every_end_has_a_reason_that_the_packet_may_have(code: str) -> None:
+
+@pytest.mark.parametrize("code", LASTING + BETWEEN_PROCESSES + OTHERS)
+def test_only_a_lasting_cause_refuses_a_login_and_each_reason_suits_its_packet(code: str) -> None:
     for is_in, kind in ((False, ConnackPacket), (True, DisconnectPacket)):
         connection = connected(ConnectPacket(version=5, client_id="a"))
         if is_in:
@@ -43,7 +46,7 @@ def test_every_end_has_a_reason_that_the_packet_may_have(code: str) -> None:
             connection.take()
         connection.handle_frame(frames.Bye(code, "because"))
         packets = PacketReader(1 << 20, version=5).feed(connection.take()[1])
-        if not is_in and code in ("shutdown", "redirect", "timeout"):
+        if code in BETWEEN_PROCESSES or (not is_in and code not in LASTING):
             assert (packets, connection.link.is_over) == ([], True)
             continue
         (packet,) = packets

@@ -4,13 +4,13 @@ import pytest
 
 from cluster.config import ClientPort, Config, Layers, Timing
 from cluster.connection_point.clients.forwarded_clients import HOME_LOST
-from cluster.connection_point.clients.login import OVERTAKEN_MS
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
     ClientBytes,
     ClientClosed,
     ClientConnected,
+    ClientWaited,
     Peer,
     Received,
     Relay,
@@ -95,11 +95,12 @@ def client():
     return client
 
 
-@pytest.mark.parametrize(("waited_ms", "code"), [(0, "unavailable"), (OVERTAKEN_MS, "taken_over")])
-def test_a_forwarded_login_does_not_end_a_process_that_may_have_overtaken_it(waited_ms, code):
+@pytest.mark.parametrize(("waited_us", "code"), [(5000, "unavailable"), (0, "taken_over")])
+def test_a_forwarded_login_does_not_end_a_process_that_has_overtaken_it(waited_us, code):
     client = Forwarded()
-    client.read(waited_ms)
+    client.read(0)
     client.assembly.feed(FORWARDER, ClientConnected(2))
+    client.assembly.feed(FORWARDER, ClientWaited(2, 2, waited_us, has_left=False))
     client.assembly.feed(FORWARDER, ClientBytes(2, encode_frame(Hello(VERSION, "lab", 2, 100, durable=True)), 1))
     assert [one.code for one in client.read(TICK_MS) if isinstance(one, Bye)] == [code]
 

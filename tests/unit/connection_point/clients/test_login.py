@@ -41,9 +41,15 @@ def test_a_login_is_welcomed_with_the_limits_in_force() -> None:
     features = ("judges", "replaces", "defines", "retires", "decompresses", "rejects", "interest", "revises", "places")
     (welcome,) = edge.heard(connection)
     assert welcome == frames.Welcome(
-        frames.VERSION, 1 << 20, *limits, context={}, now_us=welcome.now_us, groups=True, **dict.fromkeys(features, True)
+        frames.VERSION,
+        1 << 20,
+        *limits,
+        context={},
+        now_us=welcome.now_us,
+        groups=True,
+        **dict.fromkeys(features, True),
     )
-    assert edge.to_peers() == [(COORDINATOR_PEER, SessionOpened("lab", edge.key(connection), 5))]
+    assert edge.to_peers() == [(COORDINATOR_PEER, SessionOpened("lab", edge.key(connection), 5, NOW_US))]
     assert connection not in edge.closed
 
 
@@ -206,7 +212,7 @@ def test_the_newest_login_of_a_name_wins() -> None:
     assert edge.bye(old).code == "taken_over"
     assert isinstance(edge.heard(new)[0], frames.Welcome)
     sent = [message for peer, message in edge.to_peers() if peer == COORDINATOR_PEER]
-    assert sent == [SessionClosed("lab", old_key), SessionOpened("lab", edge.key(new), 6)]
+    assert sent == [SessionClosed("lab", old_key), SessionOpened("lab", edge.key(new), 6, NOW_US)]
     edge.feed(ClientClosed(old))
     assert new not in edge.closed
 
@@ -216,11 +222,11 @@ def test_the_coordinator_may_report_that_a_login_elsewhere_won() -> None:
     connection = edge.login()
     key = edge.key(connection)
     for stranger in (key + 1, key ^ (1 << 32)):
-        edge.feed(Received(COORDINATOR_PEER, SessionTaken(stranger, False)))
+        edge.feed(Received(COORDINATOR_PEER, SessionTaken(stranger, False, NOW_US)))
         assert connection not in edge.closed
-    edge.feed(Received(COORDINATOR_PEER, SessionTaken(key, False)))
+    edge.feed(Received(COORDINATOR_PEER, SessionTaken(key, False, NOW_US)))
     assert edge.bye(connection).code == "taken_over"
-    edge.feed(Received(COORDINATOR_PEER, SessionTaken(key, False)))
+    edge.feed(Received(COORDINATOR_PEER, SessionTaken(key, False, NOW_US)))
 
 
 def test_the_same_instance_that_is_elsewhere_now_has_moved() -> None:
@@ -229,7 +235,7 @@ def test_the_same_instance_that_is_elsewhere_now_has_moved() -> None:
     new = edge.connect()
     edge.say(new, hello("lab"))
     assert edge.bye(old).code == "moved"
-    edge.feed(Received(COORDINATOR_PEER, SessionTaken(edge.key(new), True)))
+    edge.feed(Received(COORDINATOR_PEER, SessionTaken(edge.key(new), True, NOW_US)))
     assert edge.bye(new).code == "moved"
     assert "moved" in frames.RECONNECT_CODES
 

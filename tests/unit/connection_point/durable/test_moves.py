@@ -287,7 +287,7 @@ async def test_a_session_that_has_ended_at_its_new_home_is_not_brought_back_by_i
         source.session_sender._end = (undeleted := []).append
         await local.admin.scale(connection_points=1, wait=False)
         await until(lambda: undeleted)
-        home.login.end_durable(undeleted[0].client_id)
+        home.older_logins.end_durable(undeleted[0].client_id, home.login_order.floor_us)
         crash(local, LEAVER)
         await asyncio.sleep(5)
         assert stored_sessions(local) == 0

@@ -6,8 +6,7 @@ from actors.web.console.overview import cluster_screen
 from cluster.config import ClientLimits, Durable, FoldingSettings, ValidSettings
 from cluster.connection_point.inspection import limit_watch
 from cluster.health.verdict import faults_in, verdict_lines, warnings_in
-from cluster.mqtt.packets import ConnackPacket, PublishPacket, SubscribePacket, TopicRequest
-from cluster.mqtt.reasons import Reason
+from cluster.mqtt.packets import PublishPacket, SubscribePacket, TopicRequest
 from tests.support.mqtt.site import PERSISTENT, Site
 
 PAYLOAD = b'{"t": 9, "text": "%s"}' % (b"x" * 1000)
@@ -152,13 +151,13 @@ def test_the_quarter_for_the_results_of_conditions_is_watched():
 @pytest.mark.parametrize(
     ("has_few_files", "cause"), [(False, "client_limits.connections"), (True, "the open-file limit")]
 )
-@pytest.mark.parametrize(("version", "reason"), [(5, Reason.SERVER_BUSY), (4, Reason.SERVER_UNAVAILABLE)])
-def test_a_device_beyond_the_connections_is_refused_with_the_cause(version, reason, has_few_files, cause):
+@pytest.mark.parametrize("version", [4, 5])
+def test_a_device_beyond_the_connections_is_closed_and_the_cause_is_reported(version, has_few_files, cause):
     site = Site(client_limits=ClientLimits(connections=2))
     connections = site.assembly.roles[site.assembly.connection_points()[0]].machine.parts.connections
     connections.possible = 2 if has_few_files else 3
     _, _, late = (site.device(f"d{number}", version=version) for number in range(3))
-    assert [(type(one), one.reason) for one in late.came] == [(ConnackPacket, reason)]
+    assert late.came == []
     assert late.socket is None
     assert f"2 connections are open ({cause})" in site.log[-1]
     fault, advice = verdict(site)

@@ -40,7 +40,7 @@ from cluster.messages import (
 )
 from cluster.view import View
 from cluster.wire import frames
-from tests.support.cluster.connection_point import Edge, deliver, hello, publish, small_config
+from tests.support.cluster.connection_point import NOW_US, Edge, deliver, hello, publish, small_config
 from tests.support.cluster.views import prepare, view
 
 AP0, AP1, AP2 = (Peer(ACCESS_POINT, slot) for slot in range(3))
@@ -264,7 +264,7 @@ def test_a_client_that_moves_has_two_sessions_for_a_while(same_instance: bool) -
     edge, (client,) = logged_in(1)
     tell(edge, MoveClients(["host:1"], 1))
     edge.heard(client)
-    tell(edge, SessionTaken(edge.key(client), same_instance))
+    tell(edge, SessionTaken(edge.key(client), same_instance, NOW_US))
     if same_instance:
         assert edge.heard(client) == [], "it closes the old one itself, when it has taken what is there"
         edge.say(client, publish(1))
@@ -279,7 +279,7 @@ def test_a_connection_point_that_stays_after_all_lets_clients_in_again() -> None
     tell(edge, MoveClients(["host:1"], 1))
     assert ServeClients() in edge.feed(Received(COORDINATOR_PEER, Serve(1)))
     another = edge.login("another")
-    edge.feed(Received(COORDINATOR_PEER, SessionTaken(edge.key(another), True)))
+    edge.feed(Received(COORDINATOR_PEER, SessionTaken(edge.key(another), True, NOW_US)))
     assert edge.bye(another).code == "moved"
     assert not any(isinstance(message, Emptied) for _, message in edge.to_peers())
 
@@ -289,7 +289,7 @@ def test_a_client_finishes_its_move_although_the_removal_is_cancelled() -> None:
     tell(edge, MoveClients(["host:1"], 1))
     tell(edge, Serve(1), drains=True)
     edge.heard(client)
-    tell(edge, SessionTaken(edge.key(client), True), drains=True)
+    tell(edge, SessionTaken(edge.key(client), True, NOW_US), drains=True)
     assert edge.heard(client) == [], "its new session may not have the subscriptions yet"
 
     edge.say(client, frames.Moved())

@@ -1,0 +1,189 @@
+"""Publishes a will only if its device has not returned, so that `offline` never follows a newer connection's `online`.
+
+A will and the CONNACK of a newer login exclude each other, at all connection points:
+
+1. `Wills` posts the notice `due`.
+2. Each connection point's `WillWatch` answers `returned` if the device has completed a newer login there. Otherwise it
+   answers `clear`, and from then on holds back that device's CONNACK.
+3. The will is dropped at the first `returned`, and published once all are `clear`. Its acknowledgement withdraws the
+   notice, which releases the CONNACK.
+
+The hard case is a process that is suspended between any two steps. The barrier of a takeover (`clients/takeovers.py`)
+gives up on it, and cannot work without the coordinator. So the barrier only decides whether the will comes first or is
+dropped, and their order does not depend on it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from cluster.connection_point.clients.login_order import Device, LoginOrder
+from cluster.connection_point.clients.notice_board import NoticeBoard
+from cluster.connection_point.clients.refusal_log import RefusalLog
+from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
+from cluster.messages.sessions import LoginNotice
+from cluster.users.permission import Permission
+from cluster.wire.mqtt_state import DetachedPublication
+from cluster.wire.sequences import Key
+
+CONNACK_WAIT_MS: Final = 30_000
+"""How long a will can hold back a CONNACK. The will may itself be waiting for space in that device's queue."""
+
+Action = Callable[[], None]
+NoticeId = tuple[int, int]
+"""The slot of a notice's sender, and the notice's number."""
+
+
+class Wills:
+    """Publishes or drops the wills that are due at this connection point."""
+
+    def __init__(self, board: NoticeBoard, publishers: DetachedPublishers, counters: Counters, log: RefusalLog) -> None:
+        self._board = board
+        self._publishers = publishers
+        self._counters = counters
+        self._log = log
+        self._undecided: dict[int, Key] = {}  # the publisher of each will that waits for answers, by notice
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a will waits for answers, or any publication without a connection for its acknowledgement."""
+        return bool(self._undecided or self._publishers.in_flight)
+
+    def instances(self) -> set[Key]:
+        """Return the publisher instances that can still publish here without a connection."""
+        return {*self._undecided.values(), *self._publishers.instances()}
+
+    def describe(self, client_id: str, login_us: int, will_digest: bytes = b"", held_us: int = 0) -> LoginNotice:
+        """Return a new notice about a will."""
+        return LoginNotice("held", next(self._board.numbers), client_id, login_us, will_digest, held_us)
+
+    def publish(
+        self,
+        notice: LoginNotice,
+        session_key: int | None,
+        permission: Permission | None,
+        will: DetachedPublication,
+        done: Action = lambda: None,
+    ) -> None:
+        """Publish a will, and call `done` once it is acknowledged or dropped. An ended login has no `permission`."""
+        number, client_id = notice.number, notice.client_id
+
+        def finish() -> None:
+            self._board.withdraw(number)
+            done()
+
+        if permission is None:
+            finish()
+            return
+
+        def decide(has_returned: bool) -> None:
+            del self._undecided[number]
+            self._publishers.end_pending(client_id)
+            if has_returned:
+                self._counters["wills_outdated"] += 1
+                self._log.write_about("will dropped", client_id, "", "the client has logged in again")
+                finish()
+            else:
+                self._publishers.publish(client_id, session_key, permission, will, finish)
+
+        self._undecided[number] = client_id, will.instance
+        self._publishers.begin_pending(client_id)
+        self._board.post(replace(notice, word="due"), decide)
+
+
+class _Watched(NamedTuple):
+    notice: LoginNotice
+    since_ms: int
+
+
+class WillWatch:
+    """Knows the held and due wills of all connection points, and compares them with the logins at this one."""
+
+    def __init__(self, clock: Clock, membership: Membership, order: LoginOrder, board: NoticeBoard) -> None:
+        self._clock = clock
+        self._membership = membership
+        self._order = order
+        self._board = board
+        self.wills: dict[NoticeId, _Watched] = {}
+        self._by_device: dict[Device, set[NoticeId]] = {}
+        self._ambiguous: set[Device] = set()  # the digests that several devices' wills have had
+        self._awaited: dict[NoticeId, list[Action]] = {}  # the logins that wait for each will
+
+    def add(self, slot: int, notice: LoginNotice) -> None:
+        key = slot, notice.number
+        self.wills[key] = _Watched(notice, self._clock.now_ms)
+        for device in _devices(notice.client_id, notice.will_digest):
+            self._by_device.setdefault(device, set()).add(key)
+        if len(self._by_device.get(notice.will_digest, ())) > 1:
+            self._ambiguous.add(notice.will_digest)
+
+    def remove(self, key: NoticeId) -> None:
+        if (watched := self.wills.pop(key, None)) is None:
+            return
+        for device in _devices(watched.notice.client_id, watched.notice.will_digest):
+            self._by_device[device].remove(key)
+            if not self._by_device[device]:
+                del self._by_device[device]
+                self._ambiguous.discard(device)
+        self._release(key)
+
+    def remove_all(self, slot: int) -> None:
+        """Remove the wills of a connection point that has ended. Its replacement posts the stored ones again."""
+        for key in [key for key in self.wills if key[0] == slot]:
+            self.remove(key)
+
+    def view_changed(self) -> None:
+        views = filter(None, (self._membership.view, self._membership.next))
+        members = {self._membership.slot}.union(*(view.connection_points for view in views))
+        for slot in sorted({slot for slot, _ in self.wills} - members):
+            self.remove_all(slot)
+
+    def has_returned(self, notice: LoginNotice) -> bool:
+        """Return whether the device of a will has completed a newer login here."""
+        return self._order.has_returned(notice.client_id, notice.login_us) or (
+            notice.will_digest not in self._ambiguous and self._order.has_returned(notice.will_digest, notice.held_us)
+        )
+
+    def logged_in(self, client_id: str, login_us: int, will_digest: bytes = b"") -> None:
+        """Record a login that has got its CONNACK, and have the device's older wills dropped."""
+        for device in _devices(client_id, will_digest):
+            self._order.record(device, login_us)
+        for slot, number in self._older_wills(client_id, login_us, will_digest):
+            self._board.answer(slot, number, has_returned=True)
+
+    def delays(self, client_id: str, login_us: int, will_digest: bytes, retry: Action) -> bool:
+        """Return whether a CONNACK must wait for a will, and if so call `retry` after that wait."""
+        for key in self._older_wills(client_id, login_us, will_digest):
+            if self._holds_connack(key):
+                self._awaited.setdefault(key, []).append(retry)
+                return True
+        return False
+
+    def tick(self) -> None:
+        for key in [key for key in self._awaited if not self._holds_connack(key)]:
+            self._release(key)
+
+    def _holds_connack(self, key: NoticeId) -> bool:
+        notice, since_ms = self.wills[key]
+        return notice.word == "due" and self._clock.now_ms - since_ms < CONNACK_WAIT_MS
+
+    def _release(self, key: NoticeId) -> None:
+        for retry in self._awaited.pop(key, ()):
+            retry()
+
+    def _older_wills(self, client_id: str, login_us: int, will_digest: bytes) -> list[NoticeId]:
+        if not self.wills:
+            return []
+        devices = [one for one in _devices(client_id, will_digest) if one not in self._ambiguous]
+        keys = {key for device in devices for key in self._by_device.get(device, ())}
+        return sorted(key for key in keys if self.wills[key].notice.login_us <= login_us)
+
+
+def _devices(client_id: str, will_digest: bytes) -> tuple[Device, ...]:
+    return (client_id, will_digest) if will_digest else (client_id,)
