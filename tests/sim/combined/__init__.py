@@ -7,5 +7,6 @@ faults       the faults of the cluster, and crashes aimed at a kind of write
 traffic      the main workload, with its `roles`, `messages`, `devices` and `subscribers`; `ledger` has its invariants
 conditions   the workload of divided conditions
 sources      the workload of sleeping sources
+presence     the workload of logins and wills, with suspended processes
 mutants      faults in the product that the simulation must find
 """

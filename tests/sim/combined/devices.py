@@ -17,7 +17,7 @@ from tests.sim.combined.messages import mqtt_message, split_message
 IN_FLIGHT = 10
 EXPECTED_ENDS = (
     *(Reason.NOT_AUTHORIZED, Reason.SESSION_TAKEN_OVER, Reason.USE_ANOTHER_SERVER),
-    *(Reason.SERVER_BUSY, Reason.SERVER_SHUTTING_DOWN),
+    Reason.SERVER_SHUTTING_DOWN,
 )
 
 
@@ -28,6 +28,7 @@ class Connection(asyncio.Protocol):
         self._client, self._reader = client, PacketReader(1 << 20, version=client.version)
         self.began, self.will, self.unanswered = client.run.now, None, []
         self.is_in = self.is_resumed = self.is_over = self.said_goodbye = self.is_processed = False
+        self.refusal = self.end_reason = None  # the reason codes of CONNACK and DISCONNECT
         self.changed = asyncio.Event()
 
     def connection_made(self, transport):
@@ -41,12 +42,13 @@ class Connection(asyncio.Protocol):
             if isinstance(packet, packets.DisconnectPacket):
                 text = f"{self._client.name} is cut off with {packet.reason!r}: {packet.properties.reason_string}"
                 self._client.run.note(text)
+                self.end_reason = packet.reason
                 require(packet.reason in EXPECTED_ENDS, f"liveness: {text}")
             elif isinstance(packet, packets.ConnackPacket):
                 self._client.run.note(
                     f"{self._client.name} at {self.socket.peer} has {packet.reason!r}, {packet.session_present}"
                 )
-                self.is_in, self.is_resumed = not packet.reason, packet.session_present
+                self.is_in, self.is_resumed, self.refusal = not packet.reason, packet.session_present, packet.reason
             else:
                 self._client.receive(self, packet)
         self.changed.set()
@@ -76,8 +78,16 @@ class MqttClient:
     def will(self):
         return None
 
-    async def connect(self, *, clean_start=False, expiry_s=86_400):
+    async def connect(self, **options):
         """Return a connection that is logged in."""
+        while True:
+            connection = await self.dial(**options)
+            if await connection.until(lambda: connection.is_in):  # noqa: B023  awaited at once
+                return connection
+            await asyncio.sleep(0.2)
+
+    async def dial(self, *, clean_start=False, expiry_s=86_400):
+        """Return a connection that has sent its CONNECT."""
         while True:
             connection = Connection(self)
             try:
@@ -101,9 +111,7 @@ class MqttClient:
                 properties=Properties(session_expiry_interval=expiry),
             )
             connection.send(connect)
-            if await connection.until(lambda: connection.is_in):  # noqa: B023  awaited at once
-                return connection
-            await asyncio.sleep(0.2)
+            return connection
 
 
 def _properties(message):

@@ -27,7 +27,7 @@ TYPICAL_WRITES = {
 """The writes that a fault causes. Its ambush usually waits for these, and otherwise for any four kinds."""
 DELAYING = (
     *("scale", "move", "moves", "ageing", "one-process", "workers", "conditions"),
-    *("cut", "stalled-lane", "roaming"),
+    *("cut", "stalled-lane", "roaming", "suspended-worker", "suspended-coordinator"),
 )
 """The faults, apart from crashes, that may delay ordinary traffic."""
 

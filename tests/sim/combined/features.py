@@ -32,6 +32,7 @@ FEATURES = {
 SEPARATE = {"moves": 0.3, "aim-moves": 0.5, "fleet": 0.2, "plain": 0.7, "failed-pass": 0.15, "repeats": 0.1}
 SEPARATE |= {"workers": 0.25, "replay": 0.4, "no-fast-paths": 0.15, "roaming": 0.12, "skew": 0.7}
 SEPARATE |= {"saturated": 0.3}
+SEPARATE |= {"presence": 0.2, "suspended-worker": 0.6, "suspended-coordinator": 0.4, "slow-replacement": 0.3}
 """These are drawn from a random stream of their own, so a run without them does not depend on them.
 
 Add a feature at the end, where it changes no seed's other features.
@@ -49,7 +50,7 @@ def draw(seed, rng, forced):
     features = {word for word in words if word in FEATURES} or features
     features |= {word[1:] for word in words if word[0] == "+"}
     features -= {word[1:] for word in words if word[0] == "-"}
-    if not features & {"conditions", "sources", "fleet", "roaming"}:
+    if not features & {"conditions", "sources", "fleet", "roaming", "presence"}:
         features.add("traffic")
     for needed in (("sdk-publisher", "devices"), ("sdk-session", "mqtt-session", "clean-session", "group")):
         fallback = rng.choice(needed[:2])

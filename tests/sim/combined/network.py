@@ -33,19 +33,22 @@ class Socket(asyncio.Transport):
     was_lost: it broke, or the broker closed it, before the client's own close was read.
     was_expelled: the broker closed it while it took it for open, even if the client had left by then.
     latency_s: the delay towards the client. If it is None, the client gets nothing more, not even the close.
+    is_unread: the broker has read nothing from it yet.
     """
 
-    name, latency_s, arrival, was_expelled = "", 0, 0, False
+    name, latency_s, arrival, was_expelled, is_unread = "", 0, 0, False, True
 
     def __init__(self, network, peer, number, protocol):
         super().__init__()
         self._network, self.peer, self.number, self._protocol = network, peer, number, protocol
         self._up, self._down = deque(), deque()
-        self._is_closing = self._is_due = self.is_paused = self.was_lost = False
+        self._is_closing = self._is_due = self.is_paused = self.was_lost = self.must_catch_up = False
+        self._written = 0
 
     def write(self, data):
         if not self._is_closing:
             self._up.append(bytes(data))
+            self._written = self._network.loop.time()
             self.wake()
 
     def arrive(self, data):
@@ -102,7 +105,10 @@ class Socket(asyncio.Transport):
                 self._release()
             elif not self._is_closing:
                 self._protocol.data_received(data)
-        if not self._up or self.is_paused:
+        if self.must_catch_up and not self._up:
+            self.must_catch_up = False
+            network.feed(self.peer, m.ClientCaughtUp(self.number))
+        if not self._up or self.is_paused or self.peer in network.suspended:
             return
         data = b""
         while self._up and self._up[0] is not None:
@@ -113,8 +119,12 @@ class Socket(asyncio.Transport):
         size = min(READ_BYTES, network.rng.randint(1, len(data)) if network.rng.random() < 0.2 else len(data))
         if data[size:]:
             self._up.appendleft(data[size:])
+        if self.is_unread:
+            self.is_unread, waited_us = False, int(1e6 * (network.loop.time() - self._written))
+            has_left = list(self._up) == [None]  # the rest of a split read is still on its way, and so is the close
+            network.feed(self.peer, m.ClientWaited(self.number, network.time_us(self.peer), waited_us, has_left))
         network.feed(self.peer, m.ClientBytes(self.number, data[:size], network.time_us(self.peer)))
-        if self._up:
+        if self._up or self.must_catch_up:
             self.wake()
 
 
@@ -131,6 +141,8 @@ class Network:
         """Until when a slice's disk is full, and the incarnation that has been notified of it."""
         self.lossy = defaultdict(float)
         """Until when relayed messages are lost and must be retransmitted, by the slots of sender and receiver."""
+        self.suspended = {}
+        """The events that wait for each suspended slice, such as the connections in the kernel's queue."""
         self.on_store = []
         """Callbacks with a slice and the writes that it has just requested."""
         self.on_instruction, self.interruptions = [], []
@@ -199,11 +211,30 @@ class Network:
         self.stalled[lane_or_disk] = max(self.stalled[lane_or_disk], self.loop.time() + seconds)
         self.loop.call_later(seconds, self.wake)
 
+    def suspend(self, peer, seconds):
+        """Stop a slice or the coordinator, as SIGSTOP does. Afterwards it reads its lanes and sockets in any order."""
+
+        def resume():
+            if self.suspended.get(peer) is events:  # otherwise it has crashed
+                del self.suspended[peer]
+                for event in (m.Tick(int(self.loop.time() * 1000), int(1000 * seconds) * (seconds > 1)), *events):
+                    self.feed(peer, event)
+                for socket in self.sockets.values():
+                    socket.wake()
+
+        if peer not in self.suspended:
+            events = self.suspended[peer] = []
+            self.stall(peer, seconds)
+            self.loop.call_later(seconds, resume)
+
     def is_moving(self):
         return max([0, *self.stalled.values(), *self.full.values(), *self.lossy.values()]) <= self.loop.time()
 
     def feed(self, peer, event):
-        self.assembly.feed(peer, event)
+        if peer not in self.suspended:
+            self.assembly.feed(peer, event)
+        elif type(event) is not m.Tick:
+            self.suspended[peer].append(event)
         self.wake()
 
     def crash(self, peer):
@@ -217,6 +248,7 @@ class Network:
             self._cut_all(peer)
 
     def _cut_all(self, peer):
+        self.suspended.pop(peer, None)
         for socket in [one for one in self.sockets.values() if one.peer == peer]:
             del self.sockets[socket.number]
             if socket.latency_s is not None:
@@ -240,6 +272,10 @@ class Network:
             if type(one) in (m.PauseClient, m.ResumeClient) and one.connection in self.sockets:
                 self.sockets[one.connection].is_paused = type(one) is m.PauseClient
                 self.sockets[one.connection].wake()
+            elif type(one) is m.CatchUpClient and one.connection in self.sockets:
+                self.sockets[one.connection].must_catch_up = True
+                self.sockets[one.connection].wake()
+                continue
             elif type(one) is m.PassClient:
                 self._pass(peer, one)
             elif type(one) is m.DivertClients:
@@ -258,6 +294,7 @@ class Network:
         if socket := self.sockets.pop(order.connection, None):
             self.sockets[number], socket.number, socket.is_paused = socket, number, True
             self.relocated |= {socket} if order.state else set()
+            socket.is_unread = not order.state
             socket._up.extendleft(filter(None, [order.unread]))
         self.loop.call_soon(self.feed, donor, m.ClientClosed(order.connection))
 
@@ -304,11 +341,11 @@ class Network:
         while rng.random() > 0.02:
             while self.interruptions:
                 self.interruptions.pop()()
-            moving = [lane for lane in assembly.lanes if self.stalled[lane] <= now]
+            moving = [lane for lane in assembly.lanes if self.stalled[lane] <= now and lane[1] not in self.suspended]
             if moving and rng.random() < 0.9:
                 assembly.deliver(*rng.choice(moving))
-            elif assembly.touched:
-                assembly.drain(rng.choice(sorted(assembly.touched)))
+            elif touched := assembly.touched.difference(self.suspended):
+                assembly.drain(rng.choice(sorted(touched)))
             elif unsynced := [peer for peer in assembly.unsynced() if self.stalled[peer] <= now]:
                 self._sync(rng.choice(unsynced))
             elif not moving:

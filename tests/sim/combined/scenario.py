@@ -27,6 +27,7 @@ from tests.sim.combined.fleet import WILL_HOLD_S, Fleet
 from tests.sim.combined.messages import PAYLOAD_RULES
 from tests.sim.combined.moves import Moves
 from tests.sim.combined.network import DatedLoop, Network
+from tests.sim.combined.presence import ROLE_LOST_MS, Presence
 from tests.sim.combined.roaming import Roaming
 from tests.sim.combined.roles import BOSS, PASSWORD, Edition, History, Rights
 from tests.sim.combined.sources import Sources
@@ -38,6 +39,7 @@ from tests.support.users.tokens import token
 WAIT_LIMIT_S = 90
 """Simulated time within which all required messages must arrive."""
 WORKLOADS = {"traffic": Traffic, "conditions": Conditions, "sources": Sources, "fleet": Fleet, "roaming": Roaming}
+WORKLOADS |= {"presence": Presence}
 """Each has `start`, `finish` for its final checks, and `faults`, which maps features to its own faults."""
 
 
@@ -80,12 +82,13 @@ class Run:
             sizes |= {"connection_points": rng.choice((2, 2, 3)), "exit_points": rng.choice((2, 2, 3))}
         self.note(f"layers: {sizes}")
         has_output = features & {"output", "roaming"} or {"fleet", "replay"} <= features
+        patience = {"role_lost_ms": ROLE_LOST_MS} if "presence" in features else {}
         return config.Config(
             layers=config.Layers(**sizes),
             mqtt=config.MqttSettings(payloads=PAYLOAD_RULES, will_hold_s=WILL_HOLD_S),
             client_limits=ClientLimits(partial_frame_ms=1000),
             client_port=config.ClientPort(shared="shared-port" in features),
-            timing=config.Timing(client_ping_ms=1000 if "shared-port" in features else None),
+            timing=config.Timing(client_ping_ms=1000 if "shared-port" in features else None, **patience),
             transitions=config.Transitions(move_clients_ms=30_000 if "fleet" in features else rng.choice((500, 5000))),
             processes=config.ProcessSettings(split_after_s=0.01, merge_after_s=0.01),
             durable=config.Durable(publisher_away_s=10 if "ageing" in features else 3600),
