@@ -19,7 +19,7 @@ from actors.pipeline.places import settings_of
 from cluster.config import Config
 from cluster.output.disk import open_disk, write_whole
 from cluster.spark.pipeline.changes import PUBLISHED, Changes, Published, read_changes, read_published
-from cluster.spark.publishing import publications
+from cluster.spark.publishing import as_published
 
 
 class AggregatePublisher:
@@ -50,7 +50,8 @@ class AggregatePublisher:
         async with internal_client(
             self._config, f"pipeline/{name}", instance=saved.instance, first_sequence=saved.next_sequence
         ) as client:
-            return await client.publish_many(publications(_with_unix_times(changes), name), ack="stored")
+            tables = (as_published(batch, name) for batch in _with_unix_times(changes))
+            return sum([await client.publish_many(table, ack="stored") for table in tables])
 
 
 def _with_unix_times(changes: Changes) -> Iterator[pa.RecordBatch]:

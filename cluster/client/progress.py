@@ -68,14 +68,14 @@ class Progress:
         try:
             await self.settle()
         except Exception as failure:
-            failure.add_note(self._summary())
+            self._annotate(failure)
             raise
         rows = {row: reason for row, _, reason in sorted(self._rejected)}
         if isinstance(error, RejectedError):
             error.rows, error.published = rows | {self.count: error.reason}, self.count - len(rows)
             error.args = (f"{error.reason} (row {self.count}; {self._summary()})",)
         elif error is not None:
-            error.add_note(self._summary())
+            self._annotate(error)
         elif rows:
             row, sequence, first = min(self._rejected)
             reason = f"{len(rows)} of {self.count} publications, the first: {first}" if len(rows) > 1 else first
@@ -83,6 +83,12 @@ class Progress:
             error.rows, error.published = rows, self.count - len(rows)
             error.args = (f"{reason} (row {row}; the other {error.published} rows were published)",)
             raise error
+
+    def _annotate(self, error: Exception) -> None:
+        if self._has_timed_out and isinstance(error, TimeoutError):  # asyncio drops its notes between threads
+            error.args = (f"{error} ({self._summary()})",)
+        else:
+            error.add_note(self._summary())
 
     def _summary(self) -> str:
         text = f"the first {self._acknowledged} rows were published"

@@ -110,7 +110,7 @@ def past_of(
             raise FilterError(f"'{'partial' if before is None else 'before'}' needs 'since' or 'warm'")
         return None
     return Past(
-        _moment_text(start, name), "" if before is None else _moment_text(before, "before"), name == "warm", partial
+        moment_text(start, name), "" if before is None else moment_text(before, "before"), name == "warm", partial
     )
 
 
@@ -141,13 +141,14 @@ def _is_iso(moment: str) -> bool:
     return moment[4:5] == "-"  # an ISO 8601 time starts with "YYYY-"
 
 
-def _moment_text(moment: Moment, name: str) -> str:
+def moment_text(moment: Moment, name: str) -> str:
+    """Return the argument `name` as text that `time_us` accepts. Raises FilterError."""
     if isinstance(moment, datetime):
         if moment.tzinfo is None:
             warn_naive("local time")
         return iso_text(round(moment.timestamp() * 1e6))
     if isinstance(moment, date):
-        return _moment_text(datetime(moment.year, moment.month, moment.day).astimezone(), name)
+        return moment_text(datetime(moment.year, moment.month, moment.day).astimezone(), name)
     try:
         text = moment if isinstance(moment, str) else f"{seconds_of(moment, name):f}"
     except (TypeError, ValueError):

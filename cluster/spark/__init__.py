@@ -12,7 +12,7 @@ Requires the `analytics` extra.
     session       starts a Spark session
     java          finds a suitable Java runtime
     source        the `kittiwake` data source, for batch and streaming queries
-    writer        the data source's stream writer
+    writer        the data source's batch and stream writers
     publishing    publishes rows to the broker without duplicates
     options       the data source's options
     columns       the data source's schema

@@ -18,6 +18,10 @@ from pyspark.sql import Column, DataFrame, SparkSession
 from pyspark.sql import functions as F
 from pyspark.sql.types import BooleanType
 
+from cluster.client.filters import filter_text
+from cluster.errors import FilterError, SparkError
+from cluster.language.filter import FilterLike
+from cluster.language.replay_clauses import Moment, moment_text
 from cluster.output.disk import LocalDisk
 from cluster.output.reader import Log
 from cluster.spark.columns import PAYLOAD, spark_schema
@@ -34,10 +38,10 @@ _log = logging.getLogger(__name__)
 _tried: WeakKeyDictionary[SparkSession, bool] = WeakKeyDictionary()  # the cached results of `_runs_source`
 
 
-def options(columns: Sequence[str] | None, filter: str | None) -> dict[str, str]:
+def options(columns: Sequence[str] | None, filter: FilterLike | None) -> dict[str, str]:
     """Return the data source options that select these columns and rows. None selects all."""
     chosen = {} if columns is None else {"columns": ",".join(columns)}
-    return chosen if filter is None else {**chosen, "filter": filter}
+    return chosen if filter is None else {**chosen, "filter": filter_text(filter)}
 
 
 def read(
@@ -45,13 +49,18 @@ def read(
     path: str,
     *,
     columns: Sequence[str] | None = None,
-    filter: str | None = None,
+    filter: FilterLike | None = None,
+    since: Moment | None = None,
+    until: Moment | None = None,
     more: Mapping[str, str] | None = None,
     native: bool = False,
 ) -> DataFrame:
     """Return a batch DataFrame of the committed rows.
 
     Args:
+        filter: Text or an `F` expression, as in `Client.subscribe`.
+        since: The earliest `time_accepted`, as in `Client.subscribe`: a time, or a duration before now such as "1h".
+        until: The `time_accepted` before which the rows end, in the same forms.
         more: Additional data source options.
         native: Prefer Spark's own Parquet reader, which is also used if the data source cannot run. It is faster, but
             a query fails once compaction has deleted one of the DataFrame's files.
@@ -60,7 +69,11 @@ def read(
         SparkError: An option is invalid, or rows were lost to corruption.
         OutputError: There is no log, or a manifest is corrupt.
     """
-    source_options = {**(more or {}), **options(columns, filter)}
+    try:
+        period = {name: moment_text(one, name) for name, one in (("since", since), ("until", until)) if one is not None}
+    except FilterError as error:
+        raise SparkError(str(error)) from None
+    source_options = {**(more or {}), **options(columns, filter), **period}
     checked = read_options(source_options | {"path": str(path)})
     names, log = spark_schema(checked.columns).names, open_sealed(checked.path)
     for slot, slot_state in log.slots().items():
@@ -131,7 +144,7 @@ def follow(
     path: str,
     *,
     columns: Sequence[str] | None = None,
-    filter: str | None = None,
+    filter: FilterLike | None = None,
     more: Mapping[str, str] | None = None,
 ) -> DataFrame:
     """Return a streaming DataFrame of current and future rows. `more` holds additional data source options."""

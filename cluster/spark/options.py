@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from cluster.errors import FilterError, SparkError
 from cluster.language.filter import Filter, parse
+from cluster.language.replay_clauses import time_us
 from cluster.spark.offsets import LOG, Offsets
 
 OPTIONS = ("path", "filter", "columns", "since", "until", "startingOffsets", "maxOffsetsPerTrigger", "failOnDataLoss")
@@ -44,7 +47,7 @@ def by_lower_name(given: Mapping[str, str], known: Sequence[str]) -> dict[str, s
     return by_name
 
 
-def read_options(given: Mapping[str, str]) -> Options:
+def read_options(given: Mapping[str, str], *, is_stream: bool = False) -> Options:
     """Parse the options of a read. Raises SparkError if one is invalid."""
     by_name = by_lower_name(given, OPTIONS)
     path = by_name.get("path", "")
@@ -58,8 +61,8 @@ def read_options(given: Mapping[str, str]) -> Options:
         starting_offsets=starting_offsets,
         max_offsets_per_trigger=_limit(by_name.get("maxoffsetspertrigger")),
         fail_on_data_loss=_flag("failOnDataLoss", by_name.get("failondataloss", "true")),
-        since_us=_time_us("since", by_name.get("since")),
-        until_us=_time_us("until", by_name.get("until")),
+        since_us=_time_us("since", by_name.get("since"), is_stream),
+        until_us=_time_us("until", by_name.get("until"), is_stream),
         starting_log=starting_log,
     )
 
@@ -99,14 +102,19 @@ def _starting(text: str) -> tuple[str | Offsets, str | None]:
     return {int(slot): offset for slot, offset in offsets.items()}, log_id
 
 
-def _time_us(name: str, text: str | None) -> int | None:
+def _time_us(name: str, text: str | None, is_stream: bool) -> int | None:
     if text is None:
         return None
-    try:
-        time = datetime.fromisoformat(text)
-    except ValueError:
-        raise SparkError(f"option {name} takes a date or a time such as 2025-06-01T08:00Z, not {text!r}") from None
-    return (time.replace(tzinfo=time.tzinfo or UTC) - datetime.fromtimestamp(0, UTC)) // timedelta(microseconds=1)
+    with suppress(ValueError):
+        at = datetime.fromisoformat(text)
+        return (at.replace(tzinfo=at.tzinfo or UTC) - datetime.fromtimestamp(0, UTC)) // timedelta(microseconds=1)
+    usage = f"option {name} takes a date or a time such as 2025-06-01T08:00Z"
+    if is_stream:
+        raise SparkError(f"{usage}, not {text!r}; in a stream, a duration would skip unread rows after a restart")
+    with suppress(ValueError):
+        if text[-1:].isalpha():  # without a unit, a year would pass as seconds
+            return time_us(text, time.time_ns() // 1000)
+    raise SparkError(f"{usage}, or a duration such as 1h, not {text!r}")
 
 
 def _limit(text: str | None) -> int | None:

@@ -37,7 +37,7 @@ from cluster.spark.offsets import LOG, Position
 from cluster.spark.opening import accepted_times, check_lost, in_period, open_sealed
 from cluster.spark.options import Options, read_options
 from cluster.spark.partitions import Piece, SegmentPartition, gone, plan_partitions, read_partition
-from cluster.spark.writer import StreamWriter
+from cluster.spark.writer import BatchWriter, StreamWriter
 
 
 class MatchedOutput(DataSource):
@@ -56,7 +56,10 @@ class MatchedOutput(DataSource):
         return BatchReader(self.checked, schema)
 
     def streamReader(self, schema: StructType) -> DataSourceStreamReader:
-        return StreamReader(self.checked, schema)
+        return StreamReader(read_options(self.options, is_stream=True), schema)
+
+    def writer(self, schema: StructType, overwrite: bool) -> BatchWriter:
+        return BatchWriter(self.options, schema, overwrite)
 
     def streamWriter(self, schema: StructType, overwrite: bool) -> StreamWriter:
         return StreamWriter(self.options, schema)

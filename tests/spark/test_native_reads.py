@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import shutil
+from datetime import datetime, timedelta
 from pathlib import Path
 
 import pytest
 from pyspark.sql import SparkSession
 
 from cluster.errors import SparkError
+from cluster.language.builder import F
 from cluster.output.errors import OffsetsGoneError, OutputError
 from cluster.output.reader import open_log
 from cluster.spark import read
@@ -25,7 +27,9 @@ def test_equal_to_the_data_source(spark: SparkSession, two_days: Path, tmp_path:
     native, source = read(spark, str(path), more=options, native=True), ours(spark, path, **options)
     assert native.dtypes == source.dtypes
     assert collected(native) == collected(source) != []
-    nothing = read(spark, str(path), more={"since": "2030-01-01"}, native=True)
+    period = {name: datetime.fromisoformat(options[name]) for name in ("since", "until")}
+    assert collected(read(spark, str(path), filter=F.no2 > 40, **period)) == collected(native)
+    nothing = read(spark, str(path), since="1h", until=timedelta(0), native=True)
     assert (nothing.dtypes, nothing.count()) == (native.dtypes, 0)
 
 

@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from datetime import UTC, date, datetime
 from pathlib import Path
 
 import pyarrow as pa
 import pytest
 from pyspark.sql import SparkSession
+from pyspark.sql.types import StructType
 
 from cluster.client import connect
+from cluster.client.address import parse_url
+from cluster.errors import ConnectionLostError
 from cluster.output.reader import open_log
 from cluster.output.rows import attributes_of
 from cluster.spark import follow, number, read, text
 from cluster.spark.jobs.readings import ReadingColumns
 from cluster.spark.jobs.readings import readings as readings_in
 from cluster.spark.publishing import publish_rows
+from cluster.spark.writer import BatchWriter, TaskRows
 from tests.spark.query import finish, forget_last_batch
-from tests.support.brokers.edge import edge_broker
+from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.conversation import conversation
 from tests.support.output.rows import append, readings
 
@@ -64,6 +69,67 @@ def test_a_batch_that_a_crash_interrupted_is_completed(spark: SparkSession, tmp_
     assert published(tmp_path, again) == [{"mean": one, **same} for one in (1.0, 2.0, None, 1.0)]
     assert len(instances(tmp_path)) == 1
     assert readings_in(read(spark, str(tmp_path / "output"), native=True), ReadingColumns()).count() == 0
+
+
+@conversation
+async def test_a_user_publishes_results(tmp_path: Path) -> None:
+    write_users(tmp_path, ana={"publish": "all", "receive": "all"})
+    login = {"user": "ana", "password": "ana"}
+    async with edge_broker(tmp_path) as broker, connect(broker.url, **login) as client:
+        results = await client.subscribe()
+        await asyncio.to_thread(publish_rows, [pa.record_batch({"n": [1]})], broker.url, name="m", batch="q", **login)
+        assert (await anext(results)).publisher == "ana/spark-m"
+
+
+@pytest.mark.slow
+@conversation
+async def test_the_timeout_limits_an_outage_during_and_before_a_batch(tmp_path: Path) -> None:
+    tasks = [TaskRows("", [pa.record_batch({"n": range(500_000)})])]
+    async with edge_broker(tmp_path) as broker, connect(broker.url) as client:
+        first = await client.subscribe("n == 0")
+        writer = BatchWriter({"path": broker.url, "timeout": "1s"}, StructType(), False)
+        commit = asyncio.create_task(asyncio.to_thread(writer.commit, tasks))
+        await anext(first)
+    with pytest.raises(TimeoutError, match="rows were published"):
+        await commit
+    with pytest.raises(ConnectionLostError, match="within 1 s"):
+        await asyncio.to_thread(writer.commit, tasks)
+
+
+def test_a_dataframe_is_published_in_order_with_its_times(spark: SparkSession, tmp_path: Path) -> None:
+    def write(url: str) -> None:
+        spark._jvm.SparkSession.setActiveSession(spark._jsparkSession)  # Spark looks up writers by thread
+        values = "timestamp'2025-06-01 14:00:00' as t", "double('inf') as v", "interval 90 seconds as d"
+        frame = spark.range(3, 0, -1, numPartitions=4).selectExpr("id", *values)
+        frame.write.format("kittiwake").mode("append").save(url)
+
+    zone = spark.conf.get("spark.sql.session.timeZone")
+    spark.conf.set("spark.sql.session.timeZone", "Europe/Madrid")
+    try:
+        assert published(tmp_path, write) == [{"id": n, "t": 1748779200.0, "v": None, "d": 90.0} for n in (3, 2, 1)]
+    finally:
+        spark.conf.set("spark.sql.session.timeZone", zone)
+
+
+@pytest.mark.slow
+def test_a_stream_outlasts_a_restart_of_the_broker(spark: SparkSession, tmp_path: Path) -> None:
+    async def restart() -> None:
+        append(tmp_path / "log", 0, readings(0, 10))
+        writer = follow(spark, str(tmp_path / "log"), columns=["sequence"]).writeStream.format("kittiwake")
+        output = {"path": "output", "all": True}
+        with contextlib.ExitStack() as stopping:
+            async with edge_broker(tmp_path / "broker", output=output) as broker:
+                query = writer.start(broker.url, name="copy", checkpointLocation=str(tmp_path / "state"))
+                stopping.callback(query.stop)
+                await asyncio.to_thread(query.processAllAvailable)
+                ((_, port),) = parse_url(broker.url)
+            append(tmp_path / "log", 0, readings(10, 10))
+            assert not query.awaitTermination(20)  # twice the time for which the SDK tries to connect by default
+            async with edge_broker(tmp_path / "broker", output=output, client_port={"port": port}):
+                await asyncio.to_thread(query.processAllAvailable)
+
+    asyncio.run(restart())
+    assert [one["sequence"] for one in published(tmp_path / "broker", lambda _: None)] == list(range(20))
 
 
 @pytest.mark.slow

@@ -15,6 +15,14 @@ from cluster.spark.offsets import starting
 from cluster.spark.options import read_options
 
 
+def test_a_duration_is_for_batch_reads_only(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("time.time_ns", lambda: 7200 * 10**9)
+    options = read_options({"path": "out", "since": "1h 30m", "until": "now"})
+    assert (options.since_us, options.until_us) == (1800 * 10**6, 7200 * 10**6)
+    with pytest.raises(SparkError, match="would skip unread rows after a restart"):
+        read_options({"path": "out", "since": "1h"}, is_stream=True)
+
+
 def test_options() -> None:
     options = read_options(
         {
@@ -50,7 +58,7 @@ def test_options() -> None:
         ("startingOffsets", '{"x": 1}', "'x': 1"),
         ("maxOffsetsPerTrigger", "0", "from 1, not '0'"),
         ("maxOffsetsPerTrigger", "many", "not 'many'"),
-        ("since", "24h", "option since takes a date or a time such as"),
+        ("since", "2025", "option since takes a date or a time such as"),
         ("failOnDataLoss", "no", "true or false, not 'no'"),
         ("startingOfsets", "latest", "unknown option startingofsets; there are path, filter"),
     ],
