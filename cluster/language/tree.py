@@ -154,7 +154,7 @@ def literal(value: object) -> Scalar:
     if value is None:
         raise FilterError("null cannot be compared; ask for it with 'is null'")
     try:
-        whole = value.__index__()  # type: ignore[attr-defined]
+        whole = value.__index__()
     except (AttributeError, TypeError):
         raise FilterError(
             f"a value must be a bool, an integer, a finite float or a string, not {type(value).__name__}"

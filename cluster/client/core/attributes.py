@@ -147,7 +147,8 @@ class AttributePacker:
                 )
             if name in flat:
                 raise RejectedError(f"attribute {_shown(name)} is given twice, once of them by nesting")
-            _check_name(name)
+            if name not in self._known:
+                _check_name(name)
             flat[name] = document[key] = self._value(name, value)
         return document
 

@@ -124,7 +124,7 @@ def _cell(value: Any, depth: int = 0) -> Any:
         return value
     if isinstance(value, Mapping):
         return {name: _cell(one, depth + 1) for name, one in value.items()}
-    if isinstance(value, list | tuple) or getattr(value, "ndim", 0):  # pandas reads Parquet's lists as NumPy arrays
+    if isinstance(value, list | tuple) or getattr(value, "ndim", 0) > 0:  # pandas reads lists as NumPy arrays
         return [_cell(one, depth + 1) for one in value]
     return value
 
@@ -150,7 +150,8 @@ def _pandas_values(column: Any) -> Any:
         return _seconds(ticks.tolist(), column.unit, getattr(column, "tz", ""))
     if hasattr(column, "categories"):  # `to_numpy` would turn integers into floats if there is a gap
         return column.tolist()
-    return column.to_numpy(object, na_value=None).tolist()
+    is_numpy = type(column) is imported("pandas.arrays", "NumpyExtensionArray")
+    return (column.to_numpy() if is_numpy else column.to_numpy(object, na_value=None)).tolist()
 
 
 def _polars_values(column: Any) -> Any:

@@ -132,7 +132,7 @@ async def test_readings_that_do_not_fit_are_counted_and_logged(caplog):
 
 @pytest.mark.parametrize("manual", [False, True])
 @pytest.mark.parametrize("is_blocking", [False, True])
-@pytest.mark.parametrize("options", [{}], ids=["session"])
+@pytest.mark.parametrize("options", [{}, {"group": "billing", "per": "truck"}], ids=["session", "group"])
 def test_a_durable_misfit_is_one_dead_letter_and_a_stop_keeps_the_rest(options, is_blocking, manual):
     def read_until(last):
         found = []

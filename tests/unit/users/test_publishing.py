@@ -66,7 +66,7 @@ async def test_a_refused_publication_keeps_its_place_and_goes_nowhere() -> None:
                 await client.publish(attributes, valid_for=60, ack="stored")
             assert refused.value.sequence == number
         await client.publish({"kind": "noise", "n": 4}, ack="none")
-        with pytest.raises(RejectedError, match=ONLY_AIR):
+        with pytest.raises(RejectedError, match=ONLY_AIR.removesuffix("$") + r" \(row 1; the other 2 rows"):
             await client.publish_many([{"kind": "air", "n": 5}, {"kind": "noise", "n": 6}, {"kind": "air", "n": 7}])
         assert await client.publish({"kind": "air", "n": 8}) == 8
         assert [one.attributes["n"] for one in [await anext(everything) for _ in range(4)]] == [1, 5, 7, 8]
