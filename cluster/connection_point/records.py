@@ -102,7 +102,7 @@ class Connection:
     waited_for: int | None = None
     """The instance of the client's older connection for which this login has waited last."""
     is_outdated: bool = False
-    """Whether the client already had a newer login here, so that this connection only publishes what it has sent."""
+    """Whether the connection only publishes what it has sent, because its client has a newer login or has left."""
     had_session_here: bool = False
     """Whether that session was still here, on its way out, when the coordinator was asked."""
     waits: bool = False

@@ -107,7 +107,7 @@ class MqttLogin:
         self.is_in = False
         """The broker has accepted the login, and CONNACK is written."""
         self.is_outdated = False
-        """The client has a newer login. This connection is sent nothing, and only its publications are handled."""
+        """The client has a newer login, or has left. It is sent nothing, and only its publications are handled."""
         self._welcome: Welcome | None = None
         """The broker's reply, until CONNACK is sent."""
         self._subscriptions_awaited = 0
@@ -188,7 +188,7 @@ class MqttLogin:
         self._link.is_over = True
 
     def outdate(self) -> None:
-        """Give up the will and the persistent session, which belong to the client's newer login."""
+        """Give up the will and the persistent session."""
         self.is_outdated, self.is_persistent = True, False
         self._publishing.drop_will()
         self._link.to_broker.append(Pong())  # shows a remote home that the waiting packets, if any, have come

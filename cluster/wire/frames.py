@@ -1123,7 +1123,7 @@ class Relocate(Frame, frozen=True, array_like=True, tag=98, gc=False):
 
 
 class Outdated(Frame, frozen=True, array_like=True, tag=110, gc=False):
-    """The MQTT client has a newer login. The Welcome that follows only lets this one publish what it has sent."""
+    """The MQTT client has a newer login, or has left. The Welcome that follows only admits its publications."""
 
 
 class HoldWill(Frame, frozen=True, array_like=True, tag=36, gc=False):

@@ -261,7 +261,7 @@ class Login:
             self._takeovers.after_wills(connection.number, hello.client_id, partial(self._finish, connection), announce)
 
     def _open_outdated(self, connection: Connection, hello: frames.Hello) -> None:
-        """Close an MQTT login that a newer one has overtaken, after publishing what it has sent without waiting."""
+        """Close an MQTT login that cannot have its session, after publishing what it has sent without waiting."""
         connection.is_outdated = True
         session = self.attach(connection, replace(hello, durable=False))
         connection.endpoint.send(frames.Outdated())
@@ -446,6 +446,9 @@ class Login:
             return None
         connection.pending_hello = None
         self._stop_waiting(connection)
+        if home != own_slot and not address and connection.is_mqtt and not self.is_closed:
+            self._open_outdated(connection, hello)  # the device has left, and its publications need no session
+            return connection
         if home != own_slot and not (connection.is_mqtt and self._client_departure.is_closed):
             self._send_to_home(connection, home, address)
             return None

@@ -131,8 +131,11 @@ class Presence:
     def _was_whole(self, connection):
         """Return whether the broker could read and handle all that a connection has sent."""
         run = self.run
-        may_be_expelled = run.upheavals or "moves" in run.features
-        return not (run.crashes or run.has_cuts or (may_be_expelled and connection.socket.was_expelled))
+        # A move closes a socket that it cannot pass on, even during its login.
+        was_moved = (run.upheavals or "moves" in run.features) and (
+            connection.socket.was_expelled or not connection.is_in
+        )
+        return not (run.crashes or run.has_cuts or was_moved)
 
 
 class Beacon(MqttClient):

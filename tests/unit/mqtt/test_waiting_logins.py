@@ -96,15 +96,17 @@ def test_only_the_newest_login_of_a_device_keeps_waiting():
     assert not parts_of(site, STAYER).login._overdue
 
 
-def test_the_packets_of_a_device_that_has_left_do_not_wait_for_ever():
+def test_the_messages_of_a_device_that_has_left_do_not_wait_for_its_session():
     site = site_with_a_session_at_home()
-    crash_home(site)
+    reader, start = site.device("reader", "t"), crash_home(site)
     device = site.device("lamp", **PERSISTENT)
     device.say(PublishPacket("t", b"1"))
     device.drop()
     site.wait(5)
-    assert_closed_without_connack(site, device, STAYER, "which is away")
-    assert not parts_of(site, STAYER).table.connections
+    assert len(parts_of(site, STAYER).table.connections) == 1
+    start()
+    site.wait(3)
+    assert reader.messages() == [("t", "1")]
 
 
 def test_a_login_that_the_coordinator_does_not_answer_is_closed():
