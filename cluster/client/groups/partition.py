@@ -98,6 +98,6 @@ class PartitionReader:
         is_same_session = former is not self and former.protocol._session == self.protocol._session
         return is_same_session and own is not None and other is not None and own.settle_like(other, position)
 
-    def close(self, code: str = "released") -> asyncio.Future[None] | None:
+    def close(self, code: str = "released") -> None:
         """Send the last acknowledgements and disconnect."""
         self.connection.stop(ConnectionLostError("the member has left the partition", reason_code=code), goodbye=True)
