@@ -2,7 +2,7 @@
 
     acme:  SDK, MQTT, wills, HTTP, LoRaWAN webhooks, NGSI, a link, a gateway,
            MQTT over WebSocket*, Sparkplug*, a link from an MQTT broker*, the uplink's `down`*
-      -> site -> bolt:  SDK, replay of the output, MQTT, $SYS, HTTP, NGSI, a webhook, a link, MQTT over WebSocket*,
+      -> site -> bolt:  SDK, a worker group, replay, MQTT, $SYS, HTTP, NGSI, a webhook, a link, MQTT over WebSocket*,
                         httpCustom*, the sinks for chat*, Apprise*, Kafka* and PostgreSQL*, a link to an MQTT broker*,
                         a gateway's `down`*, the web page*, Web Push*
                         must lack everything of acme's
@@ -437,6 +437,7 @@ class World:
         }.items():
             await (await self._bolt(way)).subscribe(text)
         await (await self._bolt("durable", client_id="bolt/durable", durable=True)).subscribe("true")
+        await self.enter((await self._bolt("group")).subscribe("true", group="all", per="topic", partitions=2))
         await self._mqtt("mqtt")
         self.stack.callback((await self._get("events", f"{self.api.url}/v1/events", filter="true")).cancel)
         # The server keeps previous values only if all who ask for them may read them, so bolt does not always ask.

@@ -75,7 +75,7 @@ def test_every_way_shows_a_role_that_is_not_applied(tmp_path, monkeypatch):
     assert {way for _, way in found.value.ways_out} >= {
         *("sdk", "rule", "shared rule", "durable", "retained", "replay", "mqtt", "mqtt retained", "events", "latest"),
         *("ngsi", "ngsi queries", "sink", "link", "web socket", "custom", "mqtt link", "down", "map", "page", *SINKS),
-        *("console", "push"),
+        *("console", "push", "group"),
     }
 
 

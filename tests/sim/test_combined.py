@@ -58,6 +58,11 @@ KNOWN = {
     "donor-goes-on": (1, "liveness|results", "conditions,wide"),
     "cut-not-stored": (2, "liveness|results", "conditions"),
     "narrows-early": (20, "liveness|results", "aim,conditions"),
+    "partition-released-early": (3, "overlap", "worker-group,cut"),
+    "partition-has-two-owners": (0, "overlap", "worker-group,cut"),
+    "job-acknowledged-early": (0, "order|liveness", "worker-group,cut"),
+    "dead-member-stays": (1, "liveness", "worker-group,cut"),
+    "partitions-ignore-the-key": (0, "order", "worker-group,cut"),
     "missing-answer-is-no": (3, "withheld", "sources,cut,move,lost-relays"),
     "narrower-before-wider": (3, "withheld", "sources,move,lost-relays"),
     "lease-from-receipt": (8, "withheld", "sources,slow-sensor"),
@@ -80,9 +85,14 @@ RARE = (
 
 
 @pytest.mark.full(after=7)
-@pytest.mark.parametrize("seed", [*range(120), 46125127, 585713885, 87201021, 87201422])
+@pytest.mark.parametrize("seed", [*range(120), 46125127, 87201021, 87201422])
 def test_safety_and_liveness_hold(seed):
     assert play(seed).failure is None, f"python -m tests.sim.combined --replay {seed}"
+
+
+@pytest.mark.full
+def test_a_seed_that_once_failed_holds_with_the_workloads_that_it_had():
+    assert play(585713885, forced="-worker-group").failure is None
 
 
 @pytest.mark.full
@@ -98,7 +108,7 @@ def test_a_devices_stored_rows_keep_their_order_under_skewed_clocks(seed):
 
 
 def test_a_seed_with_all_workloads_is_the_same_run_each_time():
-    first, second = (play(5, forced="+traffic,+conditions,+sources,-workers") for _ in range(2))
+    first, second = (play(5, forced="+traffic,+conditions,+sources,+worker-group,-workers") for _ in range(2))
     assert first == second
     assert first.failure is None
     assert all(any(sign in line for line in first.trace) for sign in (" gets #", " gives ", " has awake sources"))

@@ -8,5 +8,6 @@ traffic      the main workload, with its `roles`, `messages`, `devices` and `sub
 conditions   the workload of divided conditions
 sources      the workload of sleeping sources
 presence     the workload of logins and wills, with suspended processes
+groups       the workload of a worker group
 mutants      faults in the product that the simulation must find
 """

@@ -159,6 +159,18 @@ MUTANTS = {
     "donor-goes-on": after("rules.running.RunningRule.divide", lambda self, *_: setattr(self, "buckets", None)),
     "cut-not-stored": returns(f"{DIVISIONS}._save"),
     "narrows-early": around(".subscribing.changes.PendingChanges.update_member", _without_gate),
+    # Worker groups
+    "partition-released-early": returns("client.groups.member.Member._is_handling", value=False),
+    "partition-has-two-owners": around(
+        "coordinator.groups._Group.unowned", lambda _, self: set(range(self.definition.partitions))
+    ),
+    "job-acknowledged-early": after("client.groups.member.Member.take", lambda self, _: self.acknowledge_handed()),
+    "dead-member-stays": around(
+        "coordinator.groups.GroupLeases._remove", lambda old, *given, has_left: has_left and old(*given, has_left=True)
+    ),
+    "partitions-ignore-the-key": around(
+        ".delivery.shared_groups.GroupMember", lambda old, **named: old(**named | {"per": ""})
+    ),
     # Sources
     "missing-answer-is-no": before(
         f"{SOURCES}._merge_answers",

@@ -24,6 +24,7 @@ from tests.sim.combined.conditions import Conditions
 from tests.sim.combined.faults import Faults
 from tests.sim.combined.features import draw
 from tests.sim.combined.fleet import WILL_HOLD_S, Fleet
+from tests.sim.combined.groups import WorkerGroup
 from tests.sim.combined.messages import PAYLOAD_RULES
 from tests.sim.combined.moves import Moves
 from tests.sim.combined.network import DatedLoop, Network
@@ -40,6 +41,7 @@ WAIT_LIMIT_S = 90
 """Simulated time within which all required messages must arrive."""
 WORKLOADS = {"traffic": Traffic, "conditions": Conditions, "sources": Sources, "fleet": Fleet, "roaming": Roaming}
 WORKLOADS |= {"presence": Presence}
+WORKLOADS |= {"worker-group": WorkerGroup}
 """Each has `start`, `finish` for its final checks, and `faults`, which maps features to its own faults."""
 
 
@@ -226,6 +228,7 @@ def play(seed, kind=Run, **options):
     with ExitStack() as stack:
         stack.enter_context(patch("time.time", loop.time_of_day))
         stack.enter_context(patch("time.time_ns", lambda: int(loop.time_of_day() * 1e9)))
+        stack.enter_context(patch("time.monotonic_ns", lambda: int(loop.time() * 1e9)))
         stack.enter_context(patch.object(logging.getLogger("kittiwake"), "disabled", True))
         try:
             loop.run_until_complete(task)
