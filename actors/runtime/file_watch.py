@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
@@ -17,6 +18,7 @@ from cluster.config import Config
 from cluster.output.credentials import credentials_in
 
 POLL_S = 2.0
+HUNG_S = 10.0
 
 log = logging.getLogger("kittiwake")
 
@@ -70,9 +72,16 @@ class FileWatch:
     def __init__(self, needed: Callable[[], Iterable[NeededFiles]]) -> None:
         self._needed = needed
         self._usable: dict[str, object] = {}  # by setting, the stamps with which its files were last usable
-        self.errors: list[str] = []
+        self._errors: list[str] = []
+        self._checking: tuple[str, float] | None = None  # the setting whose files are being read, and since when
         self._closed = threading.Event()
         threading.Thread(target=self._run, name="files", daemon=True).start()
+
+    @property
+    def errors(self) -> list[str]:
+        if (checking := self._checking) and time.monotonic() - checking[1] > HUNG_S:
+            return [*self._errors, f"{checking[0]}: reading hangs, and no other file is checked meanwhile"]
+        return self._errors
 
     def close(self) -> None:
         self._closed.set()
@@ -80,11 +89,13 @@ class FileWatch:
     def _run(self) -> None:
         while not self._closed.wait(POLL_S):
             try:
-                self.errors = list(filter(None, map(self._error_of, self._needed())))
+                self._errors = list(filter(None, map(self._error_of, self._needed())))
             except Exception:
                 log.exception("the configured files could not be checked")
+            self._checking = None
 
     def _error_of(self, files: NeededFiles) -> str:
+        self._checking = files.setting, time.monotonic()
         stamps = [_stamp(path) for path in files.paths if path is not None]
         if self._usable.get(files.setting) != stamps:
             if error := files.error():

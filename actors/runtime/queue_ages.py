@@ -6,6 +6,7 @@ oldest mark that has not left it.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import random
 import time
@@ -21,6 +22,7 @@ from actors.runtime.node import waited_for_core_ns
 from actors.runtime.shell import Shell
 from cluster.health.verdict import LATE_S, STARVED_GAUGE, WAIT_GAUGE
 from cluster.messages import DATA_LAYERS
+from cluster.messages.reports import ReadingsWait
 from cluster.metrics.measures import Measures
 
 if TYPE_CHECKING:
@@ -31,6 +33,7 @@ REPORTED_MS = 500
 """Shorter waits are not reported. A lane acknowledges only every 200 ms."""
 SLOW_TURN_MS = 150
 """A heartbeat that is this late shows that the turns of the event loop are slow."""
+REPEAT_MS = 1000  # how long a stall is reported
 SAMPLED_SOCKETS = 32
 
 
@@ -45,6 +48,7 @@ class QueueAges:
         self._marks: dict[object, deque[tuple[Any, int]]] = {}  # by queue, (mark, time) from oldest to newest
         self._former_marks = self._marks
         self._now_ms = self._former_ms = self._core_wait_ns = 0
+        self._stall_ms = self._stall_until_ms = 0  # the longest recent stall, and until when it is reported
         self._slow_ms = 0  # rises while this process or its disk is slow, and falls otherwise
         self._sampled: list[int] = []  # connection numbers
 
@@ -54,12 +58,18 @@ class QueueAges:
         self._former_marks, self._marks = self._marks, {}
         before_ns, self._core_wait_ns = self._core_wait_ns, waited_for_core_ns() if self._shell.active.is_set() else 0
         is_starved = 0 < before_ns < self._core_wait_ns - 500_000 * (now_ms - self._former_ms)  # half of the time
-        ages = self._of_lanes()
+        polling_ms = self._of_event_loop()
+        ages = self._of_lanes(polling_ms)
         if own.get("output_unstored_runs"):  # one sync covers all rows, but a full backlog withholds its effect
             synced = 0 if own["output_disk_full"] else self._measures.stored_upto
             ages["output"] = self._age_ms("output", synced, partial(eq, synced))
         if self._point is not None:
+            lanes_ms = max(ages.values())
             ages |= self._of_clients(self._point, is_starved=is_starved)
+            ages["sockets"] = max(ages.get("sockets", 0), polling_ms)
+            # The coordinator's notice about these waits would be unread for just as long.
+            wait = ReadingsWait(lanes_ms + ages["sockets"], ages["sockets"])
+            self._point.parts.rule_runner.allowance.update(wait, is_own=True)
         gauges = {f"{WAIT_GAUGE}:{place}": age_ms for place, age_ms in ages.items() if age_ms >= REPORTED_MS}
         if gauges:
             gauges[WAIT_GAUGE] = max(gauges.values())
@@ -75,22 +85,31 @@ class QueueAges:
         marks.append((mark, self._now_ms))
         return age_ms
 
-    def _of_lanes(self) -> dict[str, int]:
-        lanes, ages = self._shell.lanes, {}
+    def _of_event_loop(self) -> int:
+        """Return how long any socket may have been unread. A turn can take many seconds, while heartbeats go on."""
+        loop, polled = asyncio.get_running_loop(), asyncio.Event()
+        loop.call_soon(loop.call_soon, polled.set)  # the loop serves all readable sockets between the two calls
+        return self._age_ms("loop", polled, lambda mark: not mark.is_set())
+
+    def _of_lanes(self, polling_ms: int) -> dict[str, int]:
+        lanes, ages = self._shell.lanes, {"input": polling_ms}
         for link in lanes.links.values():
             if link.peer.layer in DATA_LAYERS and (held := link.lane.held):
                 receiver = ":".join(map(str, link.identity))
-                ages[receiver] = self._age_ms(receiver, held[-1], partial(le, held[0]))
+                # An acknowledgement that this process has not read is not the receiver's fault.
+                ages[receiver] = self._age_ms(receiver, held[-1], partial(le, held[0])) - polling_ms
         if events := lanes.inbox.events:  # from the slices of this process
             queued = set(map(id, events))
-            ages["input"] = self._age_ms("input", events[-1], lambda event: id(event) in queued)
+            ages["input"] = max(polling_ms, self._age_ms("input", events[-1], lambda event: id(event) in queued))
         return ages
 
     def _of_clients(self, point: ConnectionPoint, *, is_starved: bool) -> dict[str, int]:
         clients, elapsed_ms = self._shell.clients, self._now_ms - self._former_ms
         late_ms = elapsed_ms - self._heartbeat_ms
-        # The coordinator misses a stall that it shares, as on an edge.
-        ages = {"process": late_ms if clients.sockets else 0, "sessions": 0}
+        # The coordinator misses a stall that it shares, as on an edge. It does not look at every heartbeat.
+        if late_ms > self._stall_ms or self._now_ms >= self._stall_until_ms:
+            self._stall_ms, self._stall_until_ms = late_ms, self._now_ms + REPEAT_MS
+        ages = {"process": self._stall_ms if clients.sockets else 0, "sessions": 0}
         if writes := point.waits.writes:
             ages["sessions"] = self._age_ms("sessions", writes[-1][0], partial(le, writes[0][0]))
         is_slow = is_starved or (late_ms > SLOW_TURN_MS and self._shell.active.is_set())
@@ -105,7 +124,7 @@ class QueueAges:
         return ages
 
     def _of_sockets(self, point: ConnectionPoint) -> int:
-        """Return how long the bytes of most sending clients have been unread. A few may flood their own sockets."""
+        """Return how long bytes have been unread, if most sending clients wait. A few may flood their own sockets."""
         clients, ages = self._shell.clients, [-1]  # the extra entry outvotes a single client
         numbers = self._sampled or random.sample(list(clients.sockets), min(len(clients.sockets), SAMPLED_SOCKETS))
         for number in numbers:
@@ -120,4 +139,4 @@ class QueueAges:
                 elif quiet_ms < 1000 * LATE_S:
                     ages.append(-1)
         self._sampled = numbers if median_low(ages) >= 0 else []
-        return median_low(ages)
+        return max(ages) if median_low(ages) >= REPORTED_MS else 0

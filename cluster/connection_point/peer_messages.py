@@ -182,8 +182,8 @@ class PeerMessages:
                 parts.shedding.handle(msgspec.structs.replace(message, address=parts.advertised))
             case MeasureLoad() | ChooseClients() | ShedClients():
                 parts.shedding.handle(message)
-            case ReadingsWait(wait_ms):
-                parts.rule_runner.allowance.update(wait_ms)
+            case ReadingsWait():
+                parts.rule_runner.allowance.update(message)
             case RetireDevice():
                 parts.retirement.retire_for_coordinator(message)
             case ConditionAnswer():

@@ -7,26 +7,21 @@ nothing, so its overdue heartbeat counts too.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from cluster.coordinator.records import State
 from cluster.coordinator.shared import SharedState
 from cluster.health.verdict import LATE_S, STARVED_GAUGE, WAIT_GAUGE, WRITE_WAITS, Fault, latency_fault
-from cluster.messages import MATCHER, Peer, Send
-from cluster.messages.reports import ReadingsWait
+from cluster.messages import CONNECTION_POINT, MATCHER, Peer, Send
+from cluster.messages.reports import NOTICED_WAIT_MS, ReadingsWait
 
 CHECK_MS = 250
 STEP_MS_MAX = 750
 """The most that the time between two ticks counts. After a stall of the coordinator, the heartbeats are unread."""
 IDLE_HEARTBEAT_MS = 550
-NOTICE_MS = 1000
-"""The wait from which the connection points are notified. The rules' grace period covers shorter ones."""
-DRAIN_MS = 2000
-"""How long a wait still counts for the rules after it has ended, while the readings travel on."""
 FAULT_MS = 15_000
-"""The same for the verdict, so that it does not flap, and Prometheus sees it."""
+"""How long a fault outlasts its wait, so that the verdict does not flap, and Prometheus sees it."""
 BEFORE_RULES = ("process", "input", "sockets")
 
 
@@ -55,7 +50,8 @@ class WaitWatch:
         self._now_ms = self._ticked_ms = self._checked_ms = 0
         self._heard_ms: dict[tuple[Peer, int], int] = {}
         """By slice and incarnation. Unlike `SliceRecord.heard_ms`, it does not excuse the wait for a core."""
-        self._recent: deque[tuple[int, int]] = deque()  # (time of a check, since when readings had waited then)
+        self._is_notifying = False
+        self._before_recovery_ms = 0
         self._fault_until_ms = 0
         self.faults: list[Fault] = []
 
@@ -71,7 +67,7 @@ class WaitWatch:
         self._checked_ms = self._now_ms
         waits = list(self._waits()) if shared.recovery is None else []  # a recovery is a fault of its own
         self._update_verdict(waits)
-        self._notify_rules(_along_path_ms([one for one in waits if one.place in BEFORE_RULES]))
+        self._notify_rules([one for one in waits if one.place in BEFORE_RULES])
 
     def _waits(self) -> Iterator[Wait]:
         view, records = self._shared.current_view, self._shared.records
@@ -104,16 +100,16 @@ class WaitWatch:
         elif self._now_ms >= self._fault_until_ms or self._shared.recovery is not None:
             self.faults = []
 
-    def _notify_rules(self, wait_ms: int) -> None:
-        shared, recent = self._shared, self._recent
-        if shared.recovery is not None:  # publications wait in their sockets, as they did since the slice fell silent
-            waits_ms = [self._now_ms - since_ms for _, since_ms in recent]
-            wait_ms = max([shared.now_ms - shared.recovery.started_ms, *waits_ms])
-        if wait_ms >= NOTICE_MS:
-            recent.append((self._now_ms, self._now_ms - wait_ms))
-        if not recent:
-            return
-        while recent and recent[0][0] < self._now_ms - DRAIN_MS:
-            recent.popleft()
-        notice = ReadingsWait(max((self._now_ms - since_ms for _, since_ms in recent), default=0))
-        shared.out += [Send(peer, notice) for peer in shared.serving_connection_points()]
+    def _notify_rules(self, waits: list[Wait]) -> None:
+        shared = self._shared
+        wait_ms = _along_path_ms(waits)
+        unread_ms = _along_path_ms(
+            [one for one in waits if one.peer.layer == CONNECTION_POINT and one.place != "input"]
+        )
+        if shared.recovery is None:
+            self._before_recovery_ms = wait_ms
+        else:  # publications wait in their sockets, as they may have since the slice fell silent
+            wait_ms = unread_ms = self._before_recovery_ms + shared.now_ms - shared.recovery.started_ms
+        if self._is_notifying or wait_ms >= NOTICED_WAIT_MS:
+            self._is_notifying = wait_ms >= NOTICED_WAIT_MS
+            shared.out += [Send(peer, ReadingsWait(wait_ms, unread_ms)) for peer in shared.serving_connection_points()]

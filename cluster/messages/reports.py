@@ -6,6 +6,9 @@ import msgspec
 
 from cluster.messages.base import Message
 
+NOTICED_WAIT_MS = 1000
+"""The shortest wait of readings that rules allow for. Their grace period covers shorter ones."""
+
 
 class Heartbeat(Message, frozen=True, array_like=True, tag=24, gc=False):
     """Broker process to coordinator, every 250 ms by default: a liveness signal with the process's counters."""
@@ -36,9 +39,11 @@ class Report(Message, frozen=True, array_like=True, tag=92, gc=False):
 
 
 class ReadingsWait(Message, frozen=True, array_like=True, tag=215, gc=False):
-    """Coordinator to connection point, repeatedly: readings have waited this long inside the broker. 0 ends that."""
+    """Coordinator to connection point, repeatedly until it is short again: how long readings wait in the broker."""
 
     wait_ms: int
+    unread_ms: int
+    """The part of it before they were accepted, and so got their time."""
 
 
 ReportMessage = Heartbeat | Report | ReadingsWait

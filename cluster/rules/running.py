@@ -157,7 +157,8 @@ class RunningRule:
         If the rule skips the reading, `skips.latest` gives the reason.
 
         Args:
-            waited_us: How long the reading may have waited in its socket before the broker accepted it.
+            waited_us: While readings wait inside the broker, how much later than it was due this one may have been
+                accepted. Otherwise 0.
 
         Raises:
             RefusedError: A state limit was exceeded, so later results would be wrong.
@@ -286,10 +287,11 @@ class RunningRule:
         if self.table.changes is not None:
             self.table.changes.waiting[arrival] = own_us
         # If the buffer is full, process the oldest reading early instead of dropping it.
+        fire_until_us = self.clock_us if waited else NEVER  # other keys' readings may still be on their way
         if len(self._reorder_buffer) > self.limits.parts:
-            return self.table.report_overflow(key, arrival, own_us, "folding.parts") + self._apply_oldest()
+            return self.table.report_overflow(key, arrival, own_us, "folding.parts") + self._apply_oldest(fire_until_us)
         if self.table.buffer_overflows(len(self._reorder_buffer)):
-            return self.table.report_overflow(key, arrival, own_us) + self._apply_oldest()
+            return self.table.report_overflow(key, arrival, own_us) + self._apply_oldest(fire_until_us)
         return []
 
     def _excuse_silence(self, key: Key, waited: range) -> None:
@@ -480,10 +482,11 @@ class RunningRule:
         assert self._event_time is not None, "only a rule with `at` has event time"
         return self._numbered(self._event_time.flush(key, until_us))
 
-    def _apply_oldest(self) -> list[RuleResult]:
+    def _apply_oldest(self, fire_until_us: int = NEVER) -> list[RuleResult]:
         own_us, _, _, _, arrival, key = heappop(self._reorder_buffer)
         self._unbuffer(key, arrival)
-        results = self._fire(own_us) + self._apply(key, own_us, arrival, decode_attributes(arrival.payload), False)
+        results = self._fire(min(own_us, fire_until_us))
+        results += self._apply(key, own_us, arrival, decode_attributes(arrival.payload), False)
         if (waited := self._waited.pop(key, None)) and own_us < waited[-1]:
             self._waited[key] = waited
             self._excuse_silence(key, waited)
@@ -651,6 +654,7 @@ class RunningRule:
         for _, _, _, _, arrival, key in self._reorder_buffer:
             if key in gone:
                 self._unbuffer(key, arrival)
+                self._waited.pop(key, None)
         kept = (entry for entry in self._reorder_buffer if _BUFFERED_KEY(entry) not in gone)
         self._reorder_buffer = sorted(kept, key=_BUFFERED_ORDER)
 

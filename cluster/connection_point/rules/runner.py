@@ -559,7 +559,8 @@ class RuleRunner:
                 running_rule.skips.add("private", REASONS["private"])
                 results = []
             else:
-                results = running_rule.take(arrival, attributes, now_us, self.allowance.length_us)
+                waited_us = self.allowance.length_us and self.allowance.excused_us(running_rule.parsed.silent or 0)
+                results = running_rule.take(arrival, attributes, now_us, waited_us)
         except RefusedError as error:
             subscription.end({"code": error.code, "reason": error.reason, "limit": error.limit})
             self.store.erase(subscription)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import threading
 from pathlib import Path
 
 import msgspec
@@ -74,6 +75,18 @@ async def test_a_half_renewed_certificate_and_a_lost_token(tmp_path, monkeypatch
         _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context, server_hostname="localhost")
         writer.transport.abort()
         assert await scrape(metrics, "u" * 16) == 200
+
+
+@conversation
+async def test_a_file_on_a_mount_that_hangs(monkeypatch):
+    monkeypatch.setattr(file_watch, "POLL_S", 0.01)
+    monkeypatch.setattr(file_watch, "HUNG_S", 0.01)
+    mounted = threading.Event()
+    watch = file_watch.FileWatch(lambda: [file_watch.NeededFiles("lanes.tls", [], mounted.wait)])
+    await until(lambda: any(one.startswith("lanes.tls: reading hangs") for one in watch.errors))
+    mounted.set()
+    await until(lambda: not watch.errors)
+    watch.close()
 
 
 def test_every_setting_that_names_a_file_is_checked(tmp_path):

@@ -23,10 +23,12 @@ from tests.support.waiting import until
 CP, AP, M, EP = (Peer(layer, 0) for layer in (CONNECTION_POINT, ACCESS_POINT, MATCHER, EXIT_POINT))
 
 
-def places(cluster, peer, *, step_ms=250, between=lambda: None):
+def places(cluster, peer, *, step_ms=250, between=lambda: None, is_polling=True):
     """Return where a slice would report waits, if nothing moved for 60 heartbeats."""
     role = cluster.roles[peer]
     ages = QueueAges(cluster.shells[peer], role.measures, role.machine if peer == CP else None, 250)
+    if is_polling:  # the event loop cannot run during these heartbeats
+        ages._of_event_loop = lambda: 0
     for beat in range(1, 61):
         between()
         gauges = ages.gauges(beat * step_ms, role.machine.gauges())
@@ -118,3 +120,21 @@ async def test_a_blocking_subscriber_counts_only_if_it_reads_and_the_broker_is_s
             assert "subscribers" not in places(cluster, CP, step_ms=600)
             assert "subscribers" in places(cluster, CP, step_ms=600, between=take)
         await publishing
+
+
+@conversation
+async def test_a_long_turn_holds_the_rules_without_the_coordinator_and_blames_no_peer():
+    async with sockets() as cluster, connect(cluster.doors[0]) as client:
+        cluster.shells[CP].lanes.links[AP].protocol.pause()  # the lane's acknowledgement stays unread
+        await client.publish({"n": 1})
+        assert places(cluster, CP, is_polling=False) == {"input", "sockets"}
+        allowance = cluster.roles[CP].machine.parts.rule_runner.allowance
+        assert allowance.length_us > 14_000_000
+
+
+@conversation
+async def test_a_stall_is_repeated_until_the_coordinator_has_seen_it():
+    async with sockets() as cluster, connect(cluster.doors[0]):
+        ages = QueueAges(cluster.shells[CP], cluster.roles[CP].measures, cluster.roles[CP].machine, 250)
+        stalls = [ages.gauges(now_ms, {}).get("waiting_ms:process") for now_ms in (750, *range(61_000, 62_001, 250))]
+        assert stalls == [None, *[60_000] * 4, None]

@@ -6,10 +6,11 @@ import asyncio
 import time
 
 import pytest
+from msgspec.structs import replace
 
 from cluster.config import Config, FoldingSettings, Layers, Timing
 from cluster.connection_point.rules import wait_allowance
-from cluster.messages import ACCESS_POINT, COORDINATOR_PEER, MATCHER, Peer
+from cluster.messages import ACCESS_POINT, CONNECTION_POINT, COORDINATOR_PEER, MATCHER, Peer
 from cluster.testing import LocalCluster
 from tests.support.cluster.faults import stalled_lane
 from tests.support.conversation import simulated
@@ -17,7 +18,7 @@ from tests.support.conversation import simulated
 CONFIG = Config(
     layers=Layers(connection_points=2), timing=Timing(role_lost_ms=60_000), folding=FoldingSettings(grace_ms=2000)
 )
-STUCK = Peer(MATCHER, 0)
+STUCK, OTHER_POINT = Peer(MATCHER, 0), Peer(CONNECTION_POINT, 1)
 
 
 def reading(key):
@@ -34,8 +35,8 @@ async def test_only_the_device_that_has_stopped_is_silent(rule, is_accepted):
     async with LocalCluster(config=CONFIG) as cluster, cluster.connect() as client, cluster.connect() as device:
         results = await client.subscribe(f"n >= 0 then {rule}")
         await device.publish_many([reading("alive"), reading("dead")])
-        unread = []
-        with stalled_lane(cluster, STUCK, COORDINATOR_PEER), stalled_lane(cluster, Peer(ACCESS_POINT, 0), STUCK):
+        unread, quiet = [], STUCK if is_accepted else OTHER_POINT
+        with stalled_lane(cluster, quiet, COORDINATOR_PEER), stalled_lane(cluster, Peer(ACCESS_POINT, 0), STUCK):
             for _ in range(8):
                 await asyncio.sleep(1)
                 unread.append(reading("alive"))
@@ -60,3 +61,29 @@ async def test_a_slice_that_stays_stuck_delays_an_alarm_only_up_to_a_limit(monke
         with stalled_lane(cluster, STUCK, COORDINATOR_PEER):
             alarm = await anext(results)
         assert time.time() - alarm.at == pytest.approx(6, abs=0.2)  # in simulated time
+
+
+@simulated
+async def test_a_real_gap_is_reported_if_the_wait_comes_after_the_acceptance():
+    async with LocalCluster(config=CONFIG) as cluster, cluster.connect() as client:
+        results = await client.subscribe("n >= 0 then silent 5s per k")
+        await client.publish(reading("off"))
+        await asyncio.sleep(3)
+        with stalled_lane(cluster, STUCK, COORDINATOR_PEER):
+            await asyncio.sleep(5)
+            await client.publish(reading("off"))
+        assert [(await anext(results)).what for _ in range(2)] == ["silent", "back"]
+
+
+@simulated
+async def test_a_full_reorder_buffer_does_not_fire_the_timers_of_waiting_keys():
+    config = replace(CONFIG, folding=FoldingSettings(grace_ms=2000, parts=16))
+    async with LocalCluster(config=config) as cluster, cluster.connect() as client:
+        results = await client.subscribe("n >= 0 then silent 3s per k ordered")
+        await client.publish(reading("waiting"))
+        with stalled_lane(cluster, OTHER_POINT, COORDINATOR_PEER):
+            await asyncio.sleep(5)
+            await client.publish_many([reading("busy")] * 40)
+            await asyncio.sleep(1)
+        await client.publish(reading("waiting"))
+        assert await anext(one.attributes["k"] async for one in results if one.what == "silent") == "busy"
