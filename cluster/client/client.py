@@ -33,7 +33,7 @@ from cluster.client.address import (
     whole_url,
 )
 from cluster.client.channel import Channel, closed
-from cluster.client.connection import Bursting, Callbacks, ClientConnection
+from cluster.client.connection import CLOSE_TIMEOUT_S, Bursting, Callbacks, ClientConnection
 from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.client.core.protocol import ClientProtocol, Durable, publication_limits
 from cluster.client.credentials import (
@@ -450,8 +450,8 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
 
         Each loop finishes its current notification, acknowledges it as usual, and ends. Durable subscriptions keep the
         other notifications for the next run, also when the program then leaves `async with subscription`. The call
-        returns at once, and the client can publish and acknowledge until `close`. A client that has never connected
-        is closed.
+        returns at once, and the client can publish and acknowledge until `close`. A client that has never connected,
+        or stays disconnected for 5 s, is closed.
         """
         self._channel.stopped = True
         self._channel.call_threadsafe(self._wake_stopped)
@@ -460,8 +460,17 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
         for stream in list(self._streams.values()):
             stream._wake()
         self._sources._check_soon()
-        if not self._connection.count:
+        self._close_in_outage(0)
+
+    def _close_in_outage(self, away_s: int) -> None:
+        """Check once a second whether an outage holds up the stop, as when a handler waits in `publish`."""
+        away_s = 0 if self.connected else away_s + 1
+        if not self._channel.is_open:
+            return  # `close` has its own timeout
+        if away_s > CLOSE_TIMEOUT_S or not self._connection.count:
             self._connection.stop(closed())
+        else:
+            asyncio.get_running_loop().call_later(1, weakly(self._close_in_outage), away_s)
 
     async def close(self, timeout_s: Duration = 5.0, *, end_session: bool = False) -> None:
         """Send pending publications, wait for their acknowledgements, and disconnect.

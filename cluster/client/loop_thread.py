@@ -31,7 +31,7 @@ CALLBACKS_S = 1.0
 """How long `stop` waits for the last log records and events. Its caller may hold a lock that they need."""
 
 _current = threading.local()  # in an event loop's thread, `callbacks` is that loop's CallbackThread
-_clients: weakref.WeakSet[Client] = weakref.WeakSet()
+_clients: weakref.WeakKeyDictionary[Client, CallbackThread] = weakref.WeakKeyDictionary()
 
 
 class LoopThread:
@@ -60,7 +60,7 @@ class LoopThread:
     def serve(self, client: Client) -> None:
         """Connect the client, and take care of it if the program does not close it."""
         self.wait(client._start())
-        _clients.add(client)
+        _clients[client] = self.callbacks
         weakref.finalize(self, _abandon, client, self._loop).atexit = False
 
     @property
@@ -151,14 +151,15 @@ def _abandon(client: Client, loop: asyncio.AbstractEventLoop) -> None:
 def _flush_at_exit() -> None:
     """Let unclosed clients send what is pending. They stay open, because later exit handlers may still use them."""
     deadline_s = time.monotonic() + CLOSE_TIMEOUT_S
-    for client in list(_clients):
+    for client, callbacks in list(_clients.items()):
         channel, flushed = client._channel, threading.Event()
-        if channel.is_open and channel.call_threadsafe(channel.report_consumed):
+        if not client.closed and channel.call_threadsafe(channel.report_consumed):
             channel.call_threadsafe(flushed.set)
             flushed.wait(deadline_s - time.monotonic())
-            while client.unacknowledged and channel.is_open and time.monotonic() < deadline_s:
+            while client.unacknowledged and not client.closed and time.monotonic() < deadline_s:
                 time.sleep(0.005)
             client._notices.unconfirmed("the program exits")
+        callbacks.join(CALLBACKS_S)  # an abandoned client's own warning is logged there
 
 
 def _log_elsewhere(record: logging.LogRecord) -> bool:

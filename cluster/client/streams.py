@@ -19,7 +19,6 @@ from cluster.client.channel import Channel, copy_error
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.notification import Notification
 from cluster.client.core.requests import Request
-from cluster.client.core.unread import QUIET_LOOKS
 from cluster.client.decoding import Columns, DecodedStream, T
 from cluster.client.definer import retire_device
 from cluster.client.filters import THEN, filter_text, has_names, has_past, has_rule, lifetime_s, split_rule
@@ -81,7 +80,6 @@ class Stream(abc.ABC):
         self._client = channel.client()  # a client stays open while the application has one of its streams
         self._turn_ends_ns = 0
         self._is_in_turn = False  # whether the event loop has not run since the turn began
-        self._is_abandoned = False
         self._streams = streams
         """The client's open streams, from which this one removes itself when it closes."""
         self._inbox = Inbox(policy)
@@ -237,9 +235,7 @@ class Stream(abc.ABC):
         has_failed = bool(exception) and exception[0] is not None
         if (has_failed or self._channel.stopped) and protocol.durable is not None and self._end is None:
             self._channel.check_loop()
-            if not has_failed:
-                self._acknowledge_previous()
-            self._keep()
+            self._keep()  # acknowledges nothing, because another task's handler may have failed or been cancelled
         await self.close()
 
     def _keep(self) -> None:
@@ -324,10 +320,7 @@ class Stream(abc.ABC):
 
     def _abandon(self) -> None:
         """Record that the application has dropped its last reference to this stream."""
-        self._is_abandoned = True
-
-    def _close_if_abandoned(self) -> None:  # noqa: B027
-        """Close an abandoned stream that fills the receive window."""
+        self._inbox.is_abandoned = True
 
     def _discard(self) -> None:
         self._delivery.close(self._inbox)
@@ -390,15 +383,6 @@ class _Subscribed(Stream):
         # An ordinary session ends with its client anyway, and an outage must not hold up a program that is stopping.
         if not self._channel.stopped or self._delivery.positions is not None:
             await asyncio.shield(self._gone)
-
-    def _close_if_abandoned(self) -> None:
-        # Programs also drop a subscription in order to read it through `Client.notifications`, so it stays open until
-        # it is in the way. A durable subscription is set aside instead, because closing it would delete its queue.
-        if self._is_abandoned and self._inbox.idle >= QUIET_LOOKS and self._delivery.positions is None:
-            LOG.warning(
-                "%s: closing %r, which the program no longer references", self._channel.protocol.client_id, self
-            )
-            self._unsubscribe()
 
     def _unsubscribe(self) -> None:
         """End the stream and send the unsubscribe requests, without waiting for replies."""

@@ -146,6 +146,8 @@ class SubscribingClient:
             ConnectionLostError: The client has ended.
         """
         await self._logged_in()
+        if self._is_closed_after_stop:
+            rule = {}  # an ended stream needs neither a group nor sources
         if (group := rule.pop("group", None)) is not None:
             from cluster.client.groups.options import group_options  # loads the parser
             from cluster.client.groups.stream import MemberSubscription
@@ -323,8 +325,13 @@ class SubscribingClient:
         self._channel.check_loop()
         if self._connection.first is not None:
             await asyncio.shield(self._connection.first)
-        if self._channel.failure is not None:
+        if self._channel.failure is not None and not self._is_closed_after_stop:
             raise self._channel.closed_error()
+
+    @property
+    def _is_closed_after_stop(self) -> bool:
+        """Whether `subscribe` returns an ended stream, so that a stop during an outage ends a program normally."""
+        return self._channel.stopped and self._channel.failure is not None and self._channel.failure.code == "closed"
 
     async def _open(
         self,
@@ -334,6 +341,10 @@ class SubscribingClient:
         initial: Initial,
         wakes: bool,
     ) -> None:
+        if self._is_closed_after_stop:
+            stream._filters, stream._numbers = filters, tuple(range(len(filters)))
+            stream._finish("closed")
+            return
         self._channel.check_open()
         if initial not in ("none", "valid"):
             raise ValueError(f"initial is {initial!r}, it must be 'none' or 'valid'")
@@ -382,7 +393,7 @@ class SubscribingClient:
             self._channel.flush_soon()
             if opened:
                 await future
-            for request in opened:
+            for request in () if self._is_closed_after_stop else opened:
                 if len(filters) == 1 or request.error is None:
                     self._channel.raise_if_failed(request)
                 else:
@@ -503,8 +514,6 @@ class SubscribingClient:
             waiting = {inbox for inbox, stream in self._streams.items() if stream._waiters}
             for inbox in self._protocol.set_aside_unread(waiting):
                 self._notices.unread(inbox)
-            for stream in list(self._streams.values()):
-                stream._close_if_abandoned()
 
     def _end_streams(self, error: ConnectionLostError) -> None:
         """Stop the timers, and let each stream end after its queued notifications."""

@@ -98,4 +98,9 @@ def test_trio_publishes(app, client):
 
 @pytest.mark.slow
 def test_the_example_of_a_test_passes(app):
-    assert app.start("-m", "pytest", "--disable-plugin-autoload", "test_tasks.py").wait(WAIT_LIMIT_S) == 0, app.log()
+    assert (
+        app.start("-m", "pytest", "--disable-plugin-autoload", "--keep-duplicates", *["test_tasks.py"] * 2).wait(
+            WAIT_LIMIT_S
+        )
+        == 0
+    ), app.log()

@@ -28,12 +28,13 @@ class Inbox:
         idle: The number of inspections for which `head` has not changed.
         was_read: Whether an inspection has ever seen the stream make progress.
         overflows: Whether the stream was idle for `idle_limit` inspections, and now drops regardless of its policy.
+        is_abandoned: Whether the application has no reference to the stream any more.
         failure: Why the broker ended one of the stream's subscriptions, or None.
     """
 
     __slots__ = (
         *("aside", "attribute", "closed", "dropped", "head", "idle", "failure", "numbers", "overflows", "idle_limit"),
-        *("fetched", "policy", "queue", "returned", "skipped", "warned", "was_read"),
+        *("fetched", "is_abandoned", "policy", "queue", "returned", "skipped", "warned", "was_read"),
     )
 
     def __init__(self, policy: str = BLOCK) -> None:
@@ -42,7 +43,7 @@ class Inbox:
         self.dropped: Counter[str] = Counter()
         self.skipped: Counter[str] = Counter()
         self.numbers: set[int] = set()
-        self.closed = False
+        self.closed = self.is_abandoned = False
         try:
             parsed = policy_of(policy)
         except PolicyError:

@@ -10,7 +10,8 @@ streams periodically. When unread notifications use half the window, it sets idl
                       of them, and then applies the subscription's policy (`Inbox.shed`).
 
 To tolerate slow readers, a durable stream gets more time (LONG_LOOKS) if it has ever been read, or if no other stream
-is being read. In other sessions, a client's only stream is set aside only when the broker disconnects it as slow.
+is being read. In other sessions, a client's only stream is set aside only when it is abandoned, or when the broker
+disconnects the client as slow.
 
 A full, unread stream with the policy `block` blocks publishers for at most FORGOTTEN_LOOKS or LONG_LOOKS inspections.
 After that, its oldest notifications are dropped and counted as "unread" until it is read again.
@@ -79,7 +80,11 @@ class Unread:
             inbox.idle_limit = FORGOTTEN_LOOKS if is_any_read and not inbox.was_read else LONG_LOOKS
             if inbox.aside:
                 self._resume_if_needed(inbox)
-        return self._set_aside(inboxes) if crowded and len(inboxes) > 1 else []
+        return (
+            self._set_aside(inboxes)
+            if crowded and (len(inboxes) > 1 or any(one.is_abandoned for one in inboxes))
+            else []
+        )
 
     def _track_progress(self, inbox: Inbox) -> None:
         """Count an inspection as idle if the same notification is still first in the queue."""
@@ -118,6 +123,9 @@ class Unread:
 
     def _check_backpressure(self, inbox: Inbox) -> bool:
         """Return whether the stream's buffer is full and its policy requires backpressure. Updates `overflows`."""
+        if inbox.is_abandoned:  # not closed: the program may read it later through `Client.notifications`
+            inbox.overflows = True
+            return False
         if len(inbox.queue) < self._delivery.buffer_limit or inbox.lossy:
             return False
         if inbox.policy == DISCONNECT:

@@ -158,8 +158,8 @@ async def test_a_client_that_starts_before_the_broker_resumes_its_session(option
 def test_a_stop_ends_the_wait_for_the_first_connection(local):
     with connect_sync(wait=False, **Cable(local, is_plugged=False).options) as client:
         threading.Timer(0.01, client.stop).start()
-        with pytest.raises(ConnectionLostError, match="closed"):
-            client.subscribe()
+        with client.subscribe(group="billing", durable=True) as stream:
+            assert list(stream) == []
 
 
 @conversation
@@ -247,6 +247,14 @@ def request(n):
         assert asyncio._get_running_loop() is None
 
 joinall([spawn(request, n) for n in range(12)], raise_error=True)
+""",
+    "abandoned before the exit": """
+import asyncio
+from cluster import connect_sync
+
+client = connect_sync(URL, wait=False, offline_buffer=12, password=lambda: asyncio.sleep(0.2, ""))
+client.publish_many([{"n": n} for n in range(12)], ack="none")
+del client
 """,
     "no close": """
 from cluster import connect_sync

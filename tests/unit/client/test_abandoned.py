@@ -1,4 +1,4 @@
-"""A client or stream without references closes itself, and an unread one blocks publishers only once."""
+"""A client without references closes itself, and an unread stream blocks publishers only once."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def test_an_asyncio_client_lives_as_long_as_a_task_reads():
 
 
 @pytest.mark.parametrize("wide", [False, True])
-def test_a_dropped_stream_closes_before_it_stalls_publishers(wide, caplog):
+def test_a_dropped_stream_stalls_no_publisher(wide, caplog):
     with blocking_program(CONFIG) as program, program.connect(receive_window=4) as client:
         client.subscribe("n >= 0")
         if wide:
@@ -62,8 +62,11 @@ def test_a_dropped_stream_closes_before_it_stalls_publishers(wide, caplog):
             assert len(stream.take()) == 3
             del stream
         program.run(program.publish(100))
-        assert (client.disconnections, client._client._protocol.requests.open_count) == ({}, 0)
-    assert "no longer references" in caplog.text
+        program.work(0.5)
+        stream = client.notifications()
+        client.publish({"n": 100})
+        assert (client.disconnections, stream.get(timeout_s=1).attributes) == ({}, {"n": 100})
+    assert "nobody reads" in caplog.text
 
 
 def test_a_dropped_durable_stream_keeps_its_queue():

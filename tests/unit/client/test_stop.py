@@ -8,6 +8,7 @@ import inspect
 
 import pytest
 
+from cluster.errors import ConnectionLostError
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import durable, take
 from tests.support.conversation import simulated
@@ -22,7 +23,7 @@ async def next_run(local, count):
 
 
 @pytest.mark.parametrize("manual_ack", [False, True])
-@pytest.mark.parametrize("form", ["loop", "block", "break", "wide"])
+@pytest.mark.parametrize("form", ["loop", "block", "wide"])
 @simulated
 async def test_the_next_run_starts_after_the_current_notification(form, manual_ack, caplog):
     async with LocalCluster() as local:
@@ -39,11 +40,25 @@ async def test_the_next_run_starts_after_the_current_notification(form, manual_a
                 handled.append(one.attributes["n"])
                 if manual_ack:
                     await one.ack()
-                if form == "break" and client.stopped:
-                    break
         assert (handled, await stream.take()) == ([0, 1, 2, 3], [])
         assert await next_run(local, 16) == list(range(4, 20))
     assert caplog.messages == []
+
+
+@simulated
+async def test_a_handler_that_is_cancelled_after_the_stop_is_not_acknowledged():
+    async def work():
+        async for _ in stream:
+            await asyncio.sleep(1)
+
+    async with LocalCluster() as local:
+        async with durable(local) as client, client.subscribe("n >= 0") as stream:
+            await client.publish_many({"n": n} for n in range(3))
+            working = asyncio.create_task(work())
+            await asyncio.sleep(1.5)
+            client.stop()
+            working.cancel()
+        assert await next_run(local, 1) == [1]
 
 
 @pytest.mark.parametrize("in_block", [False, True])
@@ -93,8 +108,12 @@ async def test_an_outage_does_not_hold_up_a_stop():
         stream = await client.subscribe()
     async with client, stream:
         await until(lambda: not client.connected)
+        subscribing = asyncio.gather(client.subscribe(), client.subscribe(group="billing"))
         client.stop()
         assert await stream.take() == []
+        with pytest.raises(ConnectionLostError, match="closed"):
+            await client.publish({})
+        assert [await one.take() for one in await subscribing] == [[], []]
 
 
 @pytest.mark.parametrize("read", [anext, lambda stream: stream.take(1)])
