@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import ssl
+import struct
 from typing import Any
 
 from actors.listener.client_socket import ClientSocket
@@ -144,10 +146,21 @@ class TlsSocket(asyncio.BufferedProtocol):
             return
         self._handshakes.done(self)
         self._is_open = True
+        self._reset_on_close(True)
         self._client.connection_made(self)
         self._incoming.write(self._early)
         self._early = b""
         self._read()
+
+    def _reset_on_close(self, resets: bool) -> None:
+        """Choose whether an MQTT connection ends with a TCP reset, which it should if this process is killed.
+
+        libmosquitto reconnects after a reset or a close_notify, but takes an end of file without either as fatal.
+        """
+        if self._client.PROTOCOL == "mqtt":
+            with contextlib.suppress(OSError):  # the client has already disconnected
+                linger = struct.pack("ii", resets, 0)
+                self._tcp.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
 
     @property
     def _address(self) -> str:
@@ -228,6 +241,7 @@ class TlsSocket(asyncio.BufferedProtocol):
     def close(self) -> None:
         """Send close_notify, and close the connection once the write buffer is flushed."""
         if self._tls is not None and not self.is_closing():
+            self._reset_on_close(False)
             with contextlib.suppress(ssl.SSLError):  # do not wait for the client's close_notify
                 self._tls.unwrap()
             self._send()
