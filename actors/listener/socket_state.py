@@ -33,12 +33,13 @@ def input_counts(tcp: socket.socket | None) -> tuple[int, int, int]:
 
 
 def waited(tcp: socket.socket | None) -> tuple[int, bool]:
-    """Return how many microseconds ago, at least, the last bytes arrived, and whether the client has closed since."""
+    """Return how many microseconds ago, at least, the last bytes arrived, and whether only the close follows them."""
     try:
         state, quiet_ms, _ = _info(tcp)
+        has_left = state != _ESTABLISHED and not input_counts(tcp)[1]
     except OSError:
         return 0, False
-    return 1000 * max(quiet_ms - JIFFY_MS, 0), state != _ESTABLISHED
+    return 1000 * max(quiet_ms - JIFFY_MS, 0), has_left
 
 
 def has_unread(tcp: socket.socket) -> bool:

@@ -301,7 +301,8 @@ class ConnectionPoint:
         # A takeover waits for the older connection's will, which stops being pending here.
         if parts.detached_publishers.in_flight:
             parts.detached_publishers.end_acknowledged()
-        parts.takeovers.step()
+        if parts.takeovers.waiting or parts.takeovers.barriers:
+            parts.takeovers.step()
         if self._mqtt.arrivals or self._arrivals.stand_ins:
             self._arrivals.step()
         self._conditions.step()
@@ -402,7 +403,6 @@ class ConnectionPoint:
         parts.login.tick()
         parts.availability.update()
         self._forwarded.tick(now_ms - former_ms)
-        parts.takeovers.step()
         parts.connections.check(former_ms)
 
         # Durable sessions and their migration.

@@ -31,6 +31,7 @@ class DueWill(msgspec.Struct, array_like=True, tag=1):
     @property
     def login_us(self) -> int:
         """The time of the will's login."""
+        # Clearing the bit would not do, because login times reach it in 2041.
         is_clean = self.is_held and not self.session_key
         return login_time_of(self.will.instance if is_clean else self.will.instance ^ WILL_BIT)
 

@@ -59,7 +59,7 @@ class ClientWaited(NamedTuple):
     connection: int
     now_us: int
     waited_us: int
-    has_left: bool  # whether the client has closed its socket meanwhile
+    has_left: bool  # whether the client has closed its socket after exactly these bytes
 
 
 class ClientCaughtUp(NamedTuple):

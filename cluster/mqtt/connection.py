@@ -267,8 +267,9 @@ class MqttConnection:
                     break
                 if self.login.connect is not None and not self.login.is_in:
                     break  # packets after CONNECT wait for CONNACK
-                if self.login.is_outdated and not self.login.still_applies(packet):
-                    pass
+                if self.login.is_outdated:
+                    if (late := self.login.late_publication(packet)) and not self._publishing.publish(late):
+                        break
                 elif isinstance(packet, PublishPacket):
                     if not self._publishing.publish(packet):
                         self._handle_acks_first()
@@ -432,7 +433,7 @@ class MqttConnection:
             self.login.accepted(frame)
             self._complete_login_if_ready()
         elif isinstance(frame, Outdated):
-            self.login.outdate()
+            self.login.outdate(has_successor=frame.has_successor)
         elif isinstance(frame, Move):
             self.link.disconnect(Reason.USE_ANOTHER_SERVER, "the client moves to another connection point")
         elif isinstance(frame, Bye):

@@ -71,9 +71,28 @@ class MqttLogin:
     """Translates a client's login and departure, and holds the session settings that they negotiate."""
 
     __slots__ = (
-        "_asked_expiry_s", "_assigned_id", "_exchanges", "_expiry_s", "_has_users", "_identifiers", "_instance",
-        "_link", "_number", "_payloads", "_publishing", "_settings", "_subscribing", "_subscriptions_awaited",
-        "_unparsed", "_welcome", "connect", "hello", "is_in", "is_outdated", "is_persistent",
+        "_asked_expiry_s",
+        "_assigned_id",
+        "_exchanges",
+        "_expiry_s",
+        "_has_users",
+        "_identifiers",
+        "_instance",
+        "_link",
+        "_number",
+        "_payloads",
+        "_publishing",
+        "_settings",
+        "_stale_topic",
+        "_subscribing",
+        "_subscriptions_awaited",
+        "_unparsed",
+        "_welcome",
+        "connect",
+        "hello",
+        "is_in",
+        "is_outdated",
+        "is_persistent",
     )  # fmt: skip
 
     def __init__(
@@ -108,6 +127,7 @@ class MqttLogin:
         """The broker has accepted the login, and CONNACK is written."""
         self.is_outdated = False
         """The client has a newer login, or has left. It is sent nothing, and only its publications are handled."""
+        self._stale_topic = ""  # the topic of the will of an outdated login, on which its successor has the last word
         self._welcome: Welcome | None = None
         """The broker's reply, until CONNACK is sent."""
         self._subscriptions_awaited = 0
@@ -187,17 +207,23 @@ class MqttLogin:
                 self._link.to_broker.append(SetWill(None))
         self._link.is_over = True
 
-    def outdate(self) -> None:
+    def outdate(self, *, has_successor: bool) -> None:
         """Give up the will and the persistent session."""
         self.is_outdated, self.is_persistent = True, False
+        if has_successor and self.connect is not None and self.connect.will is not None:
+            self._stale_topic = self.connect.will.topic
         self._publishing.drop_will()
         self._link.to_broker.append(Pong())  # shows a remote home that the waiting packets, if any, have come
 
-    def still_applies(self, packet: Packet) -> bool:
-        """Return whether an outdated connection handles a packet. A resumed session repeats its QoS 2 messages."""
+    def late_publication(self, packet: Packet) -> PublishPacket | None:
+        """Return what an outdated connection publishes for a packet, if anything."""
         assert self.connect is not None, "outdated before CONNECT"
-        is_repeated = bool(self._asked_expiry_s) or not self.connect.clean_start
-        return isinstance(packet, PublishPacket) and not (packet.qos == 2 and is_repeated)
+        if not isinstance(packet, PublishPacket):
+            return None
+        if packet.qos == 2 and (self._asked_expiry_s or not self.connect.clean_start):
+            self._link.log("publication refused", "its login has ended, and a resumed session repeats QoS 2 messages")
+            return None
+        return msgspec.structs.replace(packet, retain=False) if packet.topic == self._stale_topic else packet
 
     def take_identifiers(self, frame: KeptIdentifiers) -> None:
         self._identifiers = frame

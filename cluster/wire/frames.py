@@ -1122,8 +1122,10 @@ class Relocate(Frame, frozen=True, array_like=True, tag=98, gc=False):
     session: bytes = b""
 
 
-class Outdated(Frame, frozen=True, array_like=True, tag=110, gc=False):
+class Outdated(Frame, frozen=True, array_like=True, tag=99, gc=False):
     """The MQTT client has a newer login, or has left. The Welcome that follows only admits its publications."""
+
+    has_successor: bool  # whether there is a newer login
 
 
 class HoldWill(Frame, frozen=True, array_like=True, tag=36, gc=False):

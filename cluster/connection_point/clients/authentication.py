@@ -238,8 +238,6 @@ class Authentication:
         """Time out slow directory checks, and send the refusals that are due."""
         if users := self._gate.take_expired(self._clock.time_us // 1000):
             self._review(users)
-        if not self._attempts:
-            return
         for number, attempt in list(self._attempts.items()):
             late = self._clock.now_ms - attempt.began_ms >= DIRECTORY_MS
             if late and attempt.bye is None and isinstance(attempt.check, DirectoryCheck):

@@ -223,7 +223,7 @@ class Login:
         former = self._session_of(hello.client_id)
         if connection.is_mqtt:
             if connection.login_us < self._order.newest(hello.client_id, former):
-                self._open_outdated(connection, hello)
+                self._open_outdated(connection, hello, has_successor=True)
                 return
             retry = partial(self._enter_later, connection, hello)
             if former is not None and self._takeovers.delays(connection, former, retry):
@@ -258,13 +258,17 @@ class Login:
         if connection.is_mqtt:
             session.greeting = session.greeting or (False, [])  # marks Welcome as pending: not resumed, nothing listed
             announce = partial(self._older_logins.announce, hello.client_id, connection.login_us, is_clean=is_clean)
-            self._takeovers.after_wills(connection.number, hello.client_id, partial(self._finish, connection), announce)
+            # Older wills are dropped from `_finish` on, so it waits until a persistent session is stored too.
+            finish, journal = partial(self._finish, connection), self._resident_sessions.journal
+            if hello.durable:
+                finish = partial(journal.when, journal.present, finish)
+            self._takeovers.after_wills(connection.number, hello.client_id, finish, announce)
 
-    def _open_outdated(self, connection: Connection, hello: frames.Hello) -> None:
+    def _open_outdated(self, connection: Connection, hello: frames.Hello, *, has_successor: bool) -> None:
         """Close an MQTT login that cannot have its session, after publishing what it has sent without waiting."""
         connection.is_outdated = True
         session = self.attach(connection, replace(hello, durable=False))
-        connection.endpoint.send(frames.Outdated())
+        connection.endpoint.send(frames.Outdated(has_successor))
         self._sessions.welcome(session, resumed=False, listed=[])
         self._older_logins.close(session)
         if hello.durable:
@@ -447,7 +451,7 @@ class Login:
         connection.pending_hello = None
         self._stop_waiting(connection)
         if home != own_slot and not address and connection.is_mqtt and not self.is_closed:
-            self._open_outdated(connection, hello)  # the device has left, and its publications need no session
+            self._open_outdated(connection, hello, has_successor=False)  # the device has left
             return connection
         if home != own_slot and not (connection.is_mqtt and self._client_departure.is_closed):
             self._send_to_home(connection, home, address)

@@ -1,8 +1,8 @@
 """Decides which of a client's logins is newer. Takeovers, clean starts and wills all follow this order.
 
-A login's *time* is when its first bytes reached the machine, so a wait in the kernel or in the broker does not make it
-newer. The time is assigned once, and travels with the login: to the coordinator and its successors, to the session's
-home, and to disk as part of an MQTT connection's instance. Of two logins with equal times, the one handled later wins.
+A login's *time* is when its bytes reached the machine, so a wait in the kernel or in the broker does not make it newer.
+The time is assigned at the first read, and travels with the login: to the coordinator and its successors, to the
+session's home, and to disk as part of an MQTT connection's instance. Of two equal times, the one handled later wins.
 
 The times come from the wall clock, which orders the logins on one machine exactly. A clock that is behind another
 machine's, or was set back, is replaced by a *floor*: the highest login time that this process has heard of, advanced by
@@ -23,6 +23,7 @@ ROUNDING_US: Final = 1000  # the error of a tick's time, by which the floor must
 GENERATION_MS: Final = 300_000
 GENERATION_MAX: Final = 100_000
 """A completed login is remembered for at least GENERATION_MS, or until this many entries have followed."""
+_ELSEWHERE: Final = "\0"  # a prefix that no client id has
 
 Device = str | bytes
 """What identifies a returning device: its client id, or the digest of its user and will."""
@@ -75,6 +76,10 @@ class LoginOrder:
         """Remember a login that has got its CONNACK."""
         self._recent[device] = max(login_us, self._remembered(device))
 
+    def record_elsewhere(self, client_id: str, login_us: int) -> None:
+        """Remember another connection point's login, because an older one may still wait in the kernel here."""
+        self.record(_ELSEWHERE + client_id, login_us)
+
     def has_returned(self, device: Device, since_us: int) -> bool:
         """Return whether the device has completed a login here that is newer than `since_us`."""
         session = self._table.by_client_id.get(device) if isinstance(device, str) else None
@@ -82,8 +87,9 @@ class LoginOrder:
         return is_connected or self._remembered(device) > since_us
 
     def newest(self, client_id: str, session: Session | None) -> int:
-        """Return the time of the client's newest login here, complete or not. `session` is the client's, if any."""
-        return max(self._remembered(client_id), 0 if session is None else last_login_of(session))
+        """Return the time of the client's newest known login, complete or not. `session` is its own, if any."""
+        attached_us = 0 if session is None else last_login_of(session)
+        return max(attached_us, self._remembered(client_id), self._remembered(_ELSEWHERE + client_id))
 
     def _remembered(self, device: Device) -> int:
         return self._recent.get(device) or self._earlier.get(device, 0)

@@ -132,8 +132,9 @@ class OlderLogins:
                         durable.detached_ms = None  # restarts the hold
 
     def _apply(self, slot: int, notice: LoginNotice) -> None:
-        """Apply the login that a notice names, and then answer. An older `online` thus cannot follow a newer will."""
+        """Apply the login that a notice names before answering, so that an older `online` cannot replace its will."""
         client_id, answer = notice.client_id, partial(self._board.answer, slot, notice.number)
+        self._order.record_elsewhere(client_id, notice.login_us)
         older, durable = self._table.by_client_id.get(client_id), self._resident_sessions.find(client_id)
         if older is not None and older.login_us < notice.login_us:
             self.close(older)

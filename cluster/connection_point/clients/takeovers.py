@@ -19,6 +19,7 @@ late is dropped (`mqtt/wills.py`). With a matched output, CONNACK then waits for
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Container
 from functools import partial
 from typing import Final, NamedTuple
@@ -27,6 +28,7 @@ from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import decrement
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
@@ -71,10 +73,10 @@ class Takeovers:
         self._clocks = clocks
         self._orphaned = orphaned
         """The ids of the clients whose closed connection has unacknowledged publications."""
-        self._waiting: list[_Waiting] = []
-        self._barriers: dict[int, _Barrier] = {}  # those in flight, by connection number, oldest first
-        self._closing: set[str] = set()
-        """The ids of clients that have logged in elsewhere, and whose connection here is about to be closed."""
+        self.waiting: list[_Waiting] = []
+        self.barriers: dict[int, _Barrier] = {}  # those in flight, by connection number, oldest first
+        self._closing: Counter[str] = Counter()
+        """By client id, the number of connections here that are about to be closed because of a newer login."""
         self.stalled_ms = 0
         """For how long this process has not run in all. That time does not count towards a wait."""
 
@@ -94,9 +96,9 @@ class Takeovers:
 
     def hold_barriers(self, departing: Session) -> None:
         """Hold the barriers of a client until its session has moved, so that they find its older connection."""
-        self._closing.add(departing.client_id)
+        self._closing[departing.client_id] += 1
         is_blocked = partial(self._delays_login, departing, self._clock.now_ms)
-        self._run_when_unblocked(is_blocked, partial(self._closing.discard, departing.client_id))
+        self._run_when_unblocked(is_blocked, partial(decrement, self._closing, departing.client_id))
 
     def after_packets(self, older: Session, action: Action) -> None:
         """Call `action` once the session's connection has handled the packets that it has received."""
@@ -111,12 +113,12 @@ class Takeovers:
         number = older.connection
 
         def finish() -> None:
-            self._closing.discard(older.client_id)
+            decrement(self._closing, older.client_id)
             is_same = older.connection == number or older.has_moved_here  # a move changes the connection number
             if is_same and older.connection in self._table.connections:
                 close()
 
-        self._closing.add(older.client_id)
+        self._closing[older.client_id] += 1
         self.after_packets(older, finish)
 
     def report_closed(self, session: Session) -> None:
@@ -141,7 +143,7 @@ class Takeovers:
         if view is None or all(one == slot for one in view.connection_points):
             finish()
         else:
-            self._barriers[connection] = _Barrier(finish, announce, self._now_ms)
+            self.barriers[connection] = _Barrier(finish, announce, self._now_ms)
             self._out.append(Send(COORDINATOR_PEER, TakeoverBarrier(client_id, connection, [slot])))
 
     def received(self, barrier: TakeoverBarrier) -> None:
@@ -153,34 +155,32 @@ class Takeovers:
                 lambda: client_id in self._closing or self._could_overtake(client_id),
                 partial(self._out.append, passed),
             )
-        elif barrier.connection in self._barriers:
+        elif barrier.connection in self.barriers:
             self._end_barrier(barrier.connection, is_confirmed=barrier.is_confirmed)
 
     def _end_barrier(self, connection: int, *, is_confirmed: bool) -> None:
-        barrier = self._barriers.pop(connection)
+        barrier = self.barriers.pop(connection)
         if not is_confirmed:
             barrier.announce()
         barrier.complete_login()
 
     def step(self) -> None:
         """Run the actions that no longer have to wait."""
-        if not self._barriers and not self._waiting:
-            return
         oldest_ms = self._now_ms - WAIT_MS
-        while self._barriers and self._barriers[first := next(iter(self._barriers))].since_ms <= oldest_ms:
+        while self.barriers and self.barriers[first := next(iter(self.barriers))].since_ms <= oldest_ms:
             self._end_barrier(first, is_confirmed=False)
-        waiting, self._waiting = self._waiting, []
+        waiting, self.waiting = self.waiting, []
         for one in waiting:
             is_paused = one.older is not None and one.older.awaits_takeover and one.older.connection is not None
             if (is_paused or one.since_ms > oldest_ms) and one.is_blocked():
-                self._waiting.append(one._replace(since_ms=self._now_ms) if is_paused else one)
+                self.waiting.append(one._replace(since_ms=self._now_ms) if is_paused else one)
             else:
                 one.action()
                 self._out.append(Again())  # a client that got CONNACK may now submit its waiting packets
 
     def _run_when_unblocked(self, is_blocked: Callable[[], bool], action: Action, older: Session | None = None) -> None:
         if is_blocked():
-            self._waiting.append(_Waiting(is_blocked, action, self._now_ms, older))
+            self.waiting.append(_Waiting(is_blocked, action, self._now_ms, older))
         else:
             action()
 

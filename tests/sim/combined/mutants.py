@@ -95,7 +95,7 @@ MUTANTS = {
     "rule-ends-early": changed(".journal.UNGATED", lambda old: old | {RemoveRule}),
     "gate-holds-everything": changed(".state.output_gate.PASSES", lambda old: old - {messages.Publications}),
     "will-deleted-early": before(
-        ".mqtt.mqtt_sessions.MqttSessions._publish",
+        ".mqtt.mqtt_sessions.MqttSessions._begin",
         lambda self, about, _: self._journal.write(RemoveRetained(*about[:2], -about[2])),
     ),
     "older-values-follow": returns(".retained.in_flight.RecentValues.add", {}),
@@ -131,6 +131,14 @@ MUTANTS = {
         "mqtt.connection.MqttConnection.tick", lambda old, self, now_ms, is_read: old(self, now_ms)
     ),
     # Moves
+    "login-timed-when-read": around(".clients.login_order.LoginOrder.assign", lambda old, *given: old(*given[:2])),
+    "last-report-wins": around(
+        "coordinator.sessions.SessionRegistry.handle",
+        lambda old, self, one: old(self, replace(one, login_us=1 << 51) if hasattr(one, "login_us") else one),
+    ),
+    "socket-not-read": returns(".mqtt.mqtt_clients.MqttEndpoint.catch_up"),
+    "will-ignores-return": returns(".mqtt.wills.WillWatch.has_returned", False),
+    "login-not-announced": returns(".clients.older_logins.OlderLogins.announce"),
     "will-not-held": returns(".mqtt.held_wills.HeldWills.hold"),
     "leaves-before-socket": changed(".migration.session_receiver.STEP_MS", lambda _: -1),
     "earlier-marks-stay-behind": returns("wire.sequences.Watermarks.latest", []),

@@ -213,7 +213,7 @@ async def test_a_condition_whose_session_is_lost_restarts_and_reports_it():
         results = await client.subscribe("condition == 'c'")
         parts = machine_of(cluster, Peer(CONNECTION_POINT, 0)).parts
         session = parts.table.by_client_id["condition/c"]
-        parts.login.take_over(session, same_instance=True)
+        parts.older_logins.take_over(session, same_instance=True)
         parts.durable_sessions.end(session)
         assert (await anext(results)).what == "restarted"
         assert await valid(client, "c") == []

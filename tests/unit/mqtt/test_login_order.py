@@ -99,6 +99,15 @@ def test_an_older_login_still_publishes_what_it_has_sent(session, slot):
 
 
 @pytest.mark.parametrize("slot", [0, 1])
+def test_an_older_login_does_not_replace_the_retained_will_of_a_newer_one(slot):
+    street = Street()
+    street.lamp().drop()
+    street.wait(1)
+    street.queued_login(slot, {}, ONLINE, has_left=True)
+    assert street.device("late", "state").messages() == [("state", "offline")]
+
+
+@pytest.mark.parametrize("slot", [0, 1])
 def test_an_older_clean_start_leaves_a_newer_session(slot):
     street = Street()
     street.lamp(**PERSISTENT).say(DisconnectPacket())
