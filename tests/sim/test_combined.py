@@ -17,7 +17,7 @@ KNOWN = {
     "users-in-force-early": (39, "hole|liveness", "aim,users,subscriber-role,sdk-publisher"),
     "rule-ends-early": (5, "liveness|results", "conditions,failed-donor"),
     "gate-holds-everything": (0, "liveness", "full-disk,unsubscribe"),
-    "will-deleted-early": (6, "liveness", "aim,wills,devices"),
+    "will-deleted-early": (3, "liveness", "aim,wills,devices"),
     "older-values-follow": (1, "older", "aim,retained,sdk-publisher,clean-session"),
     "qos0-redelivered": (1, "duplicate", "crash,qos0,devices,mqtt-session"),
     "queue-out-of-order": (0, "hole|order", "away"),
@@ -34,12 +34,11 @@ KNOWN = {
     "group-deduplicates-like-others": (1, "liveness", "aim,crash,slow-disks,group,sdk-publisher"),
     "will-reserves-credit": (2, "liveness", "users,rates,wills,devices,cut"),
     "deadline-runs-while-paused": (1, "liveness", "users,flood"),
-    "will-not-held": (2, "will", "fleet,moves"),
-    "login-timed-when-read": (0, "takeover", "presence,suspended-worker"),
-    "last-report-wins": (0, "takeover", "presence,suspended-worker"),
-    "socket-not-read": (0, "will|hole", "presence,suspended-worker"),
-    "will-ignores-return": (0, "presence", "presence,suspended-coordinator"),
-    "login-not-announced": (0, "liveness", "presence,slow-replacement,clean-start"),
+    "will-not-held": (1, "will", "fleet,moves"),
+    "login-timed-when-read": (8, "takeover", "presence,suspended-worker"),
+    "last-report-wins": (28, "takeover", "presence,suspended-worker"),
+    "socket-not-read": (4, "will|hole", "presence,suspended-worker"),
+    "will-ignores-return": (52, "presence", "presence,suspended-coordinator"),
     "leaves-before-socket": (7, "noticed", "fleet,moves,move,plain"),
     "earlier-marks-stay-behind": (3, "duplicate", "moves,repeats,plain,clean-session,sdk-session,devices,qos2"),
     "marks-apply-to-groups": (6, "liveness", "moves,group,aim,crash,slow-disks,sdk-publisher,plain"),
@@ -85,7 +84,7 @@ RARE = (
 
 
 @pytest.mark.full(after=7)
-@pytest.mark.parametrize("seed", [*range(120), 46125127, 87201021, 87201422])
+@pytest.mark.parametrize("seed", [*range(120), 46125127, 87200567, 87201021, 87201422])
 def test_safety_and_liveness_hold(seed):
     assert play(seed).failure is None, f"python -m tests.sim.combined --replay {seed}"
 

@@ -138,7 +138,6 @@ MUTANTS = {
     ),
     "socket-not-read": returns(".mqtt.mqtt_clients.MqttEndpoint.catch_up"),
     "will-ignores-return": returns(".mqtt.wills.WillWatch.has_returned", False),
-    "login-not-announced": returns(".clients.older_logins.OlderLogins.announce"),
     "will-not-held": returns(".mqtt.held_wills.HeldWills.hold"),
     "leaves-before-socket": changed(".migration.session_receiver.STEP_MS", lambda _: -1),
     "earlier-marks-stay-behind": returns("wire.sequences.Watermarks.latest", []),

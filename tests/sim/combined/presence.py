@@ -180,6 +180,8 @@ class Beacon(MqttClient):
                 return await connection.until(lambda: connection.is_in)
         except TimeoutError:
             self.run.note(f"{self.name} abandons its login")
+            if self.run.rng.random() < 0.3:  # the close is lost
+                return False
             if connection.socket.is_unread:
                 self._presence.unwanted[connection.will.payload] = connection
             connection.socket.close()
