@@ -18,7 +18,7 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from concurrent.futures import CancelledError
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
 from cluster.client.address import OMITTED_URL, Connector
 from cluster.client.blocking_source import BlockingSource
@@ -27,7 +27,7 @@ from cluster.client.client import Client, Leftover, checked_seconds, connect
 from cluster.client.core.attributes import AttributePacker, Limits, Value
 from cluster.client.core.models import Publishable
 from cluster.client.core.notification import Notification
-from cluster.client.core.tables import Table, library_of
+from cluster.client.core.tables import Table, library_of, pack_rows
 from cluster.client.credentials import Password
 from cluster.client.decoding import BlockingDecodedStream, Columns, T
 from cluster.client.events import ConnectionEvent
@@ -37,7 +37,7 @@ from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Policy, Stream, Subscription, SubscriptionGroup
 from cluster.client.threads import CallbackThread
 from cluster.client.tls import FilePath
-from cluster.errors import ConfigError, ConnectionLostError
+from cluster.errors import ConfigError, ConnectionLostError, RejectedError
 from cluster.helpers.duration import Duration, seconds_of
 from cluster.helpers.values import ValueLike
 from cluster.wire.frames import DefinedCondition
@@ -306,14 +306,19 @@ class BlockingClient:
         future = self._thread.submit(self._client._publish_packed(crossing.batches(), ack, valid_for))
         future.add_done_callback(lambda _: crossing.abandon())
         try:
-            for attributes in cast("Iterable[Publishable]", publications):
-                if not crossing.put(packer.pack(attributes)):
+            for packed in pack_rows(publications, packer):
+                if not crossing.put(packed):
                     break  # publishing has failed, and `future` holds the error
         except Exception as error:
             crossing.end(error)  # the event loop adds which rows were published
-            # Wait for the earlier items to be published. The iterable's exception takes precedence over theirs.
-            with contextlib.suppress(CancelledError):
-                future.exception()
+            # Wait for the earlier items to be published. The iterable's own exception takes precedence over their
+            # failure, but a RejectedError must not, because its counts would be wrong.
+            try:
+                failure = future.exception()
+            except CancelledError:
+                failure = closed()
+            if isinstance(error, RejectedError) and failure is not None and failure is not error:
+                raise failure from error
             raise
         except BaseException:
             future.cancel()

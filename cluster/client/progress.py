@@ -63,11 +63,10 @@ class Progress:
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if error is not None and not isinstance(error, Exception):  # cancelled
-            return
         try:
-            await self.settle()
-        except Exception as failure:
+            if error is None or isinstance(error, Exception):  # a cancelled call does not wait
+                await self.settle()
+        except BaseException as failure:
             self._annotate(failure)
             raise
         rows = {row: reason for row, _, reason in sorted(self._rejected)}
@@ -84,7 +83,7 @@ class Progress:
             error.args = (f"{reason} (row {row}; the other {error.published} rows were published)",)
             raise error
 
-    def _annotate(self, error: Exception) -> None:
+    def _annotate(self, error: BaseException) -> None:
         if self._has_timed_out and isinstance(error, TimeoutError):  # asyncio drops its notes between threads
             error.args = (f"{error} ({self._summary()})",)
         else:

@@ -10,9 +10,10 @@ from __future__ import annotations
 import dataclasses
 import typing
 from collections.abc import Callable, Collection, Mapping
+from datetime import UTC, datetime
 from enum import Enum
 from functools import lru_cache
-from types import UnionType
+from types import NoneType, UnionType
 from typing import Annotated, Any, ClassVar, Protocol
 
 import msgspec
@@ -21,6 +22,9 @@ from cluster.errors import DecodeError
 from cluster.helpers.values import imported
 
 CLASSES_CACHED = 1024
+PYDANTIC_SECONDS_MAX = 2e10
+"""pydantic reads a larger Unix time as milliseconds, which would turn the year 9999 into 1978."""
+_EARLIEST, _LATEST = datetime.min.replace(tzinfo=UTC), datetime.max.replace(tzinfo=UTC)
 
 
 class _Dataclass(Protocol):
@@ -71,6 +75,7 @@ def decoder_of(model: type) -> Callable[[dict[str, Any]], Any]:
     is_pydantic = hasattr(model, "__pydantic_validator__")
     if not is_pydantic:
         msgspec.msgpack.Decoder(model)  # raises for an unsupported annotation
+        _refuse_custom_types(msgspec.inspect.type_info(model), set())
     shape = _shape(model, {})
 
     def decode(attributes: dict[str, Any]) -> Any:
@@ -84,6 +89,17 @@ def decoder_of(model: type) -> Callable[[dict[str, Any]], Any]:
             raise DecodeError(f"the attributes do not fit {model.__name__}: {_reason(error)}") from error
 
     return decode
+
+
+def _refuse_custom_types(node: Any, seen: set[int]) -> None:
+    """Raise TypeError for a field whose class, such as `pd.Timestamp`, neither msgspec nor pydantic can build."""
+    if isinstance(node, msgspec.inspect.CustomType):
+        if node.cls is not object and not hasattr(node.cls, "__pydantic_validator__"):
+            raise TypeError(f"no attribute can be decoded as {node.cls!r}; use a type such as float, str or datetime")
+    elif isinstance(node, tuple | msgspec.Struct) and id(node) not in seen:
+        seen.add(id(node))
+        for child in node if isinstance(node, tuple) else msgspec.structs.astuple(node):
+            _refuse_custom_types(child, seen)
 
 
 def _validate_pydantic(kind: Any, value: Any) -> Any:
@@ -104,28 +120,42 @@ class _Shape(msgspec.Struct):
     others: _Shape | None = None
     """The shape of the members that are not in `fields`."""
     is_list: bool = False
-    required: list[str] = []
-    """The fields without a default."""
+    required: list[list[str]] = []
+    """The names of each field without a default."""
+    renamed: dict[str, str] = {}
+    """The name that pydantic reads, for each field that it publishes under another one."""
+    is_time: bool = False
+
+    def __bool__(self) -> bool:
+        """Return whether there can be members."""
+        return not self.is_time
 
 
+_TIME = _Shape(is_time=True)
 _ANY = _Shape()
 _ANY.others = _ANY
 
 
-def _fields(kind: Any) -> list[tuple[str, Any, bool]] | None:
-    """Return each field's published name, its annotation and whether it is required, or None if this is no model."""
+def _fields(kind: Any) -> list[tuple[list[str], Any, bool]] | None:
+    """Return each field's accepted names, its annotation and whether it is required, or None if this is no model."""
     if not isinstance(kind, type):
         return None
     if hasattr(kind, "model_rebuild"):
         kind.model_rebuild()  # resolves forward references
     if (named := getattr(kind, "__pydantic_fields__", None)) is not None:
-        return [(one.alias or name, one.annotation, one.is_required()) for name, one in named.items()]
+        return [(_pydantic_names(name, one), one.annotation, one.is_required()) for name, one in named.items()]
     if issubclass(kind, msgspec.Struct):
-        return [(one.encode_name, one.type, one.required) for one in msgspec.structs.fields(kind)]
+        return [([one.encode_name], one.type, one.required) for one in msgspec.structs.fields(kind)]
     if dataclasses.is_dataclass(kind):
         hints, fields, missing = typing.get_type_hints(kind), dataclasses.fields(kind), dataclasses.MISSING
-        return [(one.name, hints[one.name], one.default is one.default_factory is missing) for one in fields]
+        return [([one.name], hints[one.name], one.default is one.default_factory is missing) for one in fields]
     return None
+
+
+def _pydantic_names(name: str, field: Any) -> list[str]:
+    """Return a field's names. pydantic reads the first, and publishes the last."""
+    aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
+    return [one for one in (*aliases, name, field.serialization_alias) if isinstance(one, str)]
 
 
 def _shape(annotation: Any, known: dict[type, _Shape]) -> _Shape | None:
@@ -134,15 +164,21 @@ def _shape(annotation: Any, known: dict[type, _Shape]) -> _Shape | None:
     if kind is Annotated:
         return _shape(arguments[0], known)
     if kind in (UnionType, typing.Union):
+        if len(arguments) == 2 and NoneType in arguments:
+            return _shape(next(one for one in arguments if one is not NoneType), known)
         shapes = [shape for one in arguments if (shape := _shape(one, known))]
         return _ANY if len(shapes) > 1 else next(iter(shapes), None)
+    if kind is datetime or getattr(kind, "__name__", "") in ("AwareDatetime", "FutureDatetime", "PastDatetime"):
+        return _TIME
     if kind in known:
         return known[kind]
     if (fields := _fields(kind)) is not None:
         if getattr(kind, "__pydantic_root_model__", False):  # published as its only field's value
             return _ANY
-        shape = known[kind] = _Shape(required=[name for name, _, is_required in fields if is_required])
-        shape.fields = {name: _shape(hint, known) for name, hint, _ in fields}
+        shape = known[kind] = _Shape(required=[names for names, _, is_required in fields if is_required])
+        shape.fields = {name: _shape(hint, known) for names, hint, _ in fields for name in names}
+        read = {names[0] for names, _, _ in fields}
+        shape.renamed = {names[-1]: names[0] for names, _, _ in fields if names[-1] not in read}
         return shape
     if kind is Any or not isinstance(kind, type):
         return _ANY
@@ -154,7 +190,14 @@ def _shape(annotation: Any, known: dict[type, _Shape]) -> _Shape | None:
     return None
 
 
-def _nested(flat: dict[str, Any], shape: _Shape | None) -> Any:
+def _distant_time(unix_s: float) -> datetime | float:
+    if unix_s == _LATEST.timestamp():  # the float is rounded up, into the year 10000
+        return _LATEST
+    return datetime.fromtimestamp(unix_s, UTC) if _EARLIEST.timestamp() <= unix_s < _LATEST.timestamp() else unix_s
+
+
+def _nested(flat: dict[str, Any], shape: _Shape | None, absent: tuple[int, ...] = ()) -> Any:
+    """Restore the nesting. `absent` has the ids of the enclosing shapes without attributes, to end a recursion."""
     assert shape is not None, "a single value has no members"
     members: dict[str, Any] = {}
     groups: dict[str, dict[str, Any]] = {}
@@ -164,12 +207,18 @@ def _nested(flat: dict[str, Any], shape: _Shape | None) -> Any:
             if dot and shape.fields.get(head, shape.others):
                 groups.setdefault(head, {})[rest] = value
                 continue
+        if type(value) is float and abs(value) > PYDANTIC_SECONDS_MAX and shape.fields.get(name, shape.others) is _TIME:
+            value = _distant_time(value)
         members[name] = value
     for name, group in groups.items():
         members[name] = _nested(group, shape.fields.get(name, shape.others))
-    for name in shape.required:  # an empty list or dict is published as no attribute at all
-        if name not in members and (inner := shape.fields[name]) and inner is not _ANY:
-            members[name] = [] if inner.is_list else {}
+    for published, name in shape.renamed.items():
+        if published in members and name not in members:
+            members[name] = members.pop(published)
+    for names in shape.required:  # an empty list or dict is published as no attribute at all
+        inner = shape.fields[names[0]]
+        if inner and members.keys().isdisjoint(names) and id(inner) not in (id(_ANY), *absent):
+            members[names[0]] = [] if inner.is_list else _nested({}, inner, (*absent, id(inner)))
     if (shape.is_list or shape is _ANY) and "0" in members:
         # A list of name and value pairs also has an attribute for each name, which only repeats an element.
         count = sum(map(str.isdecimal, members)) if shape.is_list else len(members)

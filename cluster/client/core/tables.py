@@ -49,6 +49,10 @@ def library_of(table: object) -> str | None:
 
 def pack_rows(rows: Any, packer: AttributePacker) -> Iterator[bytes]:
     """Encode a table or an iterable of readings lazily. The iterator raises RejectedError at an invalid row."""
+    if isinstance(rows, imported("polars", "LazyFrame") or ()):
+        raise RejectedError("a LazyFrame has no rows yet; publish frame.collect()")
+    if isinstance(rows, dict) and rows:
+        raise RejectedError("publish_many takes readings or a table, not a dict; use publish, or pd.DataFrame(columns)")
     return chain.from_iterable(_pack_slices(rows, packer)) if library_of(rows) else map(packer.pack, rows)
 
 

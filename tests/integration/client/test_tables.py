@@ -13,6 +13,17 @@ from tests.support.conversation import conversation
 
 
 @conversation
+async def test_an_invalid_row_does_not_hide_an_outage(tmp_path):
+    async with edge_broker(tmp_path) as broker:
+        client = await asyncio.to_thread(connect_sync, broker.url, timeout_s=0.05)
+    try:
+        with pytest.raises(TimeoutError, match="the first 0 rows were published"):
+            client.publish_many([{"v": 1}, {"v": math.inf}])
+    finally:
+        client.close(0)
+
+
+@conversation
 async def test_the_blocking_client_names_the_row_too(tmp_path):
     def publish(rows):
         with connect_sync(broker.url) as client, pytest.raises(RejectedError, match="row 2; the first 2") as caught:

@@ -51,6 +51,8 @@ FIELDS = {
     "id": (UUID, UUID(int=7)),
     "door": (Door, Door.OPEN),
     "at": (datetime, datetime(2025, 6, 1, 12, 0, 0, 123457, UTC)),
+    "expires": (datetime | None, datetime(9999, 1, 1, tzinfo=UTC)),
+    "ends": (list[datetime], [datetime.min.replace(tzinfo=UTC), datetime.max.replace(tzinfo=UTC)]),
     "day": (date, date(2025, 6, 1)),
     "opens": (time, time(8, 30)),
     "idle": (timedelta, timedelta(seconds=-1.5)),
@@ -89,6 +91,31 @@ def test_a_model_survives_the_round_trip(kind):
         decoder_of(model)(attributes | {"place.gps.lat": 91})
 
 
+@dataclass
+class Chain:
+    rest: Chain | None
+
+
+def test_a_nested_model_may_have_no_attributes_or_another_name():
+    inner = make_dataclass("Inner", [("tags", list[str])])
+    outer = make_dataclass("Outer", [("inner", inner)])
+    assert decoder_of(outer)(attributes_of(outer(inner([])))) == outer(inner([]))
+    with pytest.raises(DecodeError, match="missing required field `rest`"):
+        decoder_of(Chain)({})
+    for alias in ("c", pydantic.AliasChoices("b", "c")):
+        model = pydantic.create_model("M", count=(Count, pydantic.Field(validation_alias=alias)))
+        assert decoder_of(model)({"c.n": 1}).count == Count(1)
+    field = (list[int], pydantic.Field(alias="p"))
+    by_name = pydantic.create_model("M", power=field, __config__={"populate_by_name": True})
+    assert [decoder_of(by_name)(one).power for one in ({"p.0": 1}, {"power.0": 1}, {})] == [[1], [1], []]
+
+
+@pytest.mark.parametrize("alias", ["serialization_alias", "validation_alias"])
+def test_a_one_way_alias_survives_the_round_trip(alias):
+    model = pydantic.create_model("M", x=(int, pydantic.Field(0, **{alias: "X"})))
+    assert decoder_of(model)(attributes_of(model(x=5, X=5))).x == 5
+
+
 def test_a_struct_keeps_its_tag_and_its_names():
     attributes = attributes_of(Node(Node()))
     assert attributes == {"type": "Node", "nextNode.type": "Node", "nextNode.nextNode": None}
@@ -99,7 +126,9 @@ def test_a_struct_keeps_its_tag_and_its_names():
         attributes_of(cycle)
 
 
-@pytest.mark.parametrize("model", [int, "Count", make_dataclass("Ambiguous", [("a", UUID | date)])])
+@pytest.mark.parametrize(
+    "model", [int, "Count", *(make_dataclass("M", [("a", one)]) for one in (UUID | date, list[pd.Timestamp] | None))]
+)
 def test_an_unusable_class_is_refused_before_anything_is_read(model):
     with pytest.raises(TypeError):
         decoder_of(model)

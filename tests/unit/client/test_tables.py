@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import random
 from datetime import date, datetime, timedelta
@@ -78,10 +79,12 @@ def test_the_keys_of_a_pandas_index_are_published():
         (pd.DataFrame({"a": [1]}, index=[MADRID]), "the index has no name"),
         (pd.DataFrame([[1, 2]], columns=["a", "a"]), "several columns named 'a'"),
         (pd.DataFrame([[1]]), "names are strings"),
+        (pl.LazyFrame({"a": [1]}), "collect"),
+        ({"a": [1]}, "not a dict"),
         (pd.DataFrame(index=[0]), "no columns"),
     ],
 )
-def test_a_table_without_usable_names_is_rejected(table, says):
+def test_an_unusable_table_is_rejected(table, says):
     with pytest.raises(RejectedError, match=says):
         rows_of(table)
 
@@ -134,3 +137,12 @@ async def test_other_errors_say_what_was_published():
             await client.publish_many({"n": 1 / n} for n in (2, 1, 0))
         with pytest.raises(ConnectionLostError, match="the first 0 rows were published, and the next 1 may"):
             await client.publish_many(closing())
+
+
+@simulated
+async def test_a_cancelled_call_says_what_was_published():
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        with pytest.raises(TimeoutError) as caught:
+            async with asyncio.timeout(0):
+                await client.publish_many([{"n": 1}])
+        assert "the next 1 may have been" in caught.value.__context__.__notes__[0]
