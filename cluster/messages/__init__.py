@@ -24,7 +24,7 @@
     users           distribution of users and permissions
     reload          distribution of a reloaded configuration
     conditions      distribution and control of defined conditions
-    groups          the members and partitions of worker groups; import these from their module
+    groups          the members and partitions of worker groups
     events          the inputs of state machines
     instructions    their outputs
 
@@ -110,7 +110,7 @@ from cluster.messages.events import (
     WritesWait,
 )
 from cluster.messages.forwarded import AboutClient, FromClient, ToClient
-from cluster.messages.groups import GroupMessage
+from cluster.messages.groups import EndPartition, FromMember, GroupMessage, PartitionsStored, StoredPartition, ToMember
 from cluster.messages.handover import (
     AboutHandover,
     AboutOffer,
@@ -262,7 +262,7 @@ from cluster.messages.recovery import Rebuild, Rebuilt, Recover, RecoveryMessage
 from cluster.messages.referrals import ReferralMessage, ReferralQuotas, Referred
 from cluster.messages.relay import BirthsDeclared, FindProgress, FoundProgress, Relay, Relayed, SharedRuleSkipped
 from cluster.messages.reload import Reload, Reloaded, ReloadMessage
-from cluster.messages.reports import Heartbeat, Report, ReportMessage
+from cluster.messages.reports import Heartbeat, ReadingsWait, Report, ReportMessage
 from cluster.messages.retained import (
     AboutRetained,
     FindKeys,
@@ -446,6 +446,7 @@ __all__ = [
     "DurableHomes",
     "DurableMoved",
     "Emptied",
+    "EndPartition",
     "Epoch",
     "EpochDone",
     "EpochEnd",
@@ -466,6 +467,7 @@ __all__ = [
     "FoundProgress",
     "FoundRetained",
     "FromClient",
+    "FromMember",
     "Gone",
     "GroupCopy",
     "GroupMember",
@@ -518,6 +520,7 @@ __all__ = [
     "ParseFilter",
     "Part",
     "PartReport",
+    "PartitionsStored",
     "PassClient",
     "PasswordsVerified",
     "PastRead",
@@ -534,6 +537,7 @@ __all__ = [
     "PublishersFinished",
     "ReadOutput",
     "ReadPast",
+    "ReadingsWait",
     "Ready",
     "Rebuild",
     "Rebuilt",
@@ -586,6 +590,7 @@ __all__ = [
     "Stop",
     "Store",
     "Stored",
+    "StoredPartition",
     "StoredRows",
     "StoredSince",
     "StreamEnd",
@@ -601,6 +606,7 @@ __all__ = [
     "TakeoverBarrier",
     "Tick",
     "ToClient",
+    "ToMember",
     "TraceClient",
     "TransferRules",
     "TransferSession",
