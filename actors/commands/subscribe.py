@@ -353,8 +353,8 @@ async def _end_session(options: ClientOptions) -> None:
 
 async def _delete_group(options: ClientOptions, group: str) -> None:
     async with connected(options) as client:
-        await client.delete_group(group)
-    click.echo(f"there is no group {group} any more", err=True)
+        has_existed = await client.delete_group(group)
+    click.echo(f"{'deleted the' if has_existed else 'there is no'} group {group}", err=True)
 
 
 def _has_reader() -> bool:

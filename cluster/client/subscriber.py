@@ -168,8 +168,8 @@ class SubscribingClient:
         await self._open(subscription, [text], policy, initial, wakes)
         return subscription
 
-    async def delete_group(self, name: str) -> None:
-        """Delete one of the user's worker groups and its queue. It is no error if the group does not exist.
+    async def delete_group(self, name: str) -> bool:
+        """Delete one of the user's worker groups and its queue, and return whether the group existed.
 
         Raises:
             RefusedError: The group has members.
@@ -178,7 +178,7 @@ class SubscribingClient:
         from cluster.client.groups.member import delete_group
 
         await self._logged_in()
-        await delete_group(self._channel, name)
+        return await delete_group(self._channel, name)
 
     def sources(self, filter: FilterLike = "true") -> Sources:
         """Search the announced sources: `await client.sources("exists no2").list()`, or iterate to follow changes.

@@ -11,6 +11,7 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.wire import frames
 from cluster.wire.compression import Decompressor
 from cluster.wire.content import CONTENT
+from cluster.wire.groups import group_of
 from cluster.wire.results import KEY_PREFIX
 
 # Estimated processing times in microseconds, which are charged to `Connection.allowance` (see `clients/turns.py`).
@@ -199,6 +200,8 @@ class ClientRequests:
             case frames.Goodbye(end_session, expires_s):
                 if session.durable is not None:
                     session.durable.keep_for(expires_s)
+                    if group_of(session.client_id) and session.durable.settlement.reports_handed:
+                        session.durable.progress.recall_unread()
                 if expires_s == frames.LAST_GOODBYE:
                     parts.finished_publishers.disconnected(session, has_will=False)
                 # This must precede `remove`, which would treat the client as one that may not know that it is

@@ -24,7 +24,7 @@ from cluster.messages import CONNECTION_POINT, Peer, Send
 from cluster.messages.documents import GroupStatus
 from cluster.messages.groups import EndPartition, FromMember, PartitionsStored, StoredPartition, ToMember
 from cluster.users.names import owner_of
-from cluster.wire.frames import GroupAssignment, GroupDefinition, GroupHeartbeat
+from cluster.wire.frames import GroupAction, GroupAssignment, GroupDefinition, GroupHeartbeat
 from cluster.wire.groups import LEASE_MS, MARK, PARTITIONS_MAX, disagreement, group_name, group_of, partition_in
 
 GONE_MS = 2000
@@ -43,7 +43,7 @@ class _Member:
     serial: int = 0
     heard_ms: int = 0
     online_ms: int = 0  # when its client was last known to be logged in
-    is_working: bool = True
+    action: GroupAction = "pause"
     owned: set[int] = field(default_factory=set)
 
 
@@ -53,6 +53,7 @@ class _Group:
 
     definition: GroupDefinition
     is_new: bool  # whether no partition was stored when its first member came
+    was_complete: bool  # whether all were, with their subscription
     members: dict[MemberId, _Member] = field(default_factory=dict)  # oldest first
     created: set[int] = field(default_factory=set)  # the partitions that are known to have their subscription
 
@@ -65,7 +66,8 @@ class _Group:
 
     def shares(self) -> Counter[MemberId]:
         """Return how many partitions each member should have. The oldest members get the remainder."""
-        working = [name for name, one in self.members.items() if one.is_working]
+        working = [name for name, one in self.members.items() if one.action == "work"]
+        working = working or [name for name, one in self.members.items() if one.action == "standby"]
         return Counter(working[number % len(working)] for number in range(self.definition.partitions) if working)
 
 
@@ -91,7 +93,10 @@ class GroupLeases:
         reply = GroupAssignment(heartbeat.member, heartbeat.serial, group_id)  # makes the client ask again
         try:
             if heartbeat.action == "delete":
-                reply = GroupAssignment(heartbeat.member, heartbeat.serial, is_complete=self._delete(group_id))
+                left = self._delete(group_id)
+                reply = GroupAssignment(
+                    heartbeat.member, heartbeat.serial, share=len(left or ()), is_complete=left == []
+                )
             elif group := self._groups.get(group_id) or self._begin(group_id, heartbeat.definition):
                 self._admit(group, name, peer, heartbeat)
                 if heartbeat.serial <= group.members[name].serial:
@@ -118,7 +123,8 @@ class GroupLeases:
             return None
         stored = next(filter(None, (_definition(self._stored[one]) for one in sessions)), wanted)
         if stored == wanted:
-            return self._groups.setdefault(group_id, _Group(wanted, is_new=not sessions))
+            was_complete = sum(bool(self._stored[one].policy) for one in sessions) == wanted.partitions
+            return self._groups.setdefault(group_id, _Group(wanted, not sessions, was_complete))
         if stored.durable or any(map(self._shared.sessions.find, sessions)):
             raise RefusedError(disagreement(group_name(group_id), stored, wanted), code="group")
         self._delete(group_id)  # the members of this temporary group have died
@@ -130,14 +136,14 @@ class GroupLeases:
         if name not in group.members:
             if max(len(group.members), self._memberships[name[0]]) >= MEMBERS_MAX:
                 raise RefusedError(f"a group, and a client, can have at most {MEMBERS_MAX} members", code="group")
-            group.members[name] = _Member(peer, is_working=False)
+            group.members[name] = _Member(peer)
             self._memberships[name[0]] += 1
 
     def _assign(self, group_id: str, name: MemberId, peer: Peer, heartbeat: GroupHeartbeat) -> GroupAssignment:
         group = self._groups[group_id]
         member = group.members[name]
-        before = member.is_working, member.owned
-        member.peer, member.serial, member.is_working = peer, heartbeat.serial, heartbeat.action == "work"
+        before = member.action, member.owned
+        member.peer, member.serial, member.action = peer, heartbeat.serial, heartbeat.action
         member.heard_ms = member.online_ms = self._shared.now_ms
         member.owned = (member.owned | group.unowned()).intersection(heartbeat.held)
         group.created |= member.owned.intersection(heartbeat.ready)
@@ -147,9 +153,10 @@ class GroupLeases:
         share = group.shares()[name]
         assigned = [*sorted(member.owned), *sorted(free)][:share]
         member.owned.update(assigned)
-        if before != (member.is_working, member.owned):
+        if before != (member.action, member.owned):
             self._prompt(group, name)
-        return GroupAssignment(heartbeat.member, heartbeat.serial, group_id, assigned, share, group.is_complete)
+        is_complete = group.was_complete or group.is_complete
+        return GroupAssignment(heartbeat.member, heartbeat.serial, group_id, assigned, share, is_complete)
 
     def _knows_owners(self, group_id: str) -> bool:
         """Return False while a member may still have a lease from the previous coordinator."""
@@ -175,8 +182,8 @@ class GroupLeases:
             if has_left and (has_failed_to_start or not group.definition.durable):
                 self._delete(group_id)
 
-    def _delete(self, group_id: str) -> bool:
-        """Start deleting a group, and return whether it is gone. Raises RefusedError."""
+    def _delete(self, group_id: str) -> list[str] | None:
+        """Start deleting a group, and return its remaining `_sessions`. Raises RefusedError."""
         if (group := self._groups.get(group_id)) and group.members:
             client_id, *_ = next(iter(group.members))
             reason = f"group {group_name(group_id)!r} has members, such as {client_id!r}; stop them before deleting it"
@@ -184,7 +191,7 @@ class GroupLeases:
         sessions = self._sessions(group_id)
         if sessions and self._knows_owners(group_id):
             self._deleting.add(group_id)
-        return sessions == []
+        return sessions
 
     def tick(self) -> None:
         shared, now_ms = self._shared, self._shared.now_ms
@@ -196,7 +203,9 @@ class GroupLeases:
             self._known.clear()
         for group_id, group in list(self._groups.items()):
             for name, member in list(group.members.items()):
-                if shared.recovery is not None or shared.sessions.find(name[0]) is not None:
+                if shared.recovery is not None:  # the member may have no way to send a heartbeat
+                    member.heard_ms = member.online_ms = now_ms
+                elif shared.sessions.find(name[0]) is not None:
                     member.online_ms = now_ms
                 if now_ms - member.heard_ms > LEASE_MS + MARGIN_MS or now_ms - member.online_ms > GONE_MS:
                     self._remove(group_id, name, has_left=False)

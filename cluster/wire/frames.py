@@ -542,6 +542,9 @@ class AwaitSources(Frame, frozen=True, array_like=True, tag=26, gc=False):
     """After this time the request is refused with the code `timeout`."""
 
 
+GroupAction = Literal["work", "standby", "pause", "leave", "delete"]
+
+
 class GroupDefinition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What all members of a worker group must agree on."""
 
@@ -568,8 +571,11 @@ class GroupHeartbeat(Frame, frozen=True, array_like=True, tag=40, gc=False):
     """Counts the member's heartbeats from 1. The member must ignore the replies to all but the latest."""
     group: str
     """The group's name."""
-    action: Literal["work", "pause", "leave", "delete"]
-    """`pause` asks for no partitions, `leave` has no reply, and `delete` ends a group without members."""
+    action: GroupAction
+    """`work` asks for partitions, `standby` only if no other member does, and `pause` for none.
+
+    `leave` has no reply, and `delete` ends a group without members.
+    """
     definition: GroupDefinition = GroupDefinition()
     """The group as this member expects it."""
     held: list[int] = []
@@ -1047,7 +1053,8 @@ class GroupAssignment(Frame, frozen=True, array_like=True, tag=100, gc=False):
     """The reply to GroupHeartbeat.
 
     Partition I of N is the durable session `GROUP_ID/I`. Its one subscription has the policy
-    `POLICY partition I/N[ temporary][ per KEY]`.
+    `POLICY partition I/N[ temporary][ per KEY]`. A Goodbye in that session promises that the application has
+    received only the notifications that were acknowledged or listed in `Settle.handed`.
     """
 
     member: int
@@ -1059,7 +1066,7 @@ class GroupAssignment(Frame, frozen=True, array_like=True, tag=100, gc=False):
     partitions: list[int] | None = None
     """The partitions that the member should hold, or None if the member must ask again."""
     share: int = 0
-    """How many partitions the member will have once the others have released theirs."""
+    """How many partitions the member will have once the others have released theirs. For `delete`, how many remain."""
     is_complete: bool = False
     """Whether all partitions have their subscription. For `delete`, whether all are deleted."""
     refusal: str = ""

@@ -70,6 +70,7 @@ from cluster.wire.frames import (
     Refused,
     RenewToken,
     ServerFrame,
+    Settle,
     Skipped,
     SourcesListed,
     TokenRenewed,
@@ -238,10 +239,10 @@ class ClientProtocol:
         if self.state == "open":
             self._output.append(encode_frame(RenewToken(token)))
 
-    def send(self, heartbeat: GroupHeartbeat) -> None:
-        """Queue a group member's heartbeat, if the connection is open."""
+    def send(self, frame: GroupHeartbeat | Settle) -> None:
+        """Queue a group member's sign of life, if the connection is open."""
         if self.state == "open":
-            self._output.append(encode_frame(heartbeat))
+            self._output.append(encode_frame(frame))
 
     def leave(self, *, end_session: bool = False) -> None:
         """Queue the last acknowledgements and the Goodbye frame. `end_session` also deletes the durable session."""

@@ -14,7 +14,6 @@ import contextlib
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from functools import partial
-from typing import Literal
 
 from cluster.client.channel import Channel
 from cluster.client.connection import ClientConnection
@@ -24,7 +23,7 @@ from cluster.client.groups.partition import PartitionReader
 from cluster.client.notices import LOG
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError
 from cluster.helpers.timeouts import time_limit
-from cluster.wire.frames import GroupAssignment, GroupHeartbeat, Welcome
+from cluster.wire.frames import GroupAction, GroupAssignment, GroupHeartbeat, Settle, Welcome
 from cluster.wire.groups import LEASE_MS
 
 LEASE_S = LEASE_MS / 1000
@@ -37,6 +36,8 @@ OPENING_S = 0.5
 """The longest pause in delivery while partitions open. A handler that blocks the loop would let the logins time out."""
 SHARE_S = 2.0
 """How long `subscribe` waits for the other members to release the new member's share."""
+UNOPENED_S, STANDBY_S = 20.0, 60.0
+"""After how long a member that cannot open a partition leaves the work to the others, and for how long."""
 HANDLING_S = 300.0
 """How long the application may neither read nor finish a notification before it loses its partitions."""
 
@@ -65,7 +66,8 @@ class Member:
         self._number = _register(channel, self._assigned)
         self.joined = asyncio.Event()  # set when all partitions of the group exist, or the member has left
         self.readers: dict[int, PartitionReader] = {}  # the held partitions, whose readers may have ended
-        self._draining: dict[int, float] = {}  # the deadline of each draining partition
+        self._draining: dict[int, float] = {}  # since when each partition is draining
+        self._unopened: dict[int, float] = {}  # since when each held partition has had no connection
         self._released_s: dict[int, float] = {}  # when each partition was last released
         self._turns: OrderedDict[PartitionReader, None] = OrderedDict()  # the readers that may have notifications
         self._handed: OrderedDict[tuple[int, int], tuple[PartitionReader, Notification]] = OrderedDict()
@@ -78,7 +80,9 @@ class Member:
         self._leased_on: Welcome | None = None
         self._is_answered = True
         self._began_s = self._read_s = self._loop.time()
-        self._sent_s = self._due_s = self._lease_s = self._opening_s = 0.0
+        self._active_s = self._read_s  # the application's latest read or acknowledgement
+        self._has_progressed = False  # whether it has received or finished anything since the last heartbeat
+        self._sent_s = self._due_s = self._lease_s = self._opening_s = self._standby_s = 0.0
         self._is_idle = False  # whether the application has stopped reading
         self._has_left = False
         self._warning = ""  # the latest, which is not repeated
@@ -89,7 +93,7 @@ class Member:
 
     def take(self, limit: int) -> list[Notification]:
         """Hand up to `limit` notifications to the application. The partitions take turns, so that none starves."""
-        now_s = self._read_s = self._loop.time()
+        now_s = self._read_s = self._active_s = self._loop.time()
         turns, is_manual = self._turns, self._options.session.manual
         self._is_idle = False
         self._step_within(STEP_S)
@@ -104,7 +108,7 @@ class Member:
             if not reader.was_read:
                 reader.was_read = True
                 self._former[reader.number].append(reader)
-            has_repeats = False
+            self._has_progressed, has_repeats = True, False
             for _ in range(min(len(queue), max(1, (limit - len(taken)) // (len(turns) + 1)))):
                 one = queue.popleft()
                 if one.redelivered:
@@ -144,6 +148,10 @@ class Member:
             _, (_, one) = self._handed.popitem(last=False)
             one._of_session().acknowledge(one.position, upto=False)
 
+    def _settled(self, reader: PartitionReader) -> None:
+        self._active_s, self._has_progressed = self._loop.time(), True
+        reader.protocol.positions_changed()
+
     def _arrived(self, reader: PartitionReader) -> None:
         self._turns[reader] = None
         self._wake()
@@ -154,6 +162,7 @@ class Member:
         failure = reader.channel.failure
         if reader.delivery.positions is not None:
             reader.delivery.positions.acknowledge_earlier = partial(self._acknowledge_earlier, reader)
+            reader.delivery.positions.changed = partial(self._settled, reader)
         if reader.refusal is not None:
             self._fail(reader.refusal)
         elif (
@@ -165,7 +174,7 @@ class Member:
         elif failure is None and reader.is_ready and reader.is_new and self.joined.is_set():
             self._warn("a partition had expired or was deleted, and its queued notifications are lost")
         # Reopening the partition would block its publishers again.
-        if reader.protocol.byes["slow"] and self._loop.time() - self._read_s > LEASE_S:
+        if reader.protocol.byes["slow"] and self._loop.time() - self._active_s > LEASE_S:
             self._become_idle()
         if all(one.is_ready or one.channel.failure for one in self.readers.values()):
             self._opening_s = 0
@@ -184,8 +193,12 @@ class Member:
         """Report a reader's acknowledgements, and close it if it has drained or cannot log in."""
         reader.channel.report_consumed()
         self._count_drops(reader)
-        deadline_s = self._draining.get(reader.number)
-        if deadline_s is not None and (now_s > deadline_s or not self._is_handling(reader)):
+        if reader.connection.count:
+            self._unopened.pop(reader.number, None)
+        elif now_s - self._unopened.setdefault(reader.number, now_s) > UNOPENED_S:
+            self._standby_s = now_s + STANDBY_S
+        if reader.number in self._draining and (self._is_overdue(reader, now_s) or not self._is_handling(reader)):
+            self._unopened.pop(reader.number, None)
             del self.readers[reader.number], self._draining[reader.number]
             reader.close()
             self._released_s[reader.number] = now_s
@@ -194,6 +207,11 @@ class Member:
             if is_at_limit or now_s - reader.started_s > LEASE_S:  # the next reader has the client's latest addresses
                 code = "too_many" if is_at_limit else "unreachable"
                 reader.connection.stop(ConnectionLostError(reader.connection.trouble, reason_code=code))
+
+    def _is_overdue(self, reader: PartitionReader, now_s: float) -> bool:
+        """Return whether a draining partition has waited too long. Progress within one batch extends its time."""
+        began_s = self._draining[reader.number]
+        return now_s - (began_s if self._read_s > began_s else self._active_s) > HANDLING_S
 
     def _is_handling(self, reader: PartitionReader) -> bool:
         returned = {one.position for one in reader.queue}  # a refused notification is pending again when it is back
@@ -239,17 +257,27 @@ class Member:
             self.joined.set()
         if self._channel.stopped or self._turns:
             self._wake()
-        if now_s - self._read_s > HANDLING_S and self._turns:
+        if now_s - self._active_s > HANDLING_S and self._turns:
             self._become_idle()
-        action: Literal["work", "pause"] = "pause" if self._is_idle or self._channel.stopped else "work"
+        action: GroupAction = "standby" if now_s < self._standby_s else "work"
+        if self._is_idle or self._channel.stopped:
+            action = "pause"
         state = action, sorted(self.readers), sorted(number for number, one in self.readers.items() if one.is_ready)
         is_due = now_s >= self._due_s or self._protocol.welcome is not self._sent_on
         if (is_due or (self._is_answered and state != self._sent)) and not self._has_left:
             self._sent, self._sent_on, self._is_answered = state, self._protocol.welcome, False
             self._sent_s, self._due_s = now_s, now_s + REPLY_S
             self._send(*state)
+            self._report_progress()
 
-    def _send(self, action: Literal["work", "pause", "leave"], held: list[int], ready: list[int]) -> None:
+    def _report_progress(self) -> None:
+        """Keep the broker from taking a partition for stalled while the application works on the others."""
+        for reader in self.readers.values() if self._has_progressed else ():
+            if reader.delivery.positions is not None and reader.delivery.positions.outstanding:
+                reader.protocol.send(Settle(b"", b""))
+        self._has_progressed = False
+
+    def _send(self, action: GroupAction, held: list[int], ready: list[int]) -> None:
         name, filter, partition, _ = self._options
         self._serial += 1
         definition = partition.definition(filter)
@@ -270,7 +298,7 @@ class Member:
             return
         self._lease_s, self._leased_on = self._sent_s + LEASE_S, self._sent_on
         for number in self.readers.keys() - reply.partitions:
-            self._draining.setdefault(number, self._read_s + HANDLING_S)
+            self._draining.setdefault(number, now_s)
         window = max(1, self._protocol.delivery.full_window // max(1, reply.share))
         for number in reply.partitions:
             self._draining.pop(number, None)
@@ -337,11 +365,12 @@ def _register(channel: Channel, replied: Callable[[GroupAssignment], None]) -> i
     return number
 
 
-async def delete_group(channel: Channel, name: str) -> None:
+async def delete_group(channel: Channel, name: str) -> bool:
     """Repeat the request to delete a group until the group is gone; see `Client.delete_group`."""
     check_name(name)
     replies: asyncio.Queue[GroupAssignment] = asyncio.Queue()
     number = _register(channel, replies.put_nowait)
+    has_existed = False
     try:
         while True:
             channel.check_open()
@@ -353,7 +382,8 @@ async def delete_group(channel: Channel, name: str) -> None:
                 if reply.refusal:
                     raise RefusedError(reply.refusal, code="group")
                 if reply.is_complete:
-                    return
+                    return has_existed
+                has_existed |= reply.share > 0
             await asyncio.sleep(2 * STEP_S)
     finally:
         del channel.protocol.group_members[number]

@@ -53,7 +53,8 @@ class MemberSubscription(Subscription):
     async def _take_out(self, limit: int) -> list[Notification]:
         if self._end is None:
             self._channel.check_loop()
-        self._acknowledge_returned()
+        if not self._inbox.fetched:  # a blocking stream does not return what it has fetched during a stop
+            self._member.acknowledge_handed()
         await self._yield_after_turn()
         try:
             while self._channel.stopped or not (taken := self._member.take(limit)):
@@ -63,26 +64,19 @@ class MemberSubscription(Subscription):
         self._begin_turn()
         return taken
 
-    def _acknowledge_returned(self) -> None:
-        # After a stop or an interrupt, a blocking stream can have fetched notifications without returning them.
-        if not self._inbox.fetched and not self._queue:
-            self._member.acknowledge_handed()
-
     def _hand(self, notifications: object) -> None:
         """Do nothing, because `Member.take` has recorded them."""
 
     async def close(self) -> None:
-        """Acknowledge the current notification, unless that is manual, and leave the group."""
-        await self.__aexit__(None)
-
-    async def __aexit__(self, *exception: object) -> None:
+        """Leave the group. This acknowledges nothing, because another task may have failed in its handler."""
         if self._end is None:
             self._channel.check_loop()
-            if not (exception and exception[0]):
-                self._acknowledge_returned()
             self._member.leave()
             self._finish("closed")
         self._queue.clear()
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
 
     async def _refuse(self, *_: object, **__: object) -> NoReturn:
         raise RefusedError(f"a member of group {self._group!r} can only read and close its subscription", code="group")

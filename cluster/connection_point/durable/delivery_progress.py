@@ -95,6 +95,10 @@ class DeliveryProgress:
         self._opens = True
         self.ready = deque(self._queue.entries) or NO_DEQUE
 
+    def recall_unread(self) -> None:
+        """Before `detach`: treat what has not reached the application as unsent, so that it is not flagged."""
+        self.flight = {position: size for position, size in self.flight.items() if position in self.deliveries}
+
     def detach(self) -> list[int]:
         """End the connection, and return the positions that were in flight."""
         self.window = 0

@@ -15,9 +15,10 @@ from cluster.client.groups import member
 from cluster.config import Config, Durable, Flow
 from cluster.errors import ConfigError, FilterError, PolicyError, RefusedError
 from cluster.language import F
+from cluster.messages import COORDINATOR_PEER, MATCHER, Peer
 from cluster.testing import LocalCluster
 from tests.support import manual
-from tests.support.cluster.faults import connection_points_of, crash, restart_coordinator, session_disks
+from tests.support.cluster.faults import connection_points_of, crash, restart_coordinator, session_disks, stalled_lane
 from tests.support.conversation import simulated
 from tests.support.waiting import take
 from tests.unit.client.blocking_support import blocking_program
@@ -98,10 +99,10 @@ async def test_the_queue_fills_without_members_and_survives_crashes_until_it_is_
         restart_coordinator(local)
         assert [(one["backlog"], one["members"]) for one in await groups(local)] == [(50, [])]
         async with client.subscribe("n >= 0", **GROUP) as stream:
-            assert numbers(await drain(stream)) == list(range(50))
-        await client.delete_group("billing")
+            assert numbers(await take(stream, 50)) == list(range(50))
+        assert await client.delete_group("billing")
         assert (await groups(local), local.status()["durable_sessions"]) == ([], 0)
-        await client.delete_group("billing")
+        assert not await client.delete_group("billing")
 
 
 @simulated
@@ -158,7 +159,7 @@ async def test_the_others_get_the_notifications_of_a_dead_or_unreachable_member(
 
 
 @simulated
-async def test_stop_acknowledges_the_current_notification_and_an_exception_does_not():
+async def test_stop_acknowledges_the_current_notification_and_leaving_the_block_does_not():
     async with LocalCluster() as local:
         client, stream = await join(local, partitions=1)
         await publish(local, range(5))
@@ -166,9 +167,9 @@ async def test_stop_acknowledges_the_current_notification_and_an_exception_does_
             client.stop()
         _, stream = await join(local, partitions=1)
         assert numbers(await take(stream, 2)) == [1, 2]
-        await stream.__aexit__(ValueError)
+        await stream.__aexit__(None)  # the handler may have failed in another task
         _, stream = await join(local, partitions=1)
-        assert numbers(await drain(stream)) == [2, 3, 4]
+        assert {one.attributes["n"]: one.redelivered for one in await drain(stream)} == {2: True, 3: False, 4: False}
 
 
 @simulated
@@ -241,6 +242,60 @@ async def test_the_example_of_the_manual():
         await publish(local, [7])
         await worker
         assert (printed, (await groups(local))[0]["backlog"]) == ([({"n": 7, "truck": "T7"}, False)], 0)
+
+
+@simulated
+async def test_a_steady_member_is_not_stalled_while_it_works_on_other_partitions():
+    config = Config(flow=Flow(queue_messages=4, receive_window=2, stall_ms=3000), durable=Durable(queue_messages=8))
+    async with LocalCluster(config=config) as local:
+        _, stream = await join(local)
+        publishing, taken = asyncio.create_task(publish(local, range(100))), []
+        for _ in range(8):
+            taken.append(await anext(stream))
+            await asyncio.sleep(1.5)
+        assert numbers(taken + await drain(stream)) == list(range(100))
+        await publishing
+
+
+@simulated
+async def test_a_member_keeps_its_partition_while_it_acknowledges_a_long_batch(monkeypatch):
+    monkeypatch.setattr(member, "HANDLING_S", 3)
+    async with LocalCluster() as local:
+        client, first = await join(local, partitions=1, manual_ack=True)
+        _, second = await join(local, partitions=1)
+        await publish(local, range(12))
+        for n, one in enumerate(await first.take(10)):
+            assert await drain(second, 1) == []
+            await one.ack()
+            if n == 4:
+                client.stop()
+        assert numbers(await drain(second)) == [10, 11]
+
+
+@simulated
+async def test_a_member_that_cannot_open_its_partitions_leaves_them_to_the_others():
+    async def refuse(_):
+        raise OSError("too many open files")
+
+    async with LocalCluster() as local:
+        _, healthy = await join(local)
+        client = await local.connect()
+        client._connection._connectors = [refuse]
+        async with client.subscribe("n >= 0", **GROUP):
+            await publish(local, range(40))
+            assert numbers(await take(healthy, 40)) == list(range(40))
+
+
+@simulated
+async def test_a_member_keeps_its_partitions_during_a_long_recovery():
+    async with LocalCluster() as local:
+        _, stream = await join(local)
+        with stalled_lane(local, COORDINATOR_PEER, Peer(MATCHER, 0)):
+            crash(local, connection_points_of(local)[0])
+            await asyncio.sleep(12)
+            assert local.status()["state"] == "recovering"
+            assert len(local.status()["groups"][0]["members"]) == 1
+        await stream.close()
 
 
 @pytest.mark.parametrize("blocks", [False, True])
