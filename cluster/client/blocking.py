@@ -361,9 +361,9 @@ class BlockingClient:
         opened = self._thread.run(self._client.subscribe(filter, policy=policy, initial=initial, wakes=wakes, **rule))
         return BlockingSubscription(self._thread, opened)
 
-    def delete_group(self, name: str) -> None:
+    def delete_group(self, name: str) -> bool:
         """Delete a worker group and its queue; see `Client.delete_group`."""
-        self._thread.run(self._client.delete_group(name))
+        return self._thread.run(self._client.delete_group(name))
 
     def sources(self, filter: FilterLike = "true") -> list[SourceCard]:
         """Return the announced sources that can match a filter; see `Client.sources`."""
