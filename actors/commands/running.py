@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import sys
+import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
@@ -26,17 +27,18 @@ class SignalHandlers:
         self._got_at = 0.0
         self._loop = loop
         self._task = task
+        self._numbers = SIGNALS if threading.current_thread() is threading.main_thread() else ()  # as Python requires
 
     def arm(self) -> None:
         """Install the handlers. Call this again after starting Ray, which replaces the SIGTERM handler."""
-        for number in SIGNALS:
+        for number in self._numbers:
             try:
                 self._loop.add_signal_handler(number, self._interrupt, number)
             except NotImplementedError:  # on Windows
                 signal.signal(number, lambda got, _: self._loop.call_soon_threadsafe(self._interrupt, got))
 
     def disarm(self) -> None:
-        for number in SIGNALS:
+        for number in self._numbers:
             try:
                 self._loop.remove_signal_handler(number)
             except NotImplementedError:

@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
 
-from cluster.client.core.inbox import Inbox
 from cluster.errors import RejectedError
 from cluster.language import Filter, Fit, Seen, fit_of, parse
 from cluster.language.queue_policy import policy_of
@@ -76,7 +75,10 @@ class FakeStream:
         self.ids = tuple(range(len(self.filters)))
         self.queue: deque[Any] = deque()
         self.filled = asyncio.Event()
-        self._inbox = Inbox()
+
+    @property
+    def pending(self) -> int:
+        return len(self.queue)
 
     def put(self, notifications: list[Any]) -> None:
         self.queue.extend(notifications)
@@ -101,6 +103,7 @@ class FakeClient:
         self.broker = broker
         self.client_id = client_id
         self.rejected = 0
+        self.durable = False
         self.dropped: Counter[str] = Counter()
         self.sequence = 0
 

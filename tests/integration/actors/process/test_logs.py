@@ -22,6 +22,12 @@ from tests.support.waiting import deadline, take
 
 pytestmark = pytest.mark.anyio
 
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
 EVENTS = 'condition == "$clients"'
 WITH_EVENTS = {"client_events": True}
