@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Callable
 from functools import partial
@@ -98,7 +99,7 @@ class Progress:
         return text + (f", except {len(self._rejected)} that the cluster rejected" if self._rejected else "")
 
     async def _wait(self, condition: Callable[[], bool]) -> None:
-        publishing = self._channel.protocol.publishing
+        publishing, seconds = self._channel.protocol.publishing, self._channel.timeout_s
         while not condition():
             if self._lost:
                 raise self._channel.closed_error()
@@ -106,7 +107,7 @@ class Progress:
             self._waiter = asyncio.get_running_loop().create_future()
             acknowledged = publishing.acknowledged
             try:
-                async with time_limit(seconds := self._channel.timeout_s):
+                async with contextlib.nullcontext() if seconds is None else time_limit(seconds):
                     await self._waiter
             except TimeoutError:
                 if publishing.acknowledged == acknowledged:  # otherwise the broker is only slow

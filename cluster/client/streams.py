@@ -299,7 +299,7 @@ class Stream(abc.ABC):
         if self._inbox.aside:
             self._channel.protocol.read_again(self._inbox)
             self._channel.flush_soon()
-        waiter = asyncio.get_running_loop().create_future()
+        waiter = self._channel.running_loop.create_future()
         self._waiters.append(waiter)
         self._channel.readers.add(waiter)
         try:
