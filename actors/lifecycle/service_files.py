@@ -53,7 +53,10 @@ class ServiceFiles:
     def _of_web(self, config: Config, web: WebSettings) -> Iterator[NeededFiles]:
         if web.tls is not None:
             yield NeededFiles(
-                "web.tls", [web.tls.certificate, web.tls.key], partial(read_certificate, web.tls, "web.tls")
+                "web.tls",
+                [web.tls.certificate, web.tls.key],
+                partial(read_certificate, web.tls, "web.tls"),
+                web.tls.certificate,
             )
         if web.limits or web.outline:
             yield NeededFiles("web", [web.limits, web.outline], partial(_read_map, web))

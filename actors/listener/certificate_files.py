@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 import logging
+import math
 import os
 import ssl
 import stat
@@ -68,6 +69,7 @@ class CertificateFiles:
         self.setting = setting
         self._files = files
         self._stamps = self._read_stamps()
+        self._retry_s = math.inf  # when to read unchanged files again, in Unix seconds
         self.is_loaded = True
         try:
             self.context, self._ends_s = read_certificate(files, setting, options)
@@ -79,16 +81,25 @@ class CertificateFiles:
         else:
             self._warn()
 
+    @property
+    def is_usable(self) -> bool:
+        return self.is_loaded and time.time() <= self._ends_s
+
     def refresh(self) -> None:
         """Reload the files if they have changed. If they are unusable, log once and keep the old certificate."""
         self._files = self._configured() or self._files
         stamps = self._read_stamps()
-        if stamps == self._stamps:
+        if stamps == self._stamps and time.time() < self._retry_s:
             return
-        self._stamps = stamps
+        self._stamps, self._retry_s = stamps, math.inf
         try:
-            self.context, self._ends_s = read_certificate(self._files, self.setting, self._options)
-        except ConfigError as error:
+            loaded = read_certificate(self._files, self.setting, self._options)
+            if self.is_usable:  # a certificate that works gives way only to a valid one
+                if (start_s := _validity_of(self._files.certificate)[0]) > time.time():
+                    self._retry_s = start_s
+                check_dates(self._files.certificate, self.setting)
+            self.context, self._ends_s = loaded
+        except (ConfigError, OSError, ValueError) as error:
             log.error("%s%s", error, "; the previous certificate stays in use" if self.is_loaded else "")
         else:
             self.is_loaded = True
@@ -154,7 +165,7 @@ def load_certificate(context: ssl.SSLContext, certificate: str, key: str, settin
         context.load_cert_chain(certificate, key, password=lambda: "")
         return expiry_of(certificate)
     except (OSError, ValueError) as error:  # SSLError is an OSError
-        reason = _why(error, "no certificate and its key in PEM form, not encrypted")
+        reason = _why(error, "expected a certificate and its own unencrypted key in PEM form")
         raise ConfigError(f"{setting}: certificate {certificate}, key {key}: {reason}") from error
 
 
@@ -168,8 +179,23 @@ def load_authorities(context: ssl.SSLContext, path: str, setting: str) -> None:
 
 def expiry_of(path: str) -> float:
     """Return the earliest expiry time of the certificates in a file that OpenSSL has accepted, in Unix seconds."""
+    return _validity_of(path)[1]
+
+
+def check_dates(path: str, setting: str) -> None:
+    """Raise ConfigError if a certificate in a file that OpenSSL has accepted is not valid now."""
+    start_s, end_s = _validity_of(path)
+    if not start_s <= time.time() <= end_s:
+        state, at_s = ("is not valid before", start_s) if time.time() < start_s else ("has expired on", end_s)
+        raise ConfigError(
+            f"{setting}: certificate {path} {state} {datetime.fromtimestamp(at_s, UTC):%Y-%m-%d %H:%M} UTC"
+        )
+
+
+def _validity_of(path: str) -> tuple[float, float]:
     with open(path, encoding="ascii", errors="replace") as file:
-        return min(map(_end, certificates_in(file.read())))
+        starts_s, ends_s = zip(*map(_validity, certificates_in(file.read())), strict=True)
+    return max(starts_s), min(ends_s)
 
 
 def _load_revocations(context: ssl.SSLContext, path: str, setting: str) -> None:
@@ -195,16 +221,16 @@ def certificates_in(text: str) -> list[bytes]:
     return [ssl.PEM_cert_to_DER_cert(begin + part.partition(end)[0] + end) for part in text.split(begin)[1:]]
 
 
-def _end(certificate: bytes) -> float:
-    """Return the expiry time of a DER certificate, in Unix seconds.
+def _validity(certificate: bytes) -> list[float]:
+    """Return the start and the expiry time of a DER certificate, in Unix seconds.
 
     The DER is parsed by hand, because importing `cryptography` costs 20 MB per process. OpenSSL has already validated
     it.
     """
     fields = [field for tag, field in _fields(certificate) if tag != _VERSION]  # the version is optional
-    _, (tag, until) = _elements(fields[3])  # the validity follows the serial number, algorithm and issuer
-    form = "%y%m%d%H%M%SZ" if tag == _UTC_TIME else "%Y%m%d%H%M%SZ"
-    return datetime.strptime(until.decode("ascii"), form).replace(tzinfo=UTC).timestamp()
+    times = _elements(fields[3])  # the validity follows the serial number, algorithm and issuer
+    forms = ((text.decode("ascii"), "%y%m%d%H%M%SZ" if tag == _UTC_TIME else "%Y%m%d%H%M%SZ") for tag, text in times)
+    return [datetime.strptime(text, form).replace(tzinfo=UTC).timestamp() for text, form in forms]
 
 
 def hosts_of(certificate: bytes) -> list[str]:

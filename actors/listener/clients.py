@@ -242,14 +242,14 @@ class Clients:
             self._readiness.set_state(READY)
 
     def retry_certificates(self) -> set[str]:
-        """Open the TLS ports whose files have been repaired, and return the settings of the others."""
+        """Open the TLS ports whose files have been repaired, and return the settings whose certificate is unusable."""
         for acceptor, files in list(self._without_certificate.items()):
             files.refresh()
             if files.is_loaded:
                 del self._without_certificate[acceptor]
                 if self._is_open:
                     acceptor.open()
-        return {files.setting for files in self._without_certificate.values()}
+        return {one.files.setting for one in self._all_handshakes if not one.files.is_usable}
 
     def expect(self, slot: int, addresses: list[str]) -> None:
         """Lead reconnecting clients to this machine, and then to the connection point `slot`."""

@@ -32,8 +32,8 @@ MAX_PENDING = 4096
 """Maximum pending handshakes. Beyond it the oldest is aborted, since it is the closest to timing out."""
 QUEUED_MAX = 256
 """With this many steps queued for the thread, new connections wait in the lobby."""
-REFRESH_S = 60.0
-"""How often the certificate files are checked while no client connects, so that the expiry metric stays current."""
+REFRESH_S = 2.0
+"""How often the certificate files are checked while no client connects."""
 READ_BYTES = 64 << 10
 
 

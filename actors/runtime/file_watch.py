@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from actors.listener.certificate_files import TlsOptions, read_certificate
+from actors.listener.certificate_files import TlsOptions, check_dates, read_certificate
 from actors.monitoring.exporter import read_token
 from actors.runtime.lane_sockets import lane_context
 from actors.storage.secret_files import read_secret_file, read_setting
@@ -19,6 +19,7 @@ from cluster.output.credentials import credentials_in
 
 POLL_S = 2.0
 HUNG_S = 10.0
+DATES_S = 60  # how often an unchanged certificate is checked, because it can expire
 
 log = logging.getLogger("kittiwake")
 
@@ -28,11 +29,14 @@ class NeededFiles(NamedTuple):
     paths: Sequence[str | None]
     read: Callable[[], object]
     """Reads the files as a starting process would, and raises if they are unusable."""
+    certificate: str | None = None  # one of the paths, which must also be valid now
 
     def error(self) -> str:
         """Return why the files are unusable, beginning with the setting, or ""."""
         try:
             self.read()
+            if self.certificate is not None:
+                check_dates(self.certificate, self.setting)
         except Exception as error:  # a starting process would fail with any of them
             return str(error) if str(error).startswith(self.setting) else f"{self.setting}: {error}"
         return ""
@@ -47,10 +51,12 @@ def slice_files(config: Config, *, with_ports: bool = True) -> Iterator[NeededFi
     for key, port in config.ports.items() if with_ports else ():
         if (tls := port.tls) is not None:
             read = partial(read_certificate, tls, f"{key}.tls", TlsOptions.of(port))
-            yield NeededFiles(f"{key}.tls", [tls.certificate, tls.key, tls.client_ca, tls.client_crl], read)
+            yield NeededFiles(
+                f"{key}.tls", [tls.certificate, tls.key, tls.client_ca, tls.client_crl], read, tls.certificate
+            )
     if (lanes := config.lanes.tls) is not None:
         paths = [lanes.ca, lanes.certificate, lanes.key]
-        yield NeededFiles("lanes.tls", paths, partial(lane_context, lanes, server=True))
+        yield NeededFiles("lanes.tls", paths, partial(lane_context, lanes, server=True), lanes.certificate)
     if config.metrics.enabled:
         yield from one_file("metrics.token_file", config.metrics.token_file, lambda _: read_token(config.metrics))
     if config.store.url is not None:
@@ -97,6 +103,8 @@ class FileWatch:
     def _error_of(self, files: NeededFiles) -> str:
         self._checking = files.setting, time.monotonic()
         stamps = [_stamp(path) for path in files.paths if path is not None]
+        if files.certificate is not None:
+            stamps.append(time.time() // DATES_S)
         if self._usable.get(files.setting) != stamps:
             if error := files.error():
                 return error

@@ -308,10 +308,10 @@ def _reporting(status: Mapping[str, Any], prefix: str) -> Iterator[tuple[str, Ma
 
 
 def certificate_faults(status: Mapping[str, Any]) -> Iterator[Fault]:
-    """Yield a fault for each TLS port that a replacement has had to leave out."""
+    """Yield a fault for each TLS port whose certificate has expired, or that a replacement has had to leave out."""
     for setting, row in _reporting(status, NO_CERTIFICATE_GAUGE):
-        text = f"{row['layer']} {row['slot']} has no usable certificate for {setting}, and takes no clients there"
-        yield Fault("broker", setting, "problem", text, "repair the files; no restart is needed")
+        text = f"{row['layer']} {row['slot']} has an expired certificate, or none, for {setting}"
+        yield Fault("broker", setting, "problem", text, "renew or repair the files; no restart is needed")
 
 
 def file_warnings(status: Mapping[str, Any]) -> list[Fault]:

@@ -43,7 +43,8 @@ groups:
         annotations:
           summary: "the replacement of a crashed process could not use a configured file"
           description: >-
-            `kittiwake status` names the file and the error. Usually a certificate was renewed without its key.
+            `kittiwake status` names the file and the error. Usually a certificate was renewed without its key, or
+            has expired. Repair the file before a process crashes; no restart is needed.
       # The delay outlasts a burst that fills a queue.
       - alert: KittiwakeNearLimit
         expr: kittiwake_limit_used_percent >= 80

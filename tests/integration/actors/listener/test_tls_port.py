@@ -21,6 +21,7 @@ from actors.listener import certificate_files, handshakes
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.clients import Clients
 from actors.listener.handshakes import Handshakes
+from actors.runtime.file_watch import slice_files
 from cluster.client import Client, connect
 from cluster.client.tls import ALPN
 from cluster.config import ClientPort, TlsFiles
@@ -31,6 +32,7 @@ from cluster.wire.frames import VERSION, Bye, Hello
 from tests.support.brokers.shells import LOOPBACK, Sockets, sockets
 from tests.support.conversation import conversation
 from tests.support.users.certificates import Authority
+from tests.support.waiting import until
 
 PATIENT: dict[str, Any] = {"connect_timeout_s": 60.0}
 
@@ -207,6 +209,8 @@ async def test_a_client_refuses_an_expired_certificate_and_one_of_others(
     async with serving(port_with(authority.certificate(LOOPBACK, expired=True))) as cluster:
         assert "server.pem has expired: clients will not connect" in caplog.text
         assert files_of(cluster).gauges()["certificate_expires_seconds"] < 0
+        await until(lambda: "client_port.tls" in [one.name for one in cluster.coordinator.faults()])
+        assert "has expired on" in next(slice_files(cluster.config)).error()
         with pytest.raises(ConnectionLostError, match="certificate has expired"):
             await connect(url_of(cluster), ca=authority.file, **PATIENT)
         with pytest.raises(ConnectionLostError, match="is refused"):
@@ -283,8 +287,8 @@ def test_unusable_files_keep_the_old_certificate_and_are_reported_once(
     ("broken", "said"),
     [
         ({"certificate": "absent.pem"}, "absent.pem.*No such file"),
-        ({"certificate": "ca.pem"}, "no certificate and its key in PEM form, not encrypted: key values mismatch"),
-        ({"key": "ca.pem"}, "no certificate and its key"),
+        ({"certificate": "ca.pem"}, "its own unencrypted key in PEM form: key values mismatch"),
+        ({"key": "ca.pem"}, "its own unencrypted key"),
         ({"client_ca": "server.key"}, "client_ca .*server.key: no certificates in PEM form"),
         ({"client_ca": "absent.pem"}, "client_ca .*absent.pem: No such file"),
     ],
@@ -298,13 +302,29 @@ def test_nothing_starts_with_files_that_cannot_be_used(
         CertificateFiles(TlsFiles(**{key: str(tmp_path / name) for key, name in names.items()}))
 
 
+def test_a_working_certificate_gives_way_only_to_a_valid_one(authority: Authority, monkeypatch, caplog) -> None:
+    files = CertificateFiles(TlsFiles(*map(str, authority.certificate(LOOPBACK))))
+    first, earlier_s = files.context, time.time() - 3 * 86_400
+    authority.certificate(LOOPBACK, expired=True)
+    files.refresh()
+    assert "has expired on" in caplog.text
+    authority.certificate(LOOPBACK)
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time", lambda: earlier_s)
+        files.refresh()
+    assert "is not valid before" in caplog.text
+    assert files.context is first
+    files.refresh()
+    assert files.context is not first, "its time has come"
+
+
 def test_the_end_of_a_certificate_is_read_as_the_library_reads_it(authority: Authority) -> None:
     for expired in (False, True):
         certificate, _ = authority.certificate("a-name.example", LOOPBACK, expired=expired)
         text = certificate.read_text() + authority.file.read_text()
-        found = [certificate_files._end(one) for one in certificate_files.certificates_in(text)]
-        until = [one.not_valid_after_utc.timestamp() for one in x509.load_pem_x509_certificates(text.encode())]
-        assert found == until
+        found = [certificate_files._validity(one)[1] for one in certificate_files.certificates_in(text)]
+        ends = [one.not_valid_after_utc.timestamp() for one in x509.load_pem_x509_certificates(text.encode())]
+        assert found == ends
 
 
 # Clients' certificates ---------------------------------------------------------------------------------------------
