@@ -115,6 +115,8 @@ class Presence:
     async def finish(self):
         run = self.run
         await run.settled(lambda: run.moves.unrest() or [one.name for one in self._beacons if not one.is_at_rest])
+        # A new coordinator needs ROLE_LOST_MS to notice a crash, and retained messages cannot be read until then.
+        await run.until(lambda: run.network.assembly.coordinator.calm, lambda: "the cluster does not recover")
         await asyncio.sleep(WILL_HOLD_S + 3)
         await run.settled(lambda: run.moves.unrest() or [text for one in self._beacons if (text := one.unrest())])
         retained = await self._retained()
