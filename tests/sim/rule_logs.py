@@ -223,11 +223,11 @@ class RuleLogs:
         take, numbered, head, resume = RunningRule.take, RunningRule._numbered, RunningRule.head, RunningRule.resume
         restore, tick, take_quiet = RuleResumption.restore, RuleRunner.tick, RunningRule.take_quiet
 
-        def noted_take(running_rule, arrival, attributes, now_us):
+        def noted_take(running_rule, arrival, attributes, *times):
             log = self.of(running_rule)
             log.taken.append((arrival, attributes))
             log.late = log.late or arrival.time_us < running_rule.clock_us
-            return take(running_rule, arrival, attributes, now_us)
+            return take(running_rule, arrival, attributes, *times)
 
         def noted_take_quiet(running_rule, readings, now_us):
             seen = []

@@ -117,6 +117,8 @@ class Slice(Process):
                 self.is_ready = type(instruction) is m.ServeClients
             case m.Store() | m.AppendOutput() | m.ReadOutput() | m.SealOutput():
                 self.writes.append(instruction)
+            case m.CatchUpClient(number):
+                self.feed(m.ClientCaughtUp(number))
             case m.SyncOutputClock(connection_point, request):  # nothing here reads the output in order
                 self.feed(m.OutputClock(connection_point, m.ClockSynced(request, (0, 0))))
             case _:

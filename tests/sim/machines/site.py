@@ -40,6 +40,8 @@ class Machine:
 class Site:
     """Runs the processes in a seeded order. It offers what `combined.network.Socket` needs of a network."""
 
+    suspended = ()
+
     def __init__(self, config, rng, note):
         self.config, self.rng, self.note = config, rng, note
         self.loop, self.store = asyncio.get_running_loop(), Store()
