@@ -305,11 +305,19 @@ class Listeners:
         )
         return not all(row.is_silent for row in rows)
 
+    def _has_allowance(self) -> bool:
+        assembly = self.world.assembly
+        return any(
+            assembly.roles[peer].machine.parts.rule_runner.allowance.length_us for peer in assembly.connection_points()
+        )
+
     def check_rest(self) -> None:
         """Check the listeners' results once everything is delivered and due. Raises Violation."""
         if not self.present:
             return
         self._bursts = 0
+        # The rules' clock is held back for as long as readings have waited inside the broker.
+        self.world.settle("no reading waits", lambda: self.settle() and not self._has_allowance())
         # After a restart, `silent` gives devices as long to reconnect as the outage has lasted.
         outages_us = max(
             (sum(end - begin for begin, end, _ in log.pauses) for log in self.logs.all.values()), default=0

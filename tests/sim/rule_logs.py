@@ -36,6 +36,7 @@ class Log:
 
     late: Whether a reading arrived too late, so that the results differ from those by event time.
     pauses: For each crash of its connection point: the crash time, the restart time and the results so far.
+    waited_us: By a reading's station and time, how long it may have been unread inside the broker, which is no silence.
     is_complete: Whether all due results have been emitted.
     """
 
@@ -43,11 +44,12 @@ class Log:
     told: list[RuleResult] = field(default_factory=list)
     late: bool = False
     pauses: list[tuple[int, int, int]] = field(default_factory=list)
+    waited_us: dict[tuple[Any, int], int] = field(default_factory=dict)
     is_complete: bool = False
 
     def copy(self) -> Log:
         """Return an independent copy of the log."""
-        return Log([*self.taken], [*self.told], self.late, [*self.pauses])
+        return Log([*self.taken], [*self.told], self.late, [*self.pauses], {**self.waited_us})
 
     def require_told(self, found: list[Any], expected: list[Any]) -> None:
         """Check that the results equal `expected`, or a prefix of it if the log is incomplete."""
@@ -159,7 +161,8 @@ def _silent(log: Log) -> None:
     for station, readings in _by_station(log).items():
         due = expected[station] = []
         for (time, _), following in zip(readings, [*readings[1:], None], strict=True):
-            if following is None or following[0] - time >= WINDOW_MS * 1000:
+            waited_us = 0 if following is None else log.waited_us.get((station, following[0]), 0)
+            if following is None or following[0] - time >= WINDOW_MS * 1000 + (waited_us and waited_us + 1):
                 due.append((time + WINDOW_MS * 1000, "silent"))
                 if following is not None:
                     due.append((following[0], "back"))
@@ -223,11 +226,12 @@ class RuleLogs:
         take, numbered, head, resume = RunningRule.take, RunningRule._numbered, RunningRule.head, RunningRule.resume
         restore, tick, take_quiet = RuleResumption.restore, RuleRunner.tick, RunningRule.take_quiet
 
-        def noted_take(running_rule, arrival, attributes, *times):
+        def noted_take(running_rule, arrival, attributes, now_us, waited_us=0):
             log = self.of(running_rule)
+            log.waited_us.setdefault((attributes.get("station"), arrival.time_us), waited_us)
             log.taken.append((arrival, attributes))
             log.late = log.late or arrival.time_us < running_rule.clock_us
-            return take(running_rule, arrival, attributes, *times)
+            return take(running_rule, arrival, attributes, now_us, waited_us)
 
         def noted_take_quiet(running_rule, readings, now_us):
             seen = []
