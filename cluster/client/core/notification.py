@@ -23,6 +23,7 @@ from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, take_facts
 T = TypeVar("T")
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Value])
+_unpack_one = struct.Struct("<I").unpack
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -286,4 +287,6 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
 
 def decode_numbers(data: bytes) -> tuple[int, ...]:
+    if len(data) == 4:  # most notifications match one subscription
+        return _unpack_one(data)
     return tuple(sorted(struct.unpack(f"<{len(data) // 4}I", data)))
