@@ -49,8 +49,9 @@ def stored_data():
     """Return (release, part) for all data of all releases. Only two killed clusters are not slow."""
     files = sorted(path for release in RELEASES for path in (RELEASED / release / "data").iterdir())
     parts = dict.fromkeys((path.parents[1].name, path.name.partition(".")[0]) for path in files)
-    oldest_and_newest = {("a79fd62", "killed"), (NEWEST, "killed")}
-    return [one if one in oldest_and_newest else slow(*one) for one in parts if one[1] != "expected"]
+    # The oldest release, the one whose data have the most features, and the newest.
+    frequent = {("a79fd62", "killed"), ("7c282db-0.18.1", "killed"), (NEWEST, "killed")}
+    return [one if one in frequent else slow(*one) for one in parts if one[1] != "expected"]
 
 
 @pytest.mark.parametrize(("release", "part"), stored_data())
