@@ -13,6 +13,7 @@ import os
 import select
 import stat
 import sys
+from collections.abc import Callable
 from typing import IO
 
 PAGE_BYTES = 4096  # a full pipe or socket accepts about this much at a time
@@ -31,22 +32,24 @@ class OutputPace:
             mode = os.fstat(self._descriptor).st_mode
         self._is_file = stat.S_ISREG(mode)
         self._is_pipe = stat.S_ISFIFO(mode) and sys.platform == "linux"  # elsewhere, only the reader can measure it
-        self._unread_bytes = 0
+        self._unread_bytes = self._own_bytes = 0  # in the pipe, and how many of those can be from this process
         self._recent_bytes = 0.0  # what the reader has taken, with exponential decay
         self._measured_s = 0.0
+        self._is_shared = False  # whether another writer fills the pipe, so that waiting would only starve this one
 
     def wrote(self, size: int) -> None:
         self._unread_bytes += size
+        self._own_bytes += size
 
     def free_bytes(self) -> int:
         """Return how much a pipe of the usual size takes without blocking, even if its pages are half full."""
         self._measure()
         return PIPE_BYTES // 2 - self._unread_bytes if self._is_pipe else 0
 
-    async def next_bytes(self, *, may_wait: bool) -> int:
-        """Return how much to write next. With `may_wait`, first wait until the reader of a pipe needs more."""
+    async def next_bytes(self, may_wait: Callable[[], bool]) -> int:
+        """Return how much to write next. While `may_wait`, first wait until the reader of a pipe needs more."""
         delay_s = POLL_S_MIN
-        while may_wait and self._measure() and self._recent_bytes < 2 * PIPE_BYTES:
+        while may_wait() and self._measure() and self._recent_bytes < 2 * PIPE_BYTES and not self._is_shared:
             if (wanted := max(LEAST_BYTES, int(self._recent_bytes / 2)) - self._unread_bytes) > 0:
                 return wanted
             await asyncio.sleep(delay_s)
@@ -64,6 +67,8 @@ class OutputPace:
         now_s = asyncio.get_running_loop().time()
         self._recent_bytes *= math.exp((self._measured_s - now_s) / MEMORY_S)
         self._recent_bytes += max(0, self._unread_bytes - unread)  # stderr may write to the same pipe
+        self._own_bytes = min(self._own_bytes, unread)
+        self._is_shared |= unread > self._own_bytes + PAGE_BYTES
         self._unread_bytes, self._measured_s = unread, now_s
         errors = select.poll()
         errors.register(self._descriptor, select.POLLERR)

@@ -303,9 +303,12 @@ async def _print(stream: Stream, line_of: Callable[[Notification], bytes], left:
             data = data[await asyncio.to_thread(_write, data) :]
         return bool(lines)
 
+    def may_wait() -> bool:
+        return blocks and left > UNPACED_LINES and not stream.closed
+
     while left:
         try:
-            size = await pace.next_bytes(may_wait=blocks and left > UNPACED_LINES)
+            size = await pace.next_bytes(may_wait)
         except asyncio.CancelledError:
             if stream.pending and (size := pace.free_bytes()) > 0:  # the reader may only start after the signal
                 await print_bytes(size)
