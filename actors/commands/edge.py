@@ -24,7 +24,7 @@ from actors.runtime.garbage import tune_collector
 from actors.startup.run_files import listed_directories, running, running_at
 from cluster.config import LOCAL_OUTPUT, Config, OutputSettings, load_config
 from cluster.errors import KittiwakeError
-from cluster.health.verdict import Fault, faults_in, faults_of, verdict_lines
+from cluster.health.verdict import Fault, certificate_faults, faults_in, faults_of, verdict_lines
 from cluster.helpers.quantities import plural
 from cluster.uplink.settings import BrokerSettings
 
@@ -172,20 +172,24 @@ def _uplink_directory(config_path: str | None) -> Path:
 
 
 def _broker_faults(directory: Path) -> list[Fault]:
-    """Return the faults of the pipeline, and that of a broker in which readings wait before they reach the uplink."""
+    """Return the faults of the pipeline, and those of the broker that keep readings from the uplink."""
     from actors.clients.admin_client import read_status
 
     async def read(config: Config) -> list[Fault]:
         try:
-            return faults_in(await read_status(config))
-        except KittiwakeError:
-            if config.pipeline is None:
-                return []  # the uplink works on while a coordinator is replaced
-            raise
+            status = await read_status(config)
+        except KittiwakeError as error:
+            if config.pipeline is not None:
+                raise
+            # The uplink works on while a coordinator is replaced, but one that is silent is stalled.
+            is_silent = isinstance(error.__cause__, TimeoutError)
+            return [Fault("broker", "latency", "stalled", str(error), "see its log")] if is_silent else []
+        faults = faults_in(status)
+        chosen = [one for one in faults if one.kind == "pipeline" or (one.kind, one.cause) == ("broker", "stalled")]
+        return [*chosen, *certificate_faults(status)]
 
     broker = running_at(directory.absolute())
-    faults = [] if broker is None else run(lambda _: read(broker.config))
-    return [one for one in faults if one.kind == "pipeline" or (one.kind, one.cause) == ("broker", "stalled")]
+    return [] if broker is None else run(lambda _: read(broker.config))
 
 
 @edge.command(short_help="Show the uplink, the outbox and the counters.")

@@ -1,0 +1,19 @@
+"""`edge status` reports the broker's faults that keep readings from the uplink."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from actors.commands import edge
+from cluster.config import Config
+from cluster.errors import KittiwakeError
+
+
+@pytest.mark.parametrize(("cause", "found"), [(TimeoutError(), ["stalled"]), (ConnectionRefusedError(), [])])
+def test_a_silent_broker_is_stalled_and_one_that_is_being_replaced_is_not(monkeypatch, tmp_path, cause, found):
+    async def read_status(_):
+        raise KittiwakeError("no answer") from cause
+
+    monkeypatch.setattr("actors.clients.admin_client.read_status", read_status)
+    monkeypatch.setattr(edge, "running_at", lambda _: SimpleNamespace(config=Config()))
+    assert [one.cause for one in edge._broker_faults(tmp_path)] == found
