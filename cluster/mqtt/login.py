@@ -71,28 +71,9 @@ class MqttLogin:
     """Translates a client's login and departure, and holds the session settings that they negotiate."""
 
     __slots__ = (
-        "_asked_expiry_s",
-        "_assigned_id",
-        "_exchanges",
-        "_expiry_s",
-        "_has_users",
-        "_identifiers",
-        "_instance",
-        "_link",
-        "_number",
-        "_payloads",
-        "_publishing",
-        "_settings",
-        "_stale_topic",
-        "_subscribing",
-        "_subscriptions_awaited",
-        "_unparsed",
-        "_welcome",
-        "connect",
-        "hello",
-        "is_in",
-        "is_outdated",
-        "is_persistent",
+        "_asked_expiry_s", "_assigned_id", "_exchanges", "_expiry_s", "_has_users", "_identifiers", "_instance",
+        "_link", "_number", "_payloads", "_publishing", "_settings", "_stale_topic", "_subscribing",
+        "_subscriptions_awaited", "_unparsed", "_welcome", "connect", "hello", "is_in", "is_outdated", "is_persistent",
     )  # fmt: skip
 
     def __init__(

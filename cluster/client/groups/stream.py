@@ -76,7 +76,7 @@ class MemberSubscription(Subscription):
         self._queue.clear()
 
     async def __aexit__(self, *exception: object) -> None:
-        await self.close()
+        await self.close()  # the queue belongs to the group, so unlike a durable subscription nothing must be kept
 
     async def _refuse(self, *_: object, **__: object) -> NoReturn:
         raise RefusedError(f"a member of group {self._group!r} can only read and close its subscription", code="group")
