@@ -11,6 +11,7 @@ from itertools import permutations
 
 from cluster import messages as m
 from cluster.connection_point.channel import PeerChannel
+from cluster.connection_point.mqtt.mqtt_clients import MqttEndpoint
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, Peer
 
 STEPS = 28
@@ -21,6 +22,8 @@ class Moves:
     def __init__(self, run):
         self.run, self.rng, self.network = run, run.rng, run.network
         self._pair, self._steps, self._target, self._began = (), set(), 0, -1
+        relocate = MqttEndpoint._relocate
+        run.patch(MqttEndpoint, "_relocate", lambda *given: (self._relocating(given[0]), relocate(*given)))
         if "moves" in run.features:
             send = PeerChannel.send
             run.patch(PeerChannel, "send", lambda *given: (self._relayed(*given), send(*given)))
@@ -65,6 +68,10 @@ class Moves:
             self._aim(donor, taker)
             moves.move(chosen, taker.slot, "" if "shared-port" in self.run.features else f"in-process:{taker.slot}")
             self.network.feed(donor, m.RoundEnded())
+
+    def _relocating(self, endpoint):
+        """Record a connection whose socket is passed to its session, or whose session comes to its socket."""
+        self.network.relocated.add(self.network.sockets.get(endpoint.connection.number))
 
     def _aim(self, *pair):
         self._pair, self._steps, self._target, self._began = pair, set(), self.rng.randint(1, STEPS), self.run.now

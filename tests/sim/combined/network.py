@@ -293,7 +293,6 @@ class Network:
         number, incarnations, taker = self._count, self.assembly.incarnations, donor._replace(slot=order.slot)
         if socket := self.sockets.pop(order.connection, None):
             self.sockets[number], socket.number, socket.is_paused = socket, number, True
-            self.relocated |= {socket} if order.state else set()
             socket.is_unread = not order.state
             socket._up.extendleft(filter(None, [order.unread]))
         self.loop.call_soon(self.feed, donor, m.ClientClosed(order.connection))
