@@ -68,6 +68,8 @@ class FakeBroker:
 
 
 class FakeStream:
+    closed = False
+
     def __init__(self, broker: FakeBroker, client_id: str, filters: Iterable[str]) -> None:
         self.broker = broker
         self.client_id = client_id
