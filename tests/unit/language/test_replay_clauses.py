@@ -52,7 +52,7 @@ def test_keywords_become_the_clause(keywords, text):
     [
         ("a > 1", {"since": "yesterday"}, "is not 'now', a duration"),
         ("a > 1", {"since": ""}, "is not 'now', a duration"),
-        ("a > 1", {"since": 1_750_000_000}, "write a point in time"),
+        ("a > 1", {"since": 1_750_000_000_000}, "write a point in time"),
         ("a > 1", {"since": -1}, "a duration is from 0"),
         ("a > 1", {"before": "now"}, "needs 'since' or 'warm'"),
         ("a > 1", {"since": "1h", "warm": "1h"}, "not both"),
