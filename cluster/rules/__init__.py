@@ -15,6 +15,7 @@ See docs/reference/rules.md for the language.
     keywords           builds a rule from the keyword arguments of `subscribe()`
     hints              finds expressions that can never be true
     keys               computes grouping keys (`per`)
+    bucket_homes       assigns the hash buckets of keys to connection points
 
     outages            the recent outages, which timers do not count
     rows               `RuleType`, and its inputs, results and limits
