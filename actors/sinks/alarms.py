@@ -9,6 +9,7 @@ from typing import Final
 from actors.clients.admin_client import open_admin
 from cluster.admin import Admin
 from cluster.client import Client, Notification
+from cluster.conditions import alarms
 from cluster.conditions.recipients import parse_sink_filter
 from cluster.config import Config
 from cluster.config.sinks import Sink
@@ -16,23 +17,31 @@ from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
 from cluster.language.printer import text_of
 from cluster.language.tree import attributes_of
-from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX
+from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SHARED_PREFIX
 
-STARTS: Final = ("entered", "silent")  # the values of `Notification.what` that start an alarm
 SEARCH_S = 30.0
 
-_ENDED: Final = {"left": "entered", "back": "silent"}  # the values that end an alarm, each with its start
+_START_OF_KIND: Final = {kind: what for what, kind in alarms.STARTS.items()}
+STARTS: Final = tuple(alarms.STARTS)  # the values of `Notification.what` that start an alarm
+
+
+def condition_of(one: Notification) -> str | None:
+    """Return the name of the condition that has published a notification, or None if no condition has.
+
+    Any client can publish attributes such as `condition` and `what`, but none can use a condition's client id.
+    """
+    name = one.publisher.removeprefix(PUBLISHER_PREFIX)
+    is_named = name != one.publisher and not name.startswith(SHARED_PREFIX)
+    return name if is_named and one.attributes.get(NAME_ATTRIBUTE) == name else None
 
 
 def kind_of(one: Notification) -> str | None:
     """Return `entered` or `silent` for a notification that starts or ends such an alarm, otherwise None."""
-    # The notices `retired` and `full` can end an alarm too. Their attribute `state` then has its kind.
-    kind = one.attributes.get("state") if one.what in ("retired", "full") else _ENDED.get(one.what, one.what)
-    return str(kind) if kind in STARTS else None
+    return None if one.what == "reading" else _START_OF_KIND.get(alarms.alarm_kind(one.what, one.attributes))
 
 
 def alarm_of(one: Notification) -> str | None:
-    """Return a name that the start and the end of an alarm share, or None for any other notification."""
+    """Return the `AlarmId` of a start or an end in the form that sinks store, or None for any other notification."""
     if (kind := kind_of(one)) is None:
         return None
     return repr((one.publisher if one.publisher.startswith(PUBLISHER_PREFIX) else "", kind, one.per))

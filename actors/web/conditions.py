@@ -19,17 +19,19 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from actors.sinks.alarms import condition_of
 from actors.web import users
-from actors.web.portal.alarm_log import DISCARDS, ENDS, PERIOD_S, STARTS, ActiveAlarms, AlarmLog, AlarmResult, alarms_of
+from actors.web.portal.alarm_log import DISCARDS, PERIOD_S, ActiveAlarms, AlarmLog, AlarmResult, alarms_of
 from actors.web.site import Site
 from actors.web.users import Visitor
 from cluster.client import Client, Notification, Subscription
+from cluster.conditions.alarms import ENDS, STARTS, typed_key
 from cluster.config import WebSettings
 from cluster.errors import FilterError, KittiwakeError, RefusedError
 from cluster.helpers.turns import in_turns
 from cluster.language import F
 from cluster.readings.reading import ReadingColumns, readings_of, station_name
-from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX
+from cluster.wire.results import NAME_ATTRIBUTE, SEVERITY_ATTRIBUTE
 
 log = logging.getLogger("kittiwake.web")
 
@@ -243,10 +245,8 @@ def results_filter(names: list[str] | None = None) -> str:
 
 def result_of(one: Notification) -> AlarmResult | None:
     """Convert a notification that matches `results_filter`, or return None if it is not about an alarm."""
-    if not one.publisher.startswith(PUBLISHER_PREFIX):
-        return None  # any client can publish the attribute `condition`, but none has such an id
-    attributes, name = one.attributes, one.publisher.removeprefix(PUBLISHER_PREFIX)
-    if attributes.get(NAME_ATTRIBUTE) != name or (one.what == "left" and "since" not in attributes):
+    if (name := condition_of(one)) is None or (one.what == "left" and "since" not in one.attributes):
         return None  # a `left` without `since` is about a ranking
-    key = str(attributes.get("key", ""))
-    return AlarmResult(name, key, one.what, one.at, one.sequence, one.since or one.at, one.time, payload=one._payload)
+    key, since_s = str(one.attributes.get("key", "")), one.since or one.at
+    known = {"typed_key": typed_key(one.per), "severity": one.attributes.get(SEVERITY_ATTRIBUTE, "")}
+    return AlarmResult(name, key, one.what, one.at, one.sequence, since_s, one.time, payload=one._payload, **known)

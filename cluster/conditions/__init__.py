@@ -7,6 +7,7 @@
     parts        names the parts of a condition that is divided by key
     placement    validates a report that is placed on gateways
     runner       the internal client that runs one condition in a connection point
+    alarms       identifies an alarm by its condition, typed key and kind
     mutes        decides which alarms a mute covers
 
 The coordinator stores the definitions, and `connection_point/rules/conditions/` hosts the runners. See

@@ -7,6 +7,7 @@ SDK removes them, so subscribers see the same attributes as they would without s
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final
 
 from cluster.wire.content import CONTENT
@@ -109,6 +110,11 @@ def fact_attributes(name: str, scope: str, facts: Facts) -> dict[str, Any]:
     return {prefix + one: value for one, value in values.items()} | {SCOPE_ATTRIBUTE: scope}
 
 
+def key_in(result: Mapping[str, Any]) -> list[Any]:
+    """Return the values of a result's key, with their types."""
+    return [result[one] for one in _KEY_PARTS if one in result] or ([result["key"]] if "key" in result else [])
+
+
 def take_facts(publisher: str, sequence: int, attributes: dict[str, Any]) -> Facts | None:
     """Decode a condition result's metadata and remove its hidden attributes. Return None for other publications."""
     if not publisher.startswith(PUBLISHER_PREFIX) or SCOPE_ATTRIBUTE not in attributes:
@@ -117,6 +123,6 @@ def take_facts(publisher: str, sequence: int, attributes: dict[str, Any]) -> Fac
         values = {one.removeprefix(HIDDEN): attributes.pop(one) for one in _RESERVED[HIDDEN] & attributes.keys()}
     else:
         values = attributes
-    key = [values[one] for one in _KEY_PARTS if one in values] or ([values["key"]] if "key" in values else None)
+    key = key_in(values) or None
     at_us, since_us = round(values["at"] * 1e6), round(values.get("since", 0) * 1e6)
     return Facts(sequence, values["what"], key, at_us, since_us, values.get("rank", 0), values.get("late", False))

@@ -175,7 +175,7 @@ def formats():
         *others,
         Format("outbox", outbox_file.FORMAT, outbox),
         Format("notes", 3, describe_types(will=DueWill, older=OlderValues)),
-        Format("push", 1, describe_types(phone=Phone, alarm=PushedAlarm)),
+        Format("push", 2, describe_types(phone=Phone, alarm=PushedAlarm)),
         Format("session-log", 1, describe_log()),
         Format("checksums", 1, sealed),
         Format("pipeline", pipeline.FORMAT, lake + describe_types(state=pipeline.State)),

@@ -141,12 +141,12 @@ async def test_past_alarms_keep_their_acknowledgement_across_an_edit_and_a_time_
         await until(acme, "alarms", lambda found: found["active"] == 2)
         assert await acme("alarm-acknowledge", search="", note="door open") == {"acknowledged": 2, "ended": 0}
         edit = {"name": "warm", "replace": True, "revision": (await key("conditions"))["conditions"][0]["revision"]}
-        assert await key("condition-save", text=WARM.replace("8", "9"), severity="critical", **edit) == {}
+        assert await key("condition-save", text=WARM.replace("8", "9"), severity="info", **edit) == {}
         assert (await key("condition-save", text=WARM, **edit))["changed"]["text"] == WARM.replace("8", "9")
         found = await alarms_become(
             key, {"warm acme, acme-1": "acme", "warm acme, acme-2": "acme", "warm bolt, bolt-1": None}
         )
-        assert {one["severity"] for one in found.values()} == {"critical"}
+        assert {one["severity"] for one in found.values()} == {"info"}
         others = [found["warm bolt, bolt-1"]["activation"]]
         assert await acme("alarm-acknowledge", activations=others) == {"acknowledged": 0, "ended": 1}
         await until_recorded(fleet, 3)

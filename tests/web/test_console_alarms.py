@@ -91,7 +91,7 @@ async def test_an_acknowledgement_is_private_durable_and_belongs_to_one_activati
 async def test_a_publisher_cannot_acknowledge_even_in_a_cluster_without_users(tmp_path):
     async with edge_broker(tmp_path) as broker:
         store = acknowledgements.Acknowledgements(records.RecordStore(broker.config), sharing.SharedAnswers())
-        await store.add([AlarmResult("warm", "T1", "entered", 5.0, 1, 4.0, 5.0)], "ana", "all", "", None)
+        await store.add({AlarmResult("warm", "T1", "entered", 5.0, 1, 4.0, 5.0): "info"}, "ana", "all", "", None)
         async with connect(broker.url) as reader:
             (real,) = await (await reader.subscribe(ACKNOWLEDGED, initial="valid")).caught_up()
         facts = fact_attributes(records.NAME, "all", Facts(0, "acknowledged", None, 1, 0, 0, False))
@@ -103,7 +103,7 @@ async def test_a_publisher_cannot_acknowledge_even_in_a_cluster_without_users(tm
             with pytest.raises(KittiwakeError, match="belongs to a condition"):
                 await publisher.publish({"a": 1}, valid_for=1, key=f"{KEY_PREFIX}warm")
         await broker.admin.define("other", WARM)  # makes the broker delete the results of unknown conditions
-        assert list(await store.records()) == [("warm", "T1", 4.0)]
+        assert list(await store.records()) == [(("warm", "'T1'", "when"), 4.0)]
 
 
 @pytest.mark.full

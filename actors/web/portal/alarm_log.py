@@ -12,28 +12,28 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-STARTS: Final = {"entered": "when", "silent": "silent"}
-ENDS: Final = {"left": "when", "back": "silent"}
-"""The kind of alarm that each type of result starts or ends."""
+from cluster.conditions.alarms import ENDS, STARTS, AlarmId, Occurrence, alarm_kind, typed_key
+from cluster.conditions.definition import digest
+from cluster.wire.results import key_in
+
 DISCARDS: Final = ("retired", "full", "forgotten", "restarted", "ended")
 """The types of result after which an active alarm may be gone without an end."""
 RESULTS_MAX = 5_000
 """Maximum number of results kept for listing past alarms. The one that was added first is dropped."""
 PERIOD_S: Final = 24 * 3600
-KEY_CHARACTERS: Final = 256
-"""How much of an alarm's key is stored in the records about it."""
 
 Activation = tuple[str, int, float]
-"""The condition, the sequence number and the time of the result that raised an alarm."""
-Occurrence = tuple[str, str, float]
-"""The condition, the key and the `since` of an alarm. They stay the same if an edit publishes the alarm again."""
+"""The condition, the sequence number and the time of the result that raised an alarm.
+
+It is not unique, because each part of a divided condition numbers its own results.
+"""
 
 
 class AlarmResult(NamedTuple):
     """A condition's result that starts or ends an alarm. Times are Unix seconds."""
 
     condition: str
-    key: str
+    key: str  # as printed
     what: str  # a key of STARTS or ENDS
     at_s: float
     sequence: int
@@ -45,13 +45,17 @@ class AlarmResult(NamedTuple):
     values: tuple[tuple[str, float], ...] = ()
     payload: bytes = b""
     """The encoded attributes, including the hidden ones. The map has `station` and `values` instead."""
+    typed_key: str = ""
+    """`AlarmId.key`, or "" in the records of releases up to 0.19."""
+    severity: str = ""
+    """The result's SEVERITY_ATTRIBUTE. Those older records have it only in `payload`."""
 
     def attributes(self) -> dict[str, Any]:
         return msgspec.msgpack.decode(self.payload, type=dict[str, Any])
 
     @property
     def identity(self) -> tuple[str, str, str, float, int]:
-        return self.condition, self.key, self.what, self.at_s, self.sequence
+        return self.condition, self.typed_key or self.key, self.what, self.at_s, self.sequence
 
     @property
     def activation(self) -> Activation:
@@ -59,15 +63,24 @@ class AlarmResult(NamedTuple):
 
     @property
     def occurrence(self) -> Occurrence:
-        return self.condition, self.key[:KEY_CHARACTERS], self.since_s
+        return self.alarm, self.since_s
+
+    @property
+    def id(self) -> str:
+        """Stands for `occurrence` in pages and requests."""
+        return digest(msgspec.msgpack.encode(self.occurrence))
 
     @property
     def kind(self) -> str:
-        return STARTS.get(self.what) or ENDS[self.what]
+        return STARTS.get(self.what) or ENDS.get(self.what) or alarm_kind(self.what, self.attributes())
 
     @property
-    def alarm(self) -> tuple[str, str, str]:  # what a start and its end have in common
-        return self.condition, self.key, self.kind
+    def alarm(self) -> AlarmId:
+        return AlarmId(self.condition, self.typed_key or self._key_of_older_record(), self.kind)
+
+    def _key_of_older_record(self) -> str:
+        values = (self.payload and key_in(self.attributes())) or [self.key or None]
+        return typed_key(values[0] if len(values) == 1 else tuple(values))
 
 
 class Alarm(msgspec.Struct):
@@ -90,7 +103,7 @@ class ActiveAlarms:
     """The alarms that are active according to one subscription's retained and live results."""
 
     def __init__(self) -> None:
-        self.starts: dict[tuple[str, str, str], AlarmResult] = {}
+        self.starts: dict[AlarmId, AlarmResult] = {}
 
     def add(self, result: AlarmResult) -> None:
         if result.what in STARTS:
@@ -114,7 +127,7 @@ class AlarmLog:
 
     def ended(self, active: ActiveAlarms, now_s: float) -> list[Alarm]:
         """Return the alarms that are no longer active and have a result in the last PERIOD_S, newest first."""
-        started: dict[tuple[str, str, str], AlarmResult] = {}
+        started: dict[AlarmId, AlarmResult] = {}
         pairs: list[tuple[AlarmResult | None, AlarmResult]] = []  # (start, end), or the start twice if no end is known
         for result in sorted(self._results.values(), key=lambda one: (one.at_s, one.sequence)):
             start = started.pop(result.alarm, None)
@@ -136,8 +149,7 @@ def alarms_of(starts: Iterable[AlarmResult]) -> list[Alarm]:
 
 
 def _alarm(start: AlarmResult | None, last: AlarmResult) -> Alarm:
-    condition, key, kind = last.alarm
-    alarm = Alarm(condition, kind, last.station, key, since=None, raised=None, until=None, values={})
+    alarm = Alarm(last.condition, last.kind, last.station, last.key, since=None, raised=None, until=None, values={})
     if last.what == "back":
         alarm.since, alarm.until = last.since_s, last.at_s
     elif last.what == "left":

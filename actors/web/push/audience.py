@@ -13,10 +13,11 @@ import msgspec
 from actors.web.about import About
 from actors.web.conditions import for_map, result_of, shows_keys
 from actors.web.files import FOLDER
-from actors.web.portal.alarm_log import KEY_CHARACTERS, AlarmResult
+from actors.web.portal.alarm_log import AlarmResult
 from actors.web.push.records import Owner, Phone, PushedAlarm
 from actors.web.users import MAP_CLIENT
 from cluster.client import Notification
+from cluster.conditions.alarms import KEY_CHARACTERS
 from cluster.config import WebSettings
 from cluster.language.geo import metres_between
 from cluster.messages import HTTP_LISTENER

@@ -20,7 +20,8 @@ from actors.web.conditions import result_of, results_filter
 from actors.web.console.alarms.records import FRESH_S, RecordStore
 from actors.web.console.alarms.rules import key_of
 from actors.web.console.watch import ClusterWatch
-from actors.web.portal.alarm_log import ENDS, KEY_CHARACTERS, STARTS, AlarmResult
+from actors.web.portal.alarm_log import AlarmResult
+from cluster.conditions.alarms import ENDS, KEY_CHARACTERS, STARTS, AlarmId
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
@@ -60,10 +61,10 @@ class AlarmLedger:
     def __init__(self, stored: Iterable[RecordedAlarm], capacity: int) -> None:
         self._capacity = capacity
         self.changes: dict[object, RecordedAlarm | None] = {}  # by `first.identity`; None deletes a record
-        self._active: dict[tuple[str, str, str], RecordedAlarm] = {}  # by (condition, key, kind), oldest first
+        self._active: dict[AlarmId, RecordedAlarm] = {}  # oldest first
         self._ended: defaultdict[str, deque[RecordedAlarm]] = defaultdict(deque)  # by condition, oldest first
         self._ended_count = 0
-        self._stored_upto: dict[tuple[str, str, str], tuple[float, int]] = {}  # each alarm's `latest` at loading
+        self._stored_upto: dict[AlarmId, tuple[float, int]] = {}  # each alarm's `latest` at loading
         for one in sorted(stored, key=lambda one: (one.latest, one.ended_s is None)):
             self._stored_upto[one.first.alarm] = one.latest
             self._keep_within_capacity(one)
@@ -75,9 +76,7 @@ class AlarmLedger:
         """Record a result, which has this position in the durable session."""
         what, attributes, latest = result.what, result.attributes(), (result.accepted_s, result.sequence)
         result = result._replace(key=result.key[:KEY_CHARACTERS])
-        # A notice such as `retired` is neither a start nor an end. Its `state` names the start that it cancels.
-        kind = STARTS.get(what) or ENDS.get(what) or STARTS.get(attributes.get("state", ""), "")
-        alarm = result.condition, result.key, kind
+        alarm = result.alarm
         active = self._active.get(alarm)
         if may_repeat and latest <= self._stored_upto.get(alarm, (0, 0)):
             return  # it was stored, but not acknowledged, before this ledger was loaded

@@ -34,6 +34,7 @@ from actors.web.portal.alarm_log import AlarmResult
 from actors.web.site import Site
 from cluster.admin import Admin
 from cluster.client import Client
+from cluster.conditions.alarms import severity_rank
 from cluster.conditions.definition import read_definition, scope_of
 from cluster.conditions.mutes import Mute, muted_until
 from cluster.conditions.placement import check_place
@@ -71,7 +72,7 @@ STATE_NOTES: Final = {
 
 T = TypeVar("T")
 Note = Annotated[str, msgspec.Meta(max_length=500)]
-Activation = tuple[Name, int, float]  # identifies an alarm's start; see `AlarmResult.activation`
+Activation = tuple[Name, int, float]  # accepted in place of an id; see `AlarmResult.activation`
 
 
 class _Search(Body):
@@ -105,6 +106,7 @@ class _Saved(_Draft):
 
 
 class _Acknowledged(Body):
+    ids: tuple[Name, ...] = ()  # see `AlarmResult.id`
     activation: Activation | None = None
     activations: tuple[Activation, ...] = ()
     search: Name | None = None
@@ -115,6 +117,7 @@ class _Muted(Body):
     until_s: float
     condition: Name = ""
     device: str = ""
+    id: Name = ""  # an alarm's
     activation: Activation | None = None
     note: Note = ""
 
@@ -199,19 +202,18 @@ class AlarmsScreen:
         active = unacknowledged = critical = matching = 0  # only `matching` depends on the search
         top: list[tuple[bool, int, float, int, AlarmResult]] = []  # a min-heap of the alarms to show, by rank
         async for one in in_turns(list(starts)):
-            is_new = not records or visible(records, one, scope) is None
-            active, unacknowledged = active + 1, unacknowledged + is_new
             severity = _severity(one, definitions)
+            is_new = not records or visible(records, one, scope, severity) is None
+            active, unacknowledged = active + 1, unacknowledged + is_new
             critical += severity == "critical"
             if _matches_search(one, body.search, device, definitions):
                 matching += 1
                 push = heapq.heappush if len(top) < self._rows_max else heapq.heappushpop
                 push(top, (is_new, SEVERITIES.index(severity), one.at_s, -matching, one))  # -matching breaks ties
         listed, rights = [one for *_, one in sorted(top, reverse=True)], MuteRights(permission)
-        rows = await self._rows(caller, listed, definitions, records)
+        rows = await self._rows(caller, listed, definitions, records, are_active=True)
         async for one, row in in_turns(zip(listed, rows, strict=True)):
             attributes, condition = one.attributes(), definitions.get(one.condition)
-            row["severity"] = _severity(one, definitions)
             row["muted_until_s"] = muted_until(mutes, attributes, time.time())
             row["may_mute"] = bool(condition and rights.targets([condition], device_in(attributes)))
         (known_device,) = await self._devices.devices_of(caller, [device]) if self._devices and device else [None]
@@ -268,7 +270,12 @@ class AlarmsScreen:
         return {"alarms": rows[: self._rows_max], "more": len(rows) > self._rows_max, "note": note}
 
     async def _rows(
-        self, caller: Caller, starts: list[AlarmResult], definitions: dict[str, Definition], records: Records
+        self,
+        caller: Caller,
+        starts: list[AlarmResult],
+        definitions: dict[str, Definition],
+        records: Records,
+        are_active: bool = False,
     ) -> list[Document]:
         results, scope, rows = [one.attributes() for one in starts], scope_of(caller.permission.receives), []
         # A chained condition does not name the attributes of its key, so they are recognised by their value.
@@ -279,15 +286,18 @@ class AlarmsScreen:
         ]
         devices = await self._devices.devices_of(caller, keys) if self._devices else [None for _ in keys]
         async for start, attributes, key, device in in_turns(zip(starts, results, keys, devices, strict=True)):
-            condition, ack = definitions.get(start.condition), visible(records, start, scope)
+            condition, severity = definitions.get(start.condition), _severity(start, definitions if are_active else {})
+            ack = visible(records, start, scope, severity)
             omitted, has_values = (*self._not_measured, *key), start.what == "entered"
             row: Document = {
+                "id": start.id,
                 "activation": start.activation,
                 "condition": start.condition,
-                "severity": _severity(start, {}),
+                "severity": severity,
                 "rule": rule_text(condition, caller.permission),
                 "key": start.key[:KEY_CHARACTERS],
                 "device": device and device.name,
+                "kind": start.kind,
                 "silent": start.kind == "silent",
                 "since_s": start.since_s if start.what != "left" else None,
                 "values": values_of(attributes, condition, omitted) if has_values else (),
@@ -303,21 +313,25 @@ class AlarmsScreen:
 
     async def _acknowledge(self, caller: Caller, body: _Acknowledged) -> Document:
         _check_right(caller)
-        active, requested = await self._active(caller), {body.activation, *body.activations} - {None}
-        chosen = [one async for one in in_turns(active) if one.activation in requested]
-        ended = len(requested) - len(chosen)  # another tenant's alarm gets the same answer
+        active, requested = await self._active(caller), {body.activation, *body.activations, *body.ids} - {None}
+        chosen = [one async for one in in_turns(active) if one.activation in requested or one.id in requested]
+        definitions = await self._definitions() if body.search is not None else {}
+        ended = max(0, len(requested) - len(chosen))  # another tenant's alarm gets the same answer
         if body.search is not None:
-            definitions = await self._definitions()
             chosen += [one async for one in in_turns(active) if _matches_search(one, body.search, {}, definitions)]
-        elif not chosen and not body.activations:
+        elif not (chosen or body.activations or body.ids):
             raise RejectedError("this alarm is no longer active" if requested else "the request names no alarm")
         known = None
         with contextlib.suppress(KittiwakeError):  # the next request deletes the outdated acknowledgements
             past = await self._history.alarms()
             known = await self._active(replace(caller, session=None)) + [one.first for one in past]  # of all users
         scope = scope_of(caller.permission.receives)
+        with contextlib.suppress(KittiwakeError, TimeoutError):  # the severities of the starts will do
+            async with asyncio.timeout(DETAILS_S):
+                definitions = await self._definitions()
+        severities = {one: _severity(one, definitions) async for one in in_turns(chosen)}
         async with self._changing():
-            count = await self._acknowledgements.add(chosen, caller.name, scope, body.note, known)
+            count = await self._acknowledgements.add(severities, caller.name, scope, body.note, known)
         return {"acknowledged": count, "ended": ended}
 
     async def _active(self, caller: Caller) -> list[AlarmResult]:
@@ -334,8 +348,11 @@ class AlarmsScreen:
     async def _mute(self, caller: Caller, body: _Muted) -> Document:
         _check_right(caller)
         permission, name, device = caller.permission, body.condition, await self._device_selector(caller, body.device)
-        if body.activation is not None:
-            start = next((one for one in await self._active(caller) if one.activation == body.activation), None)
+        if body.id or body.activation is not None:
+            active = in_turns(await self._active(caller))
+            start = await anext(
+                (one async for one in active if body.activation == one.activation or body.id == one.id), None
+            )
             if start is None:
                 raise RejectedError("this alarm is no longer active")
             name, device = start.condition, device_in(start.attributes())
@@ -500,7 +517,7 @@ def _severity(start: AlarmResult, definitions: dict[str, Definition]) -> str:
     """Return the present severity of an alarm's condition if that is given, or else the severity at its start."""
     condition = definitions.get(start.condition)
     severity = condition.severity if condition else start.attributes().get(SEVERITY_ATTRIBUTE, "")
-    return severity if severity in SEVERITIES else "warning"
+    return SEVERITIES[severity_rank(severity)]
 
 
 def _matches_search(
