@@ -9,9 +9,7 @@ result and may receive it take precedence, because the connection point would dr
 of a split message rank the members alike, so that one member gets the message.
 
 A group with a key (`per`) ranks its members by the publication's key instead, so a key stays with one member for as
-long as the members do. A *divided* condition runs in several parts, which do not compete: each receives the keys in its
-hash buckets (`rules/keys.py`). While a key moves, two parts have its bucket, and both need its readings.
-The partitions of a worker group have buckets too. If the group has no key, the draw selects the bucket.
+long as the members do. The matchers choose among the parts of a condition or worker group (`matcher/divided.py`).
 
 A *hit* is one match of a publication and a subscription. The *draw* is the hash of the publication or its key. Among
 equally preferred members, the one with the highest hash of the draw and its own name wins.
@@ -23,8 +21,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache, partial
-from hashlib import blake2b
-from typing import Any, TypeVar
+from typing import Any
 from zlib import crc32
 
 import msgspec
@@ -35,14 +32,12 @@ from cluster.exit_point.matched import Found
 from cluster.language import decode_normal
 from cluster.language.holds import normal_matches
 from cluster.messages import SUBSCRIPTION_BITS, GroupMember, Result, Run
-from cluster.rules.keys import BUCKETS, Key, Per, bucket_bit
+from cluster.rules.keys import Key, Per
 from cluster.rules.parser import parse_key
 from cluster.wire.columns import U64, UINT32, Column, pack, unpack
+from cluster.wire.draws import draws_of, mixed, seed_of
 from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE
 
-Bits = TypeVar("Bits", int, Column)
-
-_MASK = (1 << 64) - 1
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 _granted_form = lru_cache(maxsize=1024)(decode_normal)
 
@@ -57,15 +52,13 @@ def keep_one_member(runs: list[Run], found: Found, members: Mapping[int, GroupMe
     sharing = {subscription >> SUBSCRIPTION_BITS for subscription in members}
     first = 0
     for run in runs:
-        seed = _seed(run)
         is_result = run.publisher.startswith(PUBLISHER_PREFIX)
-        for offset in range(run.count):
+        for offset, draw in enumerate(draws_of(run)):
             if first + offset in found:
                 payload, clients = found[first + offset]
                 result = _attributes(payload) if is_result and clients else None
-                sequence = run.first_sequence + (0 if run.split else offset)
                 key_of = partial(_key, payload=payload, publisher=run.publisher)
-                _choose(clients, sharing, members, _mixed(seed + sequence & _MASK), result, key_of)
+                _choose(clients, sharing, members, draw, result, key_of)
         first += run.count
 
 
@@ -90,21 +83,19 @@ def _choose(
             member = members.get(client << SUBSCRIPTION_BITS | number)
             if member is not None and member.per and member.per not in keys:
                 keys[member.per] = key_of(parse_key(member.per))
-            if member is not None and member.buckets is None:  # it competes within its group
-                groups[member.group].append((client, number, member))
-            elif member is None or (member.buckets or 0) & (
-                _bucket_mask(keys[member.per]) if member.per else 1 << draw % BUCKETS
-            ):
+            if member is None:
                 kept[client].append(number)
+            else:
+                groups[member.group].append((client, number, member))
     for matching in groups.values():
         _, _, first_member = matching[0]
         key = keys.get(first_member.per)
-        group_draw = draw if key is None else _mixed(crc32(key))
+        group_draw = draw if key is None else mixed(crc32(key))
         *_, chosen = max(
             (
                 result is None or _accepts_result(member, result),
                 member.is_connected,
-                _mixed(group_draw ^ member.name),
+                mixed(group_draw ^ member.name),
                 member.name,
             )
             for _, _, member in matching
@@ -136,15 +127,7 @@ def chosen_hits(
     # `row` is each hit's index in `listed`. A hit that is not found there is an ordinary one, and is kept.
     row = np.minimum(known.searchsorted(subscription), len(known) - 1)
     kept: Column = known[row] != subscription
-    is_part = np.array([one.buckets is not None for one in listed])[row]
-    competing, of_parts = np.flatnonzero(~kept & ~is_part), np.flatnonzero(~kept & is_part)  # indexes of hits
-    if len(of_parts):  # the parts of a divided condition do not compete
-        buckets = np.array([one.buckets or 0 for one in listed], U64)[row[of_parts]]
-        key_masks = _keys_of_hits(listed, runs, run_of, payloads, row[of_parts], place[of_parts], _bucket_mask)
-        if not key_masks.all():  # some belong to a worker group without a key
-            draw = _draws(runs, run_of, sequence_of, place[of_parts])
-            key_masks = np.where(key_masks, key_masks, np.uint64(1) << draw % BUCKETS)
-        kept[of_parts] = buckets & key_masks != 0
+    competing = np.flatnonzero(~kept)  # indexes of hits
     if len(competing):
         kept[competing] = _winners(listed, runs, run_of, sequence_of, payloads, row[competing], place[competing])
     return kept
@@ -172,15 +155,13 @@ def _winners(
             if not _accepts_result(listed[row[hit]], _attributes(payload)):
                 rank[hit] -= 2
     draw = _draws(runs, run_of, sequence_of, place)
-    if any(one.per and one.buckets is None for one in listed):
-        # Bit 32 distinguishes a key whose CRC is 0 from a missing key, which keeps its draw.
-        keyed = partial(_keys_of_hits, listed, runs, run_of, payloads)
-        hashes = keyed(row, place, lambda key: 0 if key is None else 1 << 32 | crc32(key))
-        draw = np.where(hashes, _mixed(hashes & 0xFFFFFFFF), draw)
+    if any(one.per for one in listed):
+        hashes = _keys_of_hits(listed, runs, run_of, payloads, row, place)
+        draw = np.where(hashes, mixed(hashes & 0xFFFFFFFF), draw)
     # Each pair of a publication and a group is one contest. The best score among the best rank wins it.
     _, contest = np.unique(place * len(groups) + group, return_inverse=True)
-    # `_mixed` is a bijection, so members competing for one publication tie only if their names are equal.
-    score = _mixed(draw ^ name)
+    # `mixed` is a bijection, so members competing for one publication tie only if their names are equal.
+    score = mixed(draw ^ name)
     wins: Column = score == _greatest(np.where(rank == _greatest(rank, contest), score, 0), contest)
     return wins
 
@@ -191,7 +172,7 @@ def _draws(runs: list[Run], run_of: Column, sequence_of: Column, place: Column) 
     if any(one.split for one in runs):  # all readings of a split message draw with its first sequence
         firsts = np.array([one.first_sequence if one.split else 0 for one in runs], U64)[run]
         sequence = np.where(firsts, firsts, sequence)
-    draw: Column = _mixed(np.array([_seed(one) for one in runs], U64)[run] + sequence)
+    draw: Column = mixed(np.array([seed_of(one) for one in runs], U64)[run] + sequence)
     return draw
 
 
@@ -202,9 +183,8 @@ def _keys_of_hits(
     payloads: Callable[[Column], list[bytes]],
     row: Column,
     place: Column,
-    convert: Callable[[Key | None], int],
 ) -> Column:
-    """Return the converted key of each hit, or 0 if its member has no `per`. A key is computed once per publication."""
+    """Return the hash of each hit's key, or 0 if it has none. A key is computed once per publication."""
     per_codes = {"": 0}
     per = np.array([per_codes.setdefault(one.per, len(per_codes)) for one in listed])[row]
     parsed = list(map(parse_key, per_codes))
@@ -213,18 +193,14 @@ def _keys_of_hits(
     distinct = np.array(sorted(set(pairs[per != 0].tolist())), np.int64)
     places, codes = np.divmod(distinct, len(per_codes))
     cases = zip(map(parsed.__getitem__, codes.tolist()), payloads(places), run_of[places].tolist(), strict=True)
-    values = [convert(_key(one, payload, runs[run].publisher)) for one, payload, run in cases]
+    found = [_key(one, payload, runs[run].publisher) for one, payload, run in cases]
+    values = [0 if key is None else 1 << 32 | crc32(key) for key in found]  # bit 32, because a CRC can be 0
     keys: Column = np.array([*values, 0], U64)[np.where(per, distinct.searchsorted(pairs), -1)]
     return keys
 
 
 def _key(per: Per | None, payload: bytes, publisher: str) -> Key | None:
     return None if per is None else per.key(_attributes(payload), publisher)
-
-
-def _bucket_mask(key: Key | None) -> int:
-    """Return the bit of a key's bucket. A reading without a key goes to bucket 0, whose part counts it as skipped."""
-    return 1 if key is None else bucket_bit(key)
 
 
 def _greatest(values: Column, contest: Column) -> Column:
@@ -234,10 +210,6 @@ def _greatest(values: Column, contest: Column) -> Column:
     return greatest[contest]
 
 
-def _seed(run: Run) -> int:
-    return int.from_bytes(blake2b(f"{run.instance} {run.publisher}".encode(), digest_size=8).digest())
-
-
 def _accepts_result(member: GroupMember, result: dict[str, Any]) -> bool:
     """Return whether a member is permitted to receive a condition's result, and subscribes to it."""
     if member.result_grant is not None:
@@ -245,11 +217,3 @@ def _accepts_result(member: GroupMember, result: dict[str, Any]) -> bool:
         if result.get(SCOPE_ATTRIBUTE) != scope and not normal_matches(_granted_form(granted), result):
             return False
     return bool(member.result_filter) and asks_for(accepted_tree(member.result_filter), result)
-
-
-def _mixed(number: Bits) -> Bits:
-    """Hash a 64-bit number with the SplitMix64 finaliser."""
-    number = (number ^ number >> 30) * 0xBF58476D1CE4E5B9 & _MASK
-    number = (number ^ number >> 27) * 0x94D049BB133111EB & _MASK
-    mixed: Bits = number ^ number >> 31
-    return mixed

@@ -33,6 +33,7 @@ import msgspec
 from cluster.config import Config
 from cluster.helpers import fast_paths
 from cluster.index import BatchLimits, DecodedBatch, Index, ReusableBuffer, answer
+from cluster.matcher.divided import DividedSubscriptions
 from cluster.matcher.leftovers import Leftovers
 from cluster.matcher.recent_attributes import RecentAttributes
 from cluster.matcher.subscription_table import SubscriptionTable
@@ -110,6 +111,7 @@ class Matcher:
         self._limits = BatchLimits(limits.attributes, limits.name_bytes, limits.string_bytes)
         self._output_all = config.output.all
         self.index = Index()
+        self._divided = DividedSubscriptions(self.index)
         self._buffers = (ReusableBuffer(), ReusableBuffer(), ReusableBuffer())  # for a batch, its hits and its result
         self.busiest = Busiest()
         self.recent_attributes = RecentAttributes()
@@ -240,19 +242,24 @@ class Matcher:
             self._take_out(group, subscription)
             if self._transfer is not None:
                 self._removed[subscription] = change.change
+            return
+        member, buckets = change.member, change.member.buckets if change.member else None
+        if buckets is not None or subscription in self._divided.family_of:
+            self._take_out(group, subscription)
+        if member is not None and buckets is not None:
+            self._divided.add(subscription, change.normal_form, member.per, buckets)
         else:
-            client = subscription >> SUBSCRIPTION_BITS
-            self.index.add_encoded(subscription, change.normal_form, client)
-            self.table.put(group, change)
-            self._removed.pop(subscription, None)
-            if change.member is None:
+            self.index.add_encoded(subscription, change.normal_form, subscription >> SUBSCRIPTION_BITS)
+            if member is None:
                 self._members.pop(subscription, None)
             else:
-                self._members[subscription] = change.member
+                self._members[subscription] = member
+        self.table.put(group, change)
+        self._removed.pop(subscription, None)
 
     def _take_out(self, group: int, subscription: int) -> None:
         if self.table.remove(group, subscription):
-            self.index.remove(subscription)
+            (self._divided if subscription in self._divided.family_of else self.index).remove(subscription)
             self._members.pop(subscription, None)
 
     # View changes
@@ -384,7 +391,10 @@ class Matcher:
     def _match(self, access_point: Peer, batch: Batch) -> list[Instruction]:
         batch_buffer, hits_buffer, _ = self._buffers
         publications = DecodedBatch(batch.lengths, batch.payload, self._limits, batch_buffer)
-        hits = self._only_mine(batch.epoch, batch.copy, self.index.match(publications, hits_buffer))
+        hits = self.index.match(publications, hits_buffer)
+        if self._divided.family_of and hits.count:
+            hits = self._divided.resolve(hits, batch)
+        hits = self._only_mine(batch.epoch, batch.copy, hits)
         self.busiest.sample(hits.ids())
         if self.recent_attributes.is_due:
             self.recent_attributes.sample(batch.lengths, batch.payload)

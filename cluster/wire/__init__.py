@@ -16,5 +16,6 @@ codec         encoding, decoding and framing
 lane          the link between two processes, with sequence numbers, acknowledgements and retransmission
 columns       arrays of integers packed into bytes
 rounds        packing the readings of many devices into one run
+draws         the hash with which a publication selects a member of a group
 sequences     sets of sequence numbers, and per-publisher watermarks for deduplication
 """

@@ -32,9 +32,7 @@ def random_member(rng, names):
     """Return a random shared-group member. Equal names model a durable session that is moving."""
     result_filter = rng.choice(["", 'condition == "c"', 'condition == "c" and level == 2'])
     grant = rng.choice([None, GRANT]) if result_filter else None
-    if rng.random() < 0.25:  # a part of a divided condition
-        return GroupMember(0, 0, True, per=rng.choice(["text", "publisher()", "absent"]), buckets=rng.getrandbits(48))
-    group, per = rng.choice([(7, ""), (2**64 - 1, ""), (8, "level, text"), (9, "absent")])
+    group, per = rng.choice([(7, ""), (2**64 - 1, ""), (8, "level, text"), (9, "absent"), (10, "publisher()")])
     return GroupMember(group, rng.choice(names), rng.random() < 0.7, result_filter, grant, per)
 
 

@@ -1,0 +1,31 @@
+"""Hashes a publication's identity to its *draw*, which selects the same receiver when it is retransmitted."""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import TypeVar
+
+from cluster.messages import Run
+from cluster.wire.columns import Column
+
+Bits = TypeVar("Bits", int, Column)
+
+_MASK = (1 << 64) - 1
+
+
+def draws_of(run: Run) -> list[int]:
+    """Return the draw of each publication. All readings of a split message have the same."""
+    first = seed_of(run) + run.first_sequence
+    return [mixed(first + (0 if run.split else offset) & _MASK) for offset in range(run.count)]
+
+
+def seed_of(run: Run) -> int:
+    return int.from_bytes(blake2b(f"{run.instance} {run.publisher}".encode(), digest_size=8).digest())
+
+
+def mixed(number: Bits) -> Bits:
+    """Hash a 64-bit number with the SplitMix64 finaliser."""
+    number = (number ^ number >> 30) * 0xBF58476D1CE4E5B9 & _MASK
+    number = (number ^ number >> 27) * 0x94D049BB133111EB & _MASK
+    result: Bits = number ^ number >> 31
+    return result
