@@ -16,6 +16,7 @@ from cluster.connection_point.state.counters import decrement
 from cluster.helpers.quota import may_take, with_reserve
 from cluster.users.names import owner_of, sharer_of
 from cluster.wire.groups import group_of
+from cluster.wire.results import PUBLISHER_PREFIX
 
 
 class ResidentSessions:
@@ -29,6 +30,8 @@ class ResidentSessions:
         """How many logins were refused for lack of space for a session."""
         self.partitions: dict[str, DurableSession] = {}
         """The sessions that belong to worker groups."""
+        self.conditions: dict[str, DurableSession] = {}
+        """The sessions that run conditions."""
         self._config = config
         self._sessions: dict[str, DurableSession] = {}
         self._arriving: dict[str, DurableSession] = {}
@@ -62,6 +65,8 @@ class ResidentSessions:
         self._sessions[session.client_id] = session
         if group_of(session.client_id):
             self.partitions[session.client_id] = session
+        if session.client_id.startswith(PUBLISHER_PREFIX):
+            self.conditions[session.client_id] = session
         self._by_owner[owner_of(session.client_id)] += 1
         self._by_sharer[sharer_of(session.client_id)] += 1
 
@@ -114,6 +119,7 @@ class ResidentSessions:
         if self._sessions.get(session.client_id) is session:
             del self._sessions[session.client_id]
             self.partitions.pop(session.client_id, None)
+            self.conditions.pop(session.client_id, None)
             decrement(self._by_owner, owner_of(session.client_id))
             decrement(self._by_sharer, sharer_of(session.client_id))
         else:

@@ -193,7 +193,7 @@ class Divisions:
     @property
     def holds_sessions(self) -> bool:
         """Whether a session is between a cut and its listing, so that no session may migrate."""
-        sessions = (self._table.sessions[one.number] for one in self._resident_sessions)
+        sessions = (self._table.sessions[one.number] for one in self._resident_sessions.conditions.values())
         return bool(self.pending) or any(one.is_condition and self.listed(one) is None for one in sessions)
 
     def look_at(self, session: Session) -> None:

@@ -247,10 +247,8 @@ class RunningConditions:
                     endpoint.runner.is_held = False
                     self._turns.submit(connection, endpoint.runner.publish())
         connected = self._connected()
-        for client_id in self._resident_sessions.client_ids:
-            is_idle = client_id.startswith(PUBLISHER_PREFIX) and client_id not in connected
-            durable = self._resident_sessions.find(client_id) if is_idle else None
-            if durable is None or durable.frozen_to is not None or not durable.is_known_here:
+        for client_id, durable in list(self._resident_sessions.conditions.items()):
+            if client_id in connected or durable.frozen_to is not None or not durable.is_known_here:
                 continue
             name, session = part_of(client_id)[0], self._table.sessions[durable.number]
             if self._is_gone(name, generation_of(durable.instance)) or self._is_used_up(session):
