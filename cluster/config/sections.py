@@ -386,10 +386,13 @@ class RebalancingSettings(Settings, frozen=True):
     automatic: With false, only `kittiwake rebalance` evens out the load, and an added connection point gets only new
     clients.
     clients_per_s: Maximum number of clients that move per second, in the whole cluster.
+    follow_keys: Whether MQTT devices on plain TCP move to the connection point that has their state in divided
+    conditions. They stay connected. Needs `automatic`.
     """
 
     automatic: bool = True
     clients_per_s: Positive = 500
+    follow_keys: bool = True
 
 
 class Metrics(Settings, frozen=True):

@@ -31,6 +31,7 @@ from cluster.connection_point.interest.tracker import InterestTracker
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.client_moves import ClientMoves
 from cluster.connection_point.migration.connection_sender import ConnectionSender
+from cluster.connection_point.migration.key_hints import KeyHints
 from cluster.connection_point.migration.release import ConnectionRelease
 from cluster.connection_point.migration.rule_moves import RuleMoves
 from cluster.connection_point.migration.session_receiver import SessionReceiver
@@ -314,7 +315,9 @@ class Parts:
         self.client_moves = ClientMoves(
             clock, membership, table, channel, journal, divisions, departure, release, sender
         )
-        self.shedding = Shedding(clock, table, out, self.client_moves)
+        self.shedding = Shedding(
+            clock, table, out, self.client_moves, KeyHints(membership, table, forwarder, divisions)
+        )
         self.session_receiver = SessionReceiver(
             clock=clock,
             membership=membership,

@@ -1,4 +1,4 @@
-"""Spreads the keys of divided conditions evenly over the connection points.
+"""Spreads the keys of divided conditions over the connection points, each to its home (`rules/bucket_homes.py`).
 
 Keys are hashed to buckets. A divided condition runs as several *parts*, each with a bitmask of the buckets it owns.
 The coordinator only proposes a division, and repeats the proposal until the condition's list of parts has changed. The
@@ -12,11 +12,12 @@ from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from cluster.conditions.parts import first_buckets, part_id
+from cluster.conditions.parts import part_id
 from cluster.coordinator.shared import SharedState
 from cluster.messages import CONNECTION_POINT, Definition, Peer, Send
 from cluster.messages.conditions import DividePart, Part, PartReport
-from cluster.rules.keys import ALL_BUCKETS, BUCKETS
+from cluster.rules.bucket_homes import bucket_homes
+from cluster.rules.keys import ALL_BUCKETS
 
 PROPOSE_AGAIN_MS = 250
 AT_ONCE = 8
@@ -24,20 +25,18 @@ AT_ONCE = 8
 
 
 def next_division(parts: Sequence[Part], homes: Mapping[int, int], slots: Sequence[int]) -> tuple[int, int, int] | None:
-    """Return (part, buckets to give away, receiving slot), or None if the slots have about equally many buckets.
+    """Return (part, buckets to give away, receiving slot), or None if every bucket is at its home.
 
     `homes` has the slot of each part, by number.
     """
-    counts = {slot: sum(one.buckets.bit_count() for one in parts if homes[one.number] == slot) for slot in slots}
-    donor, taker = max(counts, key=counts.__getitem__), min(counts, key=counts.__getitem__)
-    if counts[donor] - counts[taker] <= 1:
-        return None
-    share = BUCKETS // len(slots)
-    count = max(1, min(counts[donor] - share, share - counts[taker]))
-    donor_parts = sorted((one for one in parts if homes[one.number] == donor), key=lambda one: one.buckets.bit_count())
-    # Parts are never merged, so prefer one that can move as a whole.
-    part = next((one for one in reversed(donor_parts) if one.buckets.bit_count() <= count), donor_parts[0])
-    return part.number, first_buckets(part.buckets, count), taker
+    wanted = dict.fromkeys(slots, 0)
+    for bucket, slot in enumerate(bucket_homes(slots)):
+        wanted[slot] |= 1 << bucket
+    away = [one for one in parts if one.buckets & ~wanted.get(homes[one.number], 0)]
+    moves = [
+        (one.number, one.buckets & wanted[slot], slot) for one in away for slot in slots if slot != homes[one.number]
+    ]
+    return max(moves, key=lambda move: move[1].bit_count(), default=None)
 
 
 def parts_after(parts: tuple[Part, ...], report: PartReport) -> tuple[Part, ...]:
@@ -55,7 +54,7 @@ def parts_after(parts: tuple[Part, ...], report: PartReport) -> tuple[Part, ...]
 
 
 class DivisionPlanner:
-    """Proposes the next division of each unevenly spread condition.
+    """Proposes the next division of each condition that has buckets away from their homes.
 
     Args:
         new_number: Returns a part number that has never been used, and persists that.

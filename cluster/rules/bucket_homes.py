@@ -29,5 +29,8 @@ def _ranks(count: int) -> tuple[int, ...]:
     ranks = [0] * BUCKETS
     for rank in range(1, count):
         for _ in range(BUCKETS // (rank + 1)):
-            ranks[ranks.index(max(range(rank), key=ranks.count))] = rank
+            donor = max(range(rank), key=ranks.count)
+            # A partition of a worker group usually has a bucket of each half, so split as few such pairs as possible.
+            pairs = [(bucket, ranks[bucket - BUCKETS // 2]) for bucket in range(BUCKETS) if ranks[bucket] == donor]
+            ranks[min((twin != rank, twin == donor, bucket) for bucket, twin in pairs)[-1]] = rank
     return tuple(ranks)

@@ -72,6 +72,7 @@ class DepartingSession:
     """When an optional move began; None in a departure."""
     on_taken: Callable[[], None] | None = None
     sync_ticket: int | None = None  # see `ConnectionRelease.is_synced`
+    keeps_connection: bool = False  # whether an optional move was chosen as one that the client would not notice
 
     @property
     def is_optional(self) -> bool:
@@ -164,6 +165,8 @@ class SessionSender:
         """Add a session to a batch that is not frozen."""
         move, self._addresses = self._add(session), []
         move.receiver, move.chosen_ms = receiver, self._clock.now_ms
+        connection = self._mqtt_connection(session)
+        move.keeps_connection = connection is not None and self._release.can_follow(connection, receiver)
         if len(self._batch) <= PER_TICK:  # `tick` offers the others
             self._offer(move)
 
@@ -352,8 +355,11 @@ class SessionSender:
         self._journal.then(partial(self._start_transfers, list(self._batch.values())))
 
     def _may_freeze(self, move: DepartingSession) -> bool:
-        session = move.session
-        has_sdk_client = session.connection is not None and not (session.is_condition or self._mqtt_connection(session))
+        session, connection = move.session, self._mqtt_connection(move.session)
+        assert move.receiver is not None, "held by nobody"
+        if move.keeps_connection and connection is not None and not self._release.can_follow(connection, move.receiver):
+            return False  # it has reconnected meanwhile, with TLS or through another machine
+        has_sdk_client = session.connection is not None and not (session.is_condition or connection)
         # An SDK client is disconnected for a departure, but not merely to even out the load.
         return self.can_move(session) and not (has_sdk_client and move.is_optional)
 

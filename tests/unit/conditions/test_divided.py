@@ -18,6 +18,7 @@ from cluster.coordinator import divisions
 from cluster.coordinator.divisions import next_division, parts_after
 from cluster.messages import CONNECTION_POINT, Definition, Peer
 from cluster.messages.conditions import Part, PartReport
+from cluster.rules.bucket_homes import bucket_homes
 from cluster.rules.keys import ALL_BUCKETS, BUCKETS, bucket_bit, key_of_values
 from cluster.rules.parser import parse_rule
 from cluster.rules.running import RunningRule
@@ -318,6 +319,13 @@ def test_the_buckets_of_stored_keys_never_change():
     assert [bucket_bit(key_of_values(one)).bit_length() - 1 for one in keys] == [42, 18, 18, 1]
 
 
+def test_a_new_or_replaced_slot_moves_only_its_own_buckets():
+    for size in range(1, 34):
+        before = bucket_homes(range(size))
+        assert all(new in (old, size) for old, new in zip(before, bucket_homes(range(size + 1)), strict=True))
+        assert bucket_homes(range(1, size + 1)) == [slot or size for slot in before]
+
+
 def test_proposals_even_out_any_sequence_of_sizes():
     rng, numbers = random.Random(1), itertools.count(1)
     parts, homes = (Part(0, ALL_BUCKETS),), {0: 0}
@@ -332,6 +340,8 @@ def test_proposals_even_out_any_sequence_of_sizes():
                 parts = parts_after(parts, PartReport("c", 1, event, part))
         held = [sum(one.buckets.bit_count() for one in parts if homes[one.number] == slot) for slot in range(size)]
         assert max(held) - min(held) <= 1
+        places = [homes[one.number] for bucket in range(BUCKETS) for one in parts if one.buckets >> bucket & 1]
+        assert places == bucket_homes(range(size))
         assert (sum(held), sum(one.buckets for one in parts)) == (BUCKETS, ALL_BUCKETS)
         assert all(one.buckets for one in parts)
 
