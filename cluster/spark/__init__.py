@@ -21,6 +21,7 @@ Requires the `analytics` extra.
     opening       opens the log for a query
     frames        creates DataFrames
     tables        reads the pipeline's tables
+    retention     corrects the retention properties of Delta tables
     segments      reads segments with Spark's own Parquet reader
     storage       a folder or an S3 prefix as Spark sees it
     filters       translates a filter into a Spark column

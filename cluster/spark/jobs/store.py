@@ -35,6 +35,7 @@ from cluster.spark.attributes import number, text
 from cluster.spark.jobs.options import JobOptions
 from cluster.spark.jobs.readings import event_time, moment
 from cluster.spark.jobs.tables import Stream, Table
+from cluster.spark.retention import corrected_retentions
 from cluster.spark.session import is_local
 from cluster.spark.storage import PART_NAME, SparkStorage
 
@@ -109,10 +110,15 @@ def append_to_delta(rows: DataFrame, batch: int, folder: Path) -> None:
     place = str(folder / DELTA.name)
     app = store_id(folder)
     if exists := DeltaTable.is_deltatable(place):
-        last = DeltaTable(place).transaction_version(app)
+        table = DeltaTable(place)
+        last = table.transaction_version(app)
         if last is not None and last >= batch:
             sync_commit(folder / DELTA.name, app)  # the previous run may have crashed before syncing
             return
+        if corrected := corrected_retentions(DELTA.name, table.metadata().configuration):
+            table.alter.set_table_properties(corrected)
+            if last is not None:
+                sync_commit(folder / DELTA.name, app)
     write_deltalake(
         place,
         rows.toArrow(),

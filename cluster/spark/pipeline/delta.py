@@ -38,6 +38,7 @@ from cluster.spark.pipeline.columns import BATCH, FIXED, START, TEXT_MAP, TIME, 
 from cluster.spark.pipeline.features import unwritable_features
 from cluster.spark.pipeline.files import DataFile
 from cluster.spark.pipeline.state import FORMAT, State, upgraded
+from cluster.spark.retention import RETENTIONS, corrected_retentions
 from cluster.spark.storage import PART_NAME, SparkStorage, delta_location
 
 APPLICATION = "kittiwake"
@@ -45,7 +46,6 @@ COPIES = "_kittiwake"
 """The folder with the copies of a table's state, and the ID of the `txn` action that names the current one."""
 KEPT_HOURS = 1
 """How long replaced files and old versions stay readable by default. A table gets a version every few seconds."""
-RETENTIONS = ("delta.deletedFileRetentionDuration", "delta.logRetentionDuration")
 PROPERTIES = {
     "delta.checkpointInterval": "20",
     "delta.enableExpiredLogCleanup": "false",
@@ -259,6 +259,7 @@ class Table:
         properties = _properties(self.columns) | present
         if retention_s is not None:
             properties |= dict.fromkeys(RETENTIONS, f"interval {retention_s:.0f} seconds")
+        properties |= corrected_retentions(self.name, properties)
         if changed := dict(properties.items() - present.items()):
             self._commit(self.state, lambda args: self.delta.alter.set_table_properties(changed, **args))
         elif not self.has_copy:
@@ -285,6 +286,8 @@ class Table:
         Args:
             kept: A version that must stay readable, however old it is.
         """
+        if corrected_retentions(self.name, self.delta.metadata().configuration):
+            return  # another program has set them since `configure`, which the next round calls again
         older = [kept] if kept is not None and kept < self.version and self._has_version(kept) else None
         # Without `dry_run`, deltalake would add two commits that lack the pipeline's state, so delete the files here.
         for path in self.delta.vacuum(dry_run=True, full=True, keep_versions=older):

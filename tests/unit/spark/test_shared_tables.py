@@ -133,3 +133,27 @@ def test_the_retention_of_versions_decides_what_the_vacuum_deletes(table, tmp_pa
         table.vacuum()
         assert path.exists() == remains
     assert table.delta.protocol()[:2] == (1, 2)
+
+
+@pytest.mark.parametrize("value", ["90 days", "INTERVAL 90 DAYS", "interval 12 weeks 5 days 24 hours"])
+def test_a_retention_in_another_form_of_spark_is_honoured(table, other, tmp_path, value):
+    paths = []
+    for days in (89, 91):
+        file = table.write_arrow(pa.table({"time": [0], "_batch": [0]}))
+        paths.append(tmp_path / "air" / file.path)
+        os.utime(paths[-1], (file.written_ms / 1000 - days * 86_400,) * 2)
+    names = ("delta.deletedFileRetentionDuration", "delta.logRetentionDuration")
+    other.alter.set_table_properties(dict.fromkeys(names, value))
+    table.refresh()
+    table.vacuum()
+    table.configure(None)
+    table.vacuum()
+    assert [one.exists() for one in paths] == [True, False]
+    assert {table.delta.metadata().configuration[name] for name in names} == {"interval 7776000 seconds"}
+
+
+def test_a_retention_that_is_no_duration_is_an_error(table, other):
+    other.alter.set_table_properties({"delta.logRetentionDuration": "for ever"})
+    table.refresh()
+    with pytest.raises(SparkError, match="logRetentionDuration is 'for ever'"):
+        table.vacuum()
