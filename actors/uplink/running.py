@@ -21,6 +21,7 @@ from actors.storage.damage import damaged_files
 from actors.storage.waiting import StoreWait
 from actors.uplink.connection import Dialer, EndConnection, log, uptime_us
 from actors.uplink.outbox_file import OutboxFile
+from cluster.helpers.timeouts import time_limit
 from cluster.output.folders import boot_id
 from cluster.uplink.dating import Now
 from cluster.uplink.ends import Destination, Source
@@ -32,6 +33,8 @@ from cluster.uplink.status import UplinkStatus
 from cluster.uplink.store import DiskError
 
 TICK_S = 0.25
+STOP_S = 8.0
+"""How long a stop waits for the summaries to arrive. Docker kills a container after ten seconds."""
 LOSS_LOG_S = 60.0
 """The minimum time between two log lines about dropped or refused readings."""
 
@@ -52,6 +55,7 @@ class RunningUplink:
         self._posted: list[Callable[[], None]] = []
         self._wake = asyncio.Event()
         self._subscribed = asyncio.Event()
+        self._turned = asyncio.Event()
         self._status = machine.status()
         self.opposite: RunningUplink | None = None
         """The uplink in the other direction, whose destination is this one's source."""
@@ -91,6 +95,19 @@ class RunningUplink:
     async def retry_refused(self) -> int:
         """Queue the refused readings again, and return their number. Raises DiskError."""
         return await self._ask(self._machine.retry_refused)
+
+    async def send_summaries(self) -> None:
+        """Before a stop, send the open summaries and wait for their acknowledgement, unless the line is down."""
+        if not (self._status.placed_reports or self._status.open_summaries):
+            return
+        with contextlib.suppress(TimeoutError):
+            async with time_limit(STOP_S):
+                await self._ask(self._machine.stop)
+                while self._status.connected and self._status.open_summaries + self._status.numbered:
+                    self._turned.clear()
+                    await self._turned.wait()
+        if unsent := self._status.open_summaries + self._status.numbered:
+            log.warning("summaries or readings that wait for the next start, and may miss their reports: %d", unsent)
 
     def _post(self, function: Callable[[], None]) -> None:
         self._posted.append(function)
@@ -134,6 +151,7 @@ class RunningUplink:
 
     def _report(self, status: UplinkStatus) -> None:
         former, self._status = self._status, status
+        self._turned.set()
         if self._machine.source.is_subscribed:
             self._subscribed.set()
         if self.opposite is not None and self._sessions_lost < self._machine.sessions_lost:
@@ -144,7 +162,8 @@ class RunningUplink:
             if problem not in former.problems and status.source_connected:
                 log.warning("%s", problem)
         former_losses = former.dropped, former.refused, former.last_loss
-        is_new_loss = (status.dropped, status.refused, status.last_loss) != former_losses
+        is_recent = status.last_loss_s is not None and status.last_loss_s < LOSS_LOG_S  # not every drop is a loss
+        is_new_loss = is_recent and (status.dropped, status.refused, status.last_loss) != former_losses
         if is_new_loss and (self._loss_logged_s is None or time.monotonic() - self._loss_logged_s > LOSS_LOG_S):
             self._loss_logged_s = time.monotonic()
             log.warning("%s", status.last_loss)
@@ -186,7 +205,11 @@ async def running_uplink(
             async with asyncio.TaskGroup() as group:
                 tasks = [group.create_task(one.run()) for one in uplink.connections]
                 tasks.append(group.create_task(uplink.run()))
-                yield uplink
+                try:
+                    yield uplink
+                finally:  # a signal stops a gateway by cancelling the body
+                    if not any(task.done() for task in tasks):
+                        await uplink.send_summaries()
                 for task in tasks:
                     task.cancel()
         except BaseExceptionGroup as errors:

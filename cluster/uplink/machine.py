@@ -47,7 +47,7 @@ from cluster.uplink.status import (
     UplinkStatus,
 )
 from cluster.uplink.store import BIRTHS, UNREADABLE, DiskError, Entry, Numbered, OutboxStore, Waiting, decode_entry
-from cluster.uplink.summaries import OBSOLETE, Summaries
+from cluster.uplink.summaries import OBSOLETE, SUPERSEDED, Summaries
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 
 BATCH, BATCH_BYTES = 1024, 1 << 20
@@ -96,6 +96,7 @@ class Uplink:
         self.retained = RetainedValues(store, route, source, destination)
         self._reporter = ProgressReporter(source, destination)
         self._is_delayed_by_privacy = False
+        self._is_stopping = False
         self._attempts = Attempts(destination, settings.window, jitter=instance / 2**63)
         self._outbox = outbox = Outbox(store, boot_id, now)
         self._summaries = Summaries(outbox, destination)
@@ -134,6 +135,10 @@ class Uplink:
     def set_privacy(self, privacy: PrivacyRules | None) -> None:
         """Replace the rules, also for the readings that wait and for those that are sent again."""
         self._privacy, self._swept_place = privacy, 0
+
+    def stop(self) -> None:
+        """Send the open summaries from the next turn on. Further readings stay in the outbox for the next start."""
+        self._is_stopping = True
 
     def disconnected(self, end: End) -> None:
         has_failed = end.is_open and end.closing != RECONNECT  # a move to another connection point is no outage
@@ -384,8 +389,11 @@ class Uplink:
         assert self._privacy is not None, "nothing leaves without privacy rules"
         # In a backlog every summary is overdue by the clock, although more of its readings follow.
         until_us = self._backlog_us or self._now_us - self._privacy.hold_us
-        prepared += self._summaries.close_due(until_us, space)
+        close = self._summaries.close_any if self._is_stopping else self._summaries.close_due
+        prepared += close(until_us, space)
         outbox.number_summaries(prepared)
+        if self._is_stopping:
+            return False
         has_more, self._backlog_us = False, None
         summaries = len(prepared)
         space -= summaries
@@ -475,8 +483,8 @@ class Uplink:
             self._outbox.count_loss(outcome, "readings expired before they could be sent")
         elif outcome == WITHHELD + DAMAGED:
             self._outbox.count_loss(DROPPED + DAMAGED, "readings in the outbox were damaged on disk")
-        elif outcome == WITHHELD + OBSOLETE:
-            self._summaries.count_obsolete()
+        elif outcome in (WITHHELD + OBSOLETE, WITHHELD + SUPERSEDED):
+            self._summaries.count_discarded(outcome.removeprefix(WITHHELD))
         elif outcome == WITHHELD + KEYLESS:
             reason = "only the withdrawal of a publication with a key can be forwarded"
             self._outbox.count_loss(NOT_RETAINED, f"a withdrawn reading stays retained until it expires: {reason}")
@@ -506,8 +514,8 @@ class Uplink:
         if reading.summary_of is not None:
             if not self.destination.knows_interest:
                 return Leaves(reading, NEVER)  # it waits until this connection has named the placed reports
-            is_current = self._summaries.is_current(reading.summary_of, self._privacy)
-            return Leaves(reading) if is_current else Withheld(OBSOLETE)
+            cause = self._summaries.why_discarded(reading.summary_of, self._privacy)
+            return Withheld(cause) if cause else Leaves(reading)
         permitted = self.source.permitted
         is_exempt = permitted in (None, EVERYTHING) or reading.is_notice or reading.is_withdrawal
         if not is_exempt and not normal_matches(permitted or (), reading.attributes):

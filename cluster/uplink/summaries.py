@@ -6,7 +6,8 @@ summary is *open* while it takes readings. It is then numbered like a reading, a
 
 * at the end of its period, before the uplink reports progress beyond that, or after `RunningReport.hold_us`;
 * at once if it is the first for its report, because the cluster waits only for gateways that it has recently heard;
-* before a reading of its key is sent, if the report depends on their order.
+* before a reading of its key is sent, if the report depends on their order;
+* when the gateway stops in order, because it may stay off for longer than the report waits.
 
 The raw readings are gone, so new privacy rules cannot be applied to a summary. It is discarded instead.
 """
@@ -35,7 +36,8 @@ PAGES = 256
 """The open summaries are saved in this many parts, so that one reading does not rewrite them all."""
 DUE_STEP_US = 10_000_000
 """Summaries become due together at this interval, because finding the due ones examines all."""
-OBSOLETE = "obsolete_summary"
+OBSOLETE, SUPERSEDED = "obsolete_summary", "superseded_summary"
+"""Why a summary is discarded: it may not reach its report, or that report was restarted or removed."""
 
 
 class OpenSummary(msgspec.Struct, array_like=True):
@@ -88,9 +90,9 @@ class Summaries:
             self._placed, self._fingerprint, self._closed_early_us, self.note = placed, privacy.fingerprint, {}, ""
             for slot, summary in list(self._all()):
                 report_id, _, _ = slot
-                if not self.is_current((report_id, summary.privacy), privacy):
+                if cause := self.why_discarded((report_id, summary.privacy), privacy):
                     self._close(slot, time_us=0)
-                    self.count_obsolete()
+                    self.count_discarded(cause)
 
     def save(self) -> None:
         for number in self._unsaved_pages:
@@ -103,14 +105,20 @@ class Summaries:
         """Return whether all summaries that are due by this time have their numbers on disk."""
         return not self._unsaved_pages and (not self.count or self._due_us > until_us)
 
-    def is_current(self, basis: tuple[str, str], privacy: PrivacyRules) -> bool:
-        """Return whether a summary with this `Reading.summary_of` may still leave."""
+    def why_discarded(self, basis: tuple[str, str], privacy: PrivacyRules) -> str:
+        """Return OBSOLETE or SUPERSEDED, or "" if a summary with this `Reading.summary_of` may still leave."""
         report_id, fingerprint = basis
-        return report_id in self._destination.placed.ids and fingerprint == privacy.fingerprint
+        if report_id not in self._destination.placed.ids:
+            # The destination adds a note if it withholds the reports because of the gateway's role.
+            return OBSOLETE if self._destination.interest_note else SUPERSEDED
+        return "" if fingerprint == privacy.fingerprint else OBSOLETE
 
-    def count_obsolete(self) -> None:
-        cause = "summaries were discarded, because the privacy rules or the placed reports have changed"
-        self._outbox.count_loss(DROPPED + OBSOLETE, cause)
+    def count_discarded(self, cause: str) -> None:
+        if cause == SUPERSEDED:  # no loss, because the cluster has discarded the rest of that period too
+            self._outbox.count(DROPPED + OBSOLETE)
+        else:
+            text = "summaries were discarded, because the privacy rules or the gateway's role have changed"
+            self._outbox.count_loss(DROPPED + OBSOLETE, text)
 
     def try_add(self, reading: Reading, now_us: int) -> bool:
         """Add a wanted reading in its outgoing form to the summaries. Return False if it must be sent instead."""
@@ -171,6 +179,10 @@ class Summaries:
         closed = [self._close(slot, until_us) for _, slot in due[:most]]
         self._due_us = min((one.due_us for _, one in self._all()), default=NEVER)
         return closed
+
+    def close_any(self, time_us: int, most: int) -> list[Reading]:
+        """Close up to `most` summaries, whether or not they are due, oldest first. The caller must number them."""
+        return [self._close(slot, time_us) for _, slot in sorted((one.due_us, at) for at, one in self._all())[:most]]
 
     def close_before(self, reading: Reading, now_us: int, most: int) -> list[Reading]:
         """Close up to `most` of the summaries that must precede a reading. The caller must number them."""

@@ -72,7 +72,18 @@ def test_a_change_discards_the_unsent_summaries(change, is_numbered):
     gateway.is_cut = False
     assert sums(fleet) == ([1] if change == "privacy" else [])
     assert gateway.status.dropped == {"obsolete_summary": 1}
+    assert bool(gateway.status.last_loss) == (change == "privacy")
     assert not gateway.machine.recent
+
+
+def test_a_stopping_gateway_sends_its_open_summaries_and_opens_no_more():
+    fleet, gateway = started()
+    gateway.machine.stop()
+    gateway.publish(district=1, no2=8)
+    fleet.run(2)
+    assert (gateway.status.open_summaries, gateway.status.numbered, gateway.status.waiting) == (0, 0, 1)
+    gateway.cut()
+    assert sums(fleet, 40) == [7]
 
 
 def test_a_summary_survives_changes_that_do_not_concern_it():

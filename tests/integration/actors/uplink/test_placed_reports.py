@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 
 import pytest
 
@@ -57,3 +58,37 @@ async def test_a_gateway_summarises_what_both_roles_allow(tmp_path, change):
                     await asyncio.sleep(0.05)
             expected = [f"1 core, {0 if change else 1} of 1 gateways", "1 core, 0 of 0 gateways"]
             assert list(map(_runs_on, listed)) == expected
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("event", ["stop", "role"])
+@conversation
+async def test_open_summaries_are_sent_at_a_stop_and_lost_with_the_role(tmp_path, event):
+    (tmp_path / "data").mkdir()
+    role = EDGE | {"publish": "exists no2"}
+    write_users(tmp_path / "data", **{"house-7": role})
+    (secret := tmp_path / "secret").write_text("house-7")
+    report = {"filter": AIR.replace("1s", "1d").replace("1m", "1h"), "place": "gateways"}
+    async with (
+        edge_broker(tmp_path / "data", conditions={"air": report}) as city,
+        edge_broker(tmp_path / "home") as home,
+        connect(home.url) as sensor,
+    ):
+
+        async def run():
+            login = {"user": "house-7", "password_file": str(secret)}
+            with contextlib.suppress(asyncio.CancelledError):
+                async with gateway(tmp_path, home, city.url, outbox={"window": 4}, **login) as (up, _):
+                    await up.subscribed()
+                    await until(lambda: up.status().placed_reports)
+                    await sensor.publish_many({"district": n, "no2": 1} for n in range(20))
+                    await until(lambda: up.status().summarised == 20 and up.status().sent)
+                    if event == "role":
+                        write_users(tmp_path / "data", **{"house-7": role | {"set": {"district": 1}}})
+                        await until(lambda: up.status().dropped)
+                    asyncio.current_task().cancel()  # as a signal does
+                    await asyncio.Event().wait()
+            return up.status()
+
+        status = await asyncio.create_task(run())
+        assert (status.sent, bool(status.last_loss)) == ((20, False) if event == "stop" else (1, True))
