@@ -379,9 +379,13 @@ class Admin:
         """
         return await self._request("sinks", {"report": report})
 
-    async def _report_push(self, row: Document) -> None:
-        """Report the state of Web Push, which the web server runs and which is listed as a sink."""
-        await self._request("push", row)
+    async def _report_push(self, row: Document) -> list[str]:
+        """Report the state of Web Push, which is listed as a sink, and return the ids of the phones to delete."""
+        return list((await self._request("push", row)).get("delete", ()))
+
+    async def _delete_phones(self, ids: list[str]) -> None:
+        """Ask the web server to delete phones, in the reply to its next report."""
+        await self._request("delete_phones", {"ids": ids})
 
     async def _retry_sink(self, name: str) -> None:
         """Make a sink that waits after a failure try again now."""

@@ -65,6 +65,7 @@ def _show(sinks: dict[str, dict[str, Any]], as_json: bool) -> None:
         queued, delivered, dead_letters, dropped = ("-" if one.get(key) is None else f"{one[key]:,}" for key in keys)
         state = one["state"] + (", previous filter" if one.get("has_previous_filter") else "")
         state += f", {one['held']:,} muted" if one.get("held") else ""
+        state += f", {plural(one['failing_phones'], 'phone')} failing" if one.get("failing_phones") else ""
         lag = duration_text(one["lag_s"]) if one.get("lag_s") else "-"
         age = duration_text(max(0, time.time() - (one.get("last_failure") or 0)))
         error = f"{age} ago: {one['error']}" if one.get("error") else ""
@@ -159,3 +160,29 @@ def prune(config_path: str | None) -> None:
         raise CommandFailure("a sink is still connected or moving, or a connection point is down; repeat the command")
     if not result["ended"]:
         click.echo("no removed sink has a queue")
+
+
+@sink.command(short_help="List or delete the phones that get alarms.")
+@click.option("--delete", "ids", metavar="ID", multiple=True, help="Delete this phone first. Can be repeated.")
+@cluster_option
+@json_option
+def phones(ids: tuple[str, ...], config_path: str | None, as_json: bool) -> None:
+    """List the phones that get alarms by Web Push. A deleted phone registers again when it next opens the map.
+
+    \b
+    kittiwake sink phones
+    kittiwake sink phones --delete 5f0c2a9be1d47386c0aa
+    """
+    from actors.web.push.listing import delete_phones, list_phones
+
+    config = chosen_config(config_path)
+    if ids:
+        run(lambda _: delete_phones(config, ids))
+    found = run(lambda _: list_phones(config))
+    rows: list[tuple[str, ...]] = [("ID", "USER", "HOST", "UNSEEN FOR", "FAILING FOR")]
+    for one in found:
+        ages = (
+            duration_text(max(0, time.time() - at)) if at else "-" for at in (one["seen_s"], one["failing_since_s"])
+        )
+        rows.append((one["id"], one["user"] or "-", one["host"], *ages))
+    click.echo(json.dumps(found, indent=2) if as_json else table(rows) if found else "no phone is registered")

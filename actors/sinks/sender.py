@@ -35,6 +35,7 @@ from cluster.config.sinks import REFUSING_STATUSES, UNAVAILABLE_STATUSES, UNCLEA
 TIMEOUT_S = 15.0
 NEXT_ADDRESS_S = 0.25
 """How long a connection attempt has before the host's next address is tried too (RFC 8305)."""
+TOO_MANY_REQUESTS = 429
 CONFLICT = 409
 """Either the receiver has the notification already, or an earlier attempt is still running and may yet fail."""
 SEE_OTHER = (302, 303)
@@ -43,6 +44,10 @@ SEE_OTHER = (302, 303)
 _LOGIN_WORDS = re.compile(r"log[-_]?[io]n|sign[-_]?in|(?<![a-z])(?:o?auth|sso|saml)")
 _RESULT_WORDS = re.compile(r"(?<![a-z])(?:result|thank|success|done|echo)")
 """Google Apps Script redirects to `/macros/echo`."""
+
+
+class ThrottledError(DeliveryError):
+    """The destination has responded with status 429."""
 
 
 class WebhookSender:
@@ -164,7 +169,7 @@ class WebhookSender:
         if status in UNAVAILABLE_STATUSES and not delay_s:
             raise StalledError(reason)
         # As an outage, a duplicate that always gets 409 would hold up the later notifications until `give_up_s`.
-        kind = SuspectError if status == CONFLICT else DeliveryError
+        kind = {CONFLICT: SuspectError, TOO_MANY_REQUESTS: ThrottledError}.get(status, DeliveryError)
         raise kind(reason, delay_s)
 
     async def _probe(self, url: URL) -> int:

@@ -84,12 +84,16 @@ class AllowedUrls:
                 raise ConfigError(f"{entry!r}: {error}") from error
             self._entries.append((url, authority.endswith(":*")))
 
+    def entry_of(self, url: URL) -> URL | None:
+        """Return the first entry that covers a URL."""
+        return next((entry for entry, any_port in self._entries if _allows(entry, any_port, url)), None)
+
     def check(self, text: str) -> URL:
         """Return the URL to pass to `WebhookSender.post`. Raises ConfigError unless an entry allows it."""
         url = http_url(text)
         # Some servers decode the path before they resolve `..`, or ignore what follows a semicolon.
         segments = [one.partition(";")[0] for one in url.path.replace("\\", "/").split("/")]
-        if ".." in segments or not any(_allows(entry, any_port, url) for entry, any_port in self._entries):
+        if ".." in segments or self.entry_of(url) is None:
             raise ConfigError(f"this path of {url.origin()} is not in the list of allowed URLs")
         return url
 

@@ -104,8 +104,11 @@ class OperatorRequests:
                 case "sinks":
                     document = self._sinks.answer(arguments.get("report"))
                 case "push":
-                    document = {}
                     self._sinks.record_push(arguments)
+                    document, self._sinks.phones_to_delete = {"delete": self._sinks.phones_to_delete}, []
+                case "delete_phones":
+                    document = {}
+                    self._sinks.phones_to_delete = msgspec.convert(arguments.get("ids"), list[str])
                 case "retry_sink":
                     document = {}
                     self._sinks.retry(str(arguments.get("name")))

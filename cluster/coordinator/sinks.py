@@ -50,6 +50,7 @@ class SinkReports:
         self._report = SinksReport("", rows)
         self._reported_ms = 0
         self._retries: set[str] = set()  # the sinks that an operator has asked to retry now
+        self.phones_to_delete: list[str] = []  # the ids for the reply to the web server's next report
         self._push: tuple[Mapping[str, Any], int] | None = None
         """The web server's latest row, and when it arrived."""
         self.config: Callable[[], Config] = lambda: config

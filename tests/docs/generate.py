@@ -27,6 +27,7 @@ from cluster import sdk
 from cluster.config import Settings
 from cluster.config.pipeline import PipelineSettings
 from cluster.config.sinks import Sink
+from cluster.config.web import WebPush
 from cluster.messages import COORDINATOR
 from cluster.metrics import METRICS, PREFIX, SLICE_LABELS
 from cluster.uplink.privacy.settings import PrivacySettings
@@ -54,6 +55,8 @@ def configuration():
             for one in section.settings
         ]
         yield table(("key", "default", "description"), rows)
+        if section.key == "web":  # its `push` is null by default, and so is not among the sections
+            yield from _keys("web.push", WebPush, {})
     yield "## sinks"
     yield from _keys("sinks.NAME", Sink, {})
     _, *pipeline = _keys("pipeline", PipelineSettings, {})  # Its first heading would repeat the section's.

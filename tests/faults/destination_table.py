@@ -89,6 +89,8 @@ class Row(NamedTuple):
     is_exactly_once: bool = False
     heal: Callable[[], object] = lambda: None
     """Ends a fault in a real destination, which cannot read the script."""
+    reports_refusals: bool = True
+    """Whether a refused item fails the verdict. That of a single phone is only counted."""
 
 
 async def check_cell(open_row, fault):
@@ -125,6 +127,7 @@ async def check_cell(open_row, fault):
         assert sorted(row.dead_letters()) == dead
         assert set(stored) <= set(range(script.readings)) - set(dead)
         assert bool(row.dropped()) == (fault == "overflowing")
-        await until(lambda: causes() == ({"lost"} if dead or row.dropped() else set()))  # the status follows the disk
+        is_loss = (dead and row.reports_refusals) or row.dropped()
+        await until(lambda: causes() == ({"lost"} if is_loss else set()))  # the status follows the disk
         if row.is_exactly_once or fault not in ("not_answering", "hanging", "refusing_all", "failing_on_all"):
             assert len(stored) == len(set(stored)), stored

@@ -155,6 +155,7 @@ async def push_row(directory, request, script):
             lambda: missed,
             lambda: report()["dropped"] - len(missed),
             lambda: sink_flow("web.push", report()),
+            reports_refusals=False,
         )
 
 

@@ -5,25 +5,29 @@ import base64
 import contextlib
 import json
 import time
+from types import SimpleNamespace
 
 import aiohttp
 import jwt
 import pytest
 from aiohttp import web
+from click.testing import CliRunner
 from cryptography.hazmat.primitives.asymmetric import ec
 from playwright.async_api import async_playwright, expect
+from yarl import URL
 
+from actors.commands import sink as sink_commands
 from actors.sinks.consumer import UndeliverableError
 from actors.web.child import web_child
 from actors.web.console.alarms.records import RecordStore
 from actors.web.listening import check_files
-from actors.web.push import outbox, protocol, runner
+from actors.web.push import listing, outbox, protocol, runner, services
 from actors.web.site import Site
 from cluster import connect
 from cluster.config import Config
 from cluster.config.web import WebPush, WebSettings
 from cluster.coordinator import sinks
-from cluster.errors import ConfigError, RejectedError
+from cluster.errors import ConfigError, KittiwakeError, RejectedError
 from cluster.health import verdict as health
 from cluster.users.secrets import stored_secret
 from tests.support.brokers.edge import edge_broker
@@ -222,25 +226,181 @@ async def test_a_muted_alarm_is_sent_when_the_mute_ends(tmp_path):
         await screens_become(service, a=["warm: acme-1"])
 
 
-@full
-async def test_a_flood_ends_in_a_count(tmp_path, monkeypatch):
-    waits, sleep, minute = [], asyncio.sleep, asyncio.Event()
+@pytest.fixture
+def minute(monkeypatch):
+    """Return an event that ends the allowances, and the list of the waits for it."""
+    waits, sleep, ended = [], asyncio.sleep, asyncio.Event()
 
     async def sleep_or_wait(delay_s, *more):
         if delay_s < 1e5:
             return await sleep(delay_s, *more)
         waits.append(delay_s)
-        return await minute.wait()
+        return await ended.wait()
 
     monkeypatch.setattr(outbox, "BURST_S", 1e6)
     monkeypatch.setattr(asyncio, "sleep", sleep_or_wait)
+    return ended, waits
+
+
+async def define_severities(fleet):
+    for name, severity in (("door", "info"), ("fire", "critical")):
+        await fleet.boss.define(name, WARM.replace("temp", name).replace("8", "0"), severity=severity)
+
+
+async def push_faults(fleet):
+    return [one.cause for one in health.faults_in(await fleet.broker.admin.status()) if one.name == "web.push"]
+
+
+@full
+async def test_a_flapping_alarm_hides_no_other(tmp_path, minute):
+    ended, _ = minute
+    async with pushing(tmp_path) as (fleet, service):
+        await define_severities(fleet)
+        await add(fleet, service, "a", "acme")
+        for n in range(1, 13):
+            await fleet.boss.publish(truck("acme-1", 4, door=n % 2))
+            await row_when(fleet, lambda row, n=n: row["delivered"] == n or (n > 3 and row["waiting_messages"]))
+        await fleet.boss.publish(truck("acme-2", 4, door=1, fire=1))
+        await screens_become(service, a=["door: acme-1", "door: acme-2", "fire: acme-2"])
+        assert len(service.messages["a"]) == 5
+        ended.set()
+        await screens_become(service, a=["door: acme-1 ended", "door: acme-2", "fire: acme-2"])
+
+
+@full
+async def test_the_most_severe_alarms_are_named_first_and_pass_a_flood(tmp_path, minute):
+    ended, _ = minute
+    async with pushing(tmp_path) as (fleet, service):
+        await define_severities(fleet)
+        await add(fleet, service, "a", "acme")
+        service.statuses["a"] = 503
+        await fleet.boss.publish(truck("acme-1", 4, door=1))
+        await fleet.boss.publish_many(truck(f"acme-{n}", 9) for n in range(11))
+        failures = (await row_when(fleet, lambda row: row["waiting_messages"] == 12))["failures"]
+        await row_when(fleet, lambda row: row["failures"] > failures)  # no earlier request is in flight
+        service.statuses.clear()
+        await row_when(fleet, lambda row: row["delivered"] == 10)
+        await fleet.boss.publish(truck("acme-20", 4, fire=1))
+        await row_when(fleet, lambda row: row["delivered"] == 11)
+        ended.set()
+        await row_when(fleet, lambda row: not row["waiting_messages"])
+        *named, count = service.messages["a"]
+        assert [one["title"][:4] for one in named] == ["warm"] * 10 + ["fire"]
+        assert [one[:4] for one in count["body"].split(" · ")] == ["warm", "door"]
+
+
+@full
+async def test_failing_phones_are_a_count_and_a_refusing_service_is_a_fault(tmp_path, monkeypatch):
+    monkeypatch.setattr(health, "STALL_S", 0.01)
+    async with pushing(tmp_path) as (fleet, service):
+        for name, station in {"stale": None, "down": "city-1", "old": "city-2", "good": "city-2"}.items():
+            await add(fleet, service, name, station=station)
+        service.statuses |= {"stale": 400, "old": 400, "down": 503}
+        for name, dropped in (("city-1", 1), ("city-2", 3)):
+            await fleet.boss.publish(truck(name, 9))
+            row = await row_when(fleet, lambda row, n=dropped: (row["dropped"], row["waiting_messages"]) == (n, 1))
+            assert (await push_faults(fleet), row["state"]) == ([], "running")
+        assert row["failing_phones"] == 3
+        service.statuses["good"] = 400
+        await fleet.boss.publish(truck("city-2", 4))
+        await row_when(fleet, lambda row: row["last_loss"])
+        assert await push_faults(fleet) == ["lost"]
+
+
+@full
+async def test_stale_phones_are_deleted_by_time_by_command_and_for_a_new_one(tmp_path, monkeypatch):
+    monkeypatch.setattr(outbox, "PHONES_MAX", 3)
+    monkeypatch.setattr(listing, "PAUSE_S", 0.2)
+    async with PushService() as service:
+        async with pushing(tmp_path, service) as (fleet, _):
+            for name in ("orphan", "stale", "good"):
+                await add(fleet, service, name, station="city-1" if name == "stale" else None)
+            monkeypatch.setattr(outbox, "UNSEEN_S", 0)
+            await add(fleet, service, "new")
+            await screens_become(service, orphan=["Notifications have stopped. Open the map to get alarms again."])
+            service.statuses["stale"] = 400
+            await fleet.boss.publish(truck("city-1", 9))
+            async with deadline():
+                while not (await listing.list_phones(fleet.broker.config))[0]["failing_since_s"]:
+                    await asyncio.sleep(0.05)
+        monkeypatch.setattr(outbox, "GIVE_UP_S", 0.01)
+        async with pushing(tmp_path, service) as (fleet, _):
+            await fleet.boss.publish(truck("city-2", 9))
+            await row_when(fleet, lambda row: row["delivered"])
+            await fleet.boss.publish(truck("city-1", 4))
+            await row_when(fleet, lambda row: row["phones"] == 2)
+            *_, good, new = (one["id"] for one in await listing.list_phones(fleet.broker.config))
+            with pytest.raises(KittiwakeError, match="no phone 'x'"):
+                await listing.delete_phones(fleet.broker.config, [good, "x"])
+            monkeypatch.setattr(sink_commands, "chosen_config", lambda _: fleet.broker.config)
+            monkeypatch.setattr(sink_commands, "run", lambda work: asyncio.run(work(None)))  # without signal handlers
+            result = await asyncio.to_thread(CliRunner().invoke, sink_commands.phones, ["--delete", new])
+            assert [line.split()[:3] for line in result.stdout.splitlines()[1:]] == [[good, "-", "127.0.0.1"]]
+
+
+@full
+async def test_a_phone_moves_to_a_new_address_with_its_alarms_and_without_a_session(tmp_path):
+    async with pushing(tmp_path) as (fleet, service), Receiver() as other:
+        await add(fleet, service, "old", "acme")
+        service.statuses["old"] = 503
+        await fleet.boss.publish(truck("acme-1", 9))
+        await row_when(fleet, lambda row: row["failures"])
+        http, old, new = await fleet.visitor(), address_at(service, "old"), address_at(service, "new")
+        for former, address, status in (
+            (None, new, 400),
+            (old | {"auth": "A" * 22}, new, 403),
+            (old, address_at(other, "new"), 502),
+            (old, new, 200),
+            (old, new, 410),
+        ):
+            assert (await http.patch("/push", json={"address": address, "former": former})).status == status
+        await screens_become(service, old=[], new=["warm: acme-1"])
+        await fleet.boss.publish(truck("acme-1", 4))
+        await screens_become(service, old=[], new=["warm: acme-1 ended"])
+        await row_when(fleet, lambda row: (row["phones"], row["failing_phones"], row["waiting_messages"]) == (1, 0, 0))
+
+
+@full
+async def test_a_host_is_paused_when_it_throttles_several_phones(tmp_path, monkeypatch, minute):
+    _, waits = minute
+    monkeypatch.setattr(services, "PAUSE_S", (1e6, 1e6))
+    async with pushing(tmp_path) as (fleet, service):
+        for name in "123":
+            await add(fleet, service, name, station=f"city-{name}")
+            service.statuses[name] = 429
+        await fleet.boss.publish(truck("city-1", 9))
+        await row_when(fleet, lambda row: row["failures"] > 3)
+        for count in (2, 3):
+            await fleet.boss.publish(truck(f"city-{count}", 9))
+            await until(lambda count=count: len(waits) == count)
+        assert {one.target[-1] for one in service.requests[3:]} == {"1", "2"}
+
+
+async def test_google_gets_no_topic_and_regional_hosts_are_one_service():
+    """The HTTP client is replaced, so nothing is looked up or sent."""
+    sender, topics = protocol.PushSender(WebPush(contact="mailto:air@city.example"), b"secret"), []
+
+    async def post(url, body, headers):
+        topics.append("Topic" in headers)
+
+    sender._sender = SimpleNamespace(post=post)
+    for host in ("fcm.googleapis.com", "jmt17.google.com/fcm", "updates.push.services.mozilla.com"):
+        await sender.post(protocol.PushAddress(**address_at(SimpleNamespace(url=f"https://{host}"), "a")), {"tag": "a"})
+    assert topics == [False, False, True]
+    entries = {str(sender.allowed.entry_of(URL(f"https://{one}.notify.windows.com/w"))) for one in "ab"}
+    assert entries == {"https://*.notify.windows.com"}
+
+
+@full
+async def test_a_flood_ends_in_a_count(tmp_path, minute):
+    ended, waits = minute
     async with pushing(tmp_path) as (fleet, service):
         await add(fleet, service, "a", "acme")
         await fleet.boss.publish_many(truck(f"acme-{n}", 9) for n in range(40))
         await row_when(fleet, lambda row: waits and (row["delivered"], row["waiting_messages"]) == (10, 30))
         await fleet.boss.publish(truck((first := service.messages["a"][0])["station"], 4))
         await row_when(fleet, lambda row: row["waiting_messages"] == 31)
-        minute.set()
+        ended.set()
         await row_when(fleet, lambda row: not row["waiting_messages"])
         (count,) = service.messages["a"][10:]
         assert (count["title"], count["closes"]) == ("31 more alarms, 30 still active", [first["tag"]])
@@ -346,23 +506,25 @@ async def test_a_browser_shows_an_alarm_while_the_map_is_closed(tmp_path):
                 registration.showNotification = (...given) => show(...given).then(() => self.calls++); }"""
             )
             target = {"origin": fleet.url, "registrationId": registrations[0]["registrationId"]}
-            for n, (temp, body) in enumerate([(9, "temp 9"), (4, "The alarm has ended.")]):
+            # The third message is the start again, which arrives late.
+            for n, (temp, body) in enumerate([(9, "temp 9"), *[(4, "The alarm has ended.")] * 2]):
                 await fleet.boss.publish(truck("acme-1", temp), valid_for=600, key="a")
-                await until(lambda n=n: len(service.messages["a"]) > n)
+                await until(lambda n=n: len(service.messages["a"]) > n % 2)
                 await tools.send(
-                    "ServiceWorker.deliverPushMessage", target | {"data": json.dumps(service.messages["a"][n])}
+                    "ServiceWorker.deliverPushMessage", target | {"data": json.dumps(service.messages["a"][n % 2])}
                 )
                 async with deadline():
                     while await worker.evaluate("calls") <= n:
                         await asyncio.sleep(0.02)
-                listing = "registration.getNotifications().then((all) => all.map((one) => [one.title, one.body]))"
-                assert await worker.evaluate(listing) == [["warm: acme-1", body]]
+                shown = "registration.getNotifications().then((all) => all.map((one) => [one.title, one.body]))"
+                assert await worker.evaluate(shown) == [["warm: acme-1", body]]
             opened = await worker.evaluate(
                 """new Promise(async (resolve) => { clients.openWindow = resolve;
                 const [notification] = await registration.getNotifications();
                 dispatchEvent(new NotificationEvent("notificationclick", { notification })); })"""
             )
-            await (page := await context.new_page()).goto(f"{fleet.url}/{opened}")
+            assert opened == "./?alarms&station=acme-1"
+            await (page := await context.new_page()).goto(fleet.url)  # as iOS does
             await expect(page.get_by_role("heading", name="acme-1")).to_be_visible()
             await page.keyboard.press("Escape")
             await page.get_by_role("button", name="Stop").click()
@@ -374,6 +536,36 @@ async def test_a_browser_shows_an_alarm_while_the_map_is_closed(tmp_path):
             await row_when(fleet, lambda row: row["phones"] == 1)
             await page.get_by_role("button", name="Log out").click()
             await row_when(fleet, lambda row: row["phones"] == 0)
+
+            async def log_in_as(user):
+                await context.clear_cookies()  # the former session ends without a logout
+                await page.goto(f"{fleet.url}/?alarms")
+                await page.get_by_role("button", name="Log in").click()
+                await log_in(page, user)
+                await expect(page.get_by_role("button", name="Log out")).to_be_visible()
+
+            async def replace_subscription(name):
+                await worker.evaluate(SUBSCRIBE % json.dumps(address_at(service, name)))
+                await worker.evaluate(
+                    """new Promise((waitUntil) =>
+                    dispatchEvent(Object.assign(new Event("pushsubscriptionchange"), { waitUntil })))"""
+                )
+                return [one["id"] for one in await listing.list_phones(fleet.broker.config)]
+
+            await expect(page.get_by_role("button", name="Log in")).to_be_visible()
+            await log_in_as("acme")
+            await page.get_by_role("button", name="Notify me").click()
+            await expect(page.get_by_role("button", name="Stop")).to_be_visible()
+            await expect(page.locator(".push [aria-live]")).to_be_empty()
+            (moved,) = await replace_subscription("b")
+            await listing.delete_phones(fleet.broker.config, [moved])
+            (registered,) = await replace_subscription("a")
+            service.statuses["c"] = 400
+            assert await replace_subscription("c") == [registered] != [moved]
+            assert ["Notifications have stopped. Open the map to get alarms again.", ""] in await worker.evaluate(shown)
+            await log_in_as("bolt")
+            await row_when(fleet, lambda row: row["phones"] == 0)
+            await expect(page.get_by_role("button", name="Notify me")).to_be_visible()
 
 
 @contextlib.asynccontextmanager

@@ -93,11 +93,11 @@ class Audience:
         return selects
 
     def message(self, phone: Phone, alarms: list[PushedAlarm]) -> dict[str, object]:
-        """Return the message that describes one alarm, or counts several.
+        """Return the message that describes one alarm, or counts several and names the first.
 
         Without alarms, the message confirms that notifications work, or asks an owner whose login is revoked to log in.
         """
-        words = self._words.get(phone.choice.language, self._words["en"])
+        words = self._words_of(phone)
         if not alarms and self.is_revoked(phone.owner):
             return {"tag": "revoked", "title": words["push.revoked"]}
         if not alarms:
@@ -105,20 +105,37 @@ class Audience:
         if len(alarms) > 1:
             ended = [alarm.tag for alarm in alarms if alarm.ended_s]
             title = words["push.many"].format(count=len(alarms), active=len(alarms) - len(ended))
-            return {"tag": f"from-{alarms[0].tag}", "title": title, "closes": ended[:TAGS_MAX]}
+            active = [alarm.tag for alarm in alarms if not alarm.ended_s]
+            return {
+                "tag": f"from-{alarms[0].tag}",
+                "title": title,
+                "body": " · ".join(self._title(phone, one.start) for one in alarms[:TAGS_MAX])[:TEXT_CHARACTERS],
+                "closes": ended[:TAGS_MAX],
+                "active": active[: max(0, TAGS_MAX - len(ended))],  # the phone must not go on showing these as ended
+            }
         start, ended_s = alarms[0].start, alarms[0].ended_s
-        subject = start.station or (start.key if shows_keys(self._settings, bool(phone.owner.user)) else "")
         body = " · ".join(f"{words.get(f'quantity.{name}', name)} {value:g}" for name, value in start.values)
         if ended_s or start.what == "silent":
             body = words["push.ended" if ended_s else "push.silent"]
         return {
             "tag": alarms[0].tag,
-            "title": ": ".join(filter(None, (start.condition, subject)))[:TEXT_CHARACTERS],
+            "title": self._title(phone, start),
             "body": body[:TEXT_CHARACTERS],
             "station": start.station,
             "time": ended_s or start.at_s,
             "ended": bool(ended_s),
         }
+
+    def farewell(self, phone: Phone) -> dict[str, object]:
+        """Return the message for a phone that has lost its place."""
+        return {"tag": "lapsed", "title": self._words_of(phone)["push.lapsed"]}
+
+    def _words_of(self, phone: Phone) -> dict[str, str]:
+        return self._words.get(phone.choice.language, self._words["en"])
+
+    def _title(self, phone: Phone, start: AlarmResult) -> str:
+        subject = start.station or (start.key if shows_keys(self._settings, bool(phone.owner.user)) else "")
+        return ": ".join(filter(None, (start.condition, subject)))[:TEXT_CHARACTERS]
 
 
 def _shortened(payload: bytes) -> bytes:

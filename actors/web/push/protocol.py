@@ -30,6 +30,8 @@ CURVE: Final = ec.SECP256R1()
 KEEP_S: Final = 86_400
 """How long a push service keeps a message for a phone that is offline."""
 GONE: Final = (404, 410)
+WITHOUT_TOPIC = (".googleapis.com", ".google.com")
+"""Google keeps only four messages with a topic for an offline phone, and throttles them. It keeps 100 without."""
 
 
 class PushAddress(msgspec.Struct, frozen=True):
@@ -45,7 +47,7 @@ class PushSender:
 
     def __init__(self, settings: WebPush, secret: bytes) -> None:
         self._contact = settings.contact
-        self._allowed = AllowedUrls(settings.endpoints)
+        self.allowed = AllowedUrls(settings.endpoints)
         self._key = ec.derive_private_key(int.from_bytes(hmac.digest(secret, b"push signature", "sha256")) >> 1, CURVE)
         point = self._key.public_key().public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
         self.public_key = base64.urlsafe_b64encode(point).decode().rstrip("=")
@@ -55,7 +57,7 @@ class PushSender:
     def check(self, address: PushAddress) -> URL:
         """Return the URL to post to. Raises UndeliverableError unless it belongs to an allowed service."""
         try:
-            return self._allowed.check(address.endpoint).with_user(None)
+            return self.allowed.check(address.endpoint).with_user(None)
         except ConfigError as error:
             raise UndeliverableError(f"{error}; see the setting web.push.endpoints") from None
 
@@ -68,9 +70,10 @@ class PushSender:
             "Content-Type": "application/octet-stream",
             "TTL": str(KEEP_S),
             "Urgency": "high",
-            # A service replaces an undelivered message with the same topic, so a start cannot arrive after its end.
-            "Topic": hmac.digest(address.auth.encode(), str(message["tag"]).encode(), "sha256").hex()[:32],
         }
+        if not (url.host or "").endswith(WITHOUT_TOPIC):  # the message replaces an undelivered one with the same topic
+            headers["Topic"] = hmac.digest(address.auth.encode(), str(message["tag"]).encode(), "sha256").hex()[:32]
+        message = message | {"sent": time.time()}  # services promise no order, so the service worker restores it
         body = encrypt(msgspec.json.encode(message), address, ec.generate_private_key(CURVE), secrets.token_bytes(16))
         if await self._sender.post(url, body, headers) in GONE:
             raise DestinationGoneError(f"{url.host} does not know the subscription")

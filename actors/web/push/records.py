@@ -19,7 +19,7 @@ from msgspec import Meta
 from actors.web.console.alarms.records import RecordStore
 from actors.web.portal.alarm_log import AlarmResult
 from actors.web.push.protocol import PushAddress
-from actors.web.site import Site
+from cluster.conditions.alarms import severity_rank
 from cluster.helpers.turns import in_turns
 from cluster.wire.mqtt_state import GuestLogin
 
@@ -61,6 +61,10 @@ class Phone(msgspec.Struct):
     """Its position in `PushedAlarm.states`. A new phone reuses the place of a deleted one."""
     serial: int = 0
     """Phones and alarms are numbered together, so that a phone does not inherit the earlier alarms of its place."""
+    seen_s: float | None = None
+    """When its browser last registered, in Unix seconds and to within a day. Releases before 0.20 did not store it."""
+    failing_since_s: float | None = None
+    """The first failure since its service last accepted a message for it, in Unix seconds."""
 
 
 NOT_CHOSEN, WAITING, SENT = range(3)
@@ -76,6 +80,10 @@ class PushedAlarm(msgspec.Struct):
     states: bytearray
     """NOT_CHOSEN, WAITING or SENT for each phone's place, regarding the newest message."""
     serial: int
+
+    @property
+    def severity(self) -> int:
+        return severity_rank(self.start.severity)
 
     def state_of(self, phone: Phone) -> int:
         is_listed = phone.serial < self.serial and phone.place < len(self.states)
@@ -93,9 +101,9 @@ class PushRecords:
         verify: Raises if another server may have written since the records were loaded.
     """
 
-    def __init__(self, site: Site, secret: bytes, verify: Callable[[], None]) -> None:
+    def __init__(self, store: RecordStore, secret: bytes, verify: Callable[[], None]) -> None:
         self.verify = verify
-        self._store = RecordStore(site.config, site.writing_records)
+        self._store = store
         self._secret = hmac.digest(secret, b"push digests", "sha256")
         self._cipher = AESGCM(hmac.digest(secret, b"push records", "sha256"))
         self.unsaved: dict[type, dict[int | str, Phone | PushedAlarm | None]] = {kind: {} for kind in _RECORD_KINDS}

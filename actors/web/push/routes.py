@@ -2,6 +2,7 @@
 
     GET /push         {"key": the server's public key}
     PUT /push         {"address": PushAddress, "choice": Choice, "user": NAME | null, "test": false}
+    PATCH /push       {"address": PushAddress, "former": PushAddress}, after the browser has replaced its subscription
     DELETE /push      {"address": PushAddress}
 
 A phone is stored only after its push service has accepted a first message, so invented endpoints take no space. The
@@ -47,6 +48,7 @@ class _Registration(msgspec.Struct, forbid_unknown_fields=True):
     user: str | None = None
     """The user whom the page shows. If the session has ended, the phone must not silently become anonymous."""
     test: bool = False
+    former: PushAddress | None = None
 
 
 def install(app: web.Application, site: Site, settings: WebPush) -> None:
@@ -64,6 +66,7 @@ def install(app: web.Application, site: Site, settings: WebPush) -> None:
     app.router.add_get("/push-worker.js", routes.worker)
     app.router.add_get("/push", routes.key)
     app.router.add_put("/push", routes.change)
+    app.router.add_patch("/push", routes.change)
     app.router.add_delete("/push", routes.change)
 
 
@@ -89,12 +92,12 @@ class _Routes:
         try:
             body = msgspec.json.decode(await request.read(), type=_Registration)
             outbox = self._outbox()
-            known = outbox.find(body.address.endpoint)
-            if known is not None and not hmac.compare_digest(known.address.auth, body.address.auth):
-                raise refusal(web.HTTPForbidden, "this endpoint is registered with other keys", "gone")
+            known = _proven_phone(outbox, body.address)
             if request.method == "DELETE":
                 outbox.delete(body.address.endpoint)
                 await outbox.records.save()
+            elif request.method == "PATCH":
+                await self._move(request, outbox, body)
             else:
                 await self._register(request, outbox, body, known)
         except (msgspec.DecodeError, ValueError) as error:
@@ -125,21 +128,12 @@ class _Routes:
             raise refusal(web.HTTPForbidden, "the login has changed; log in again", "login")
         network = outbox.records.digest(visitor_address(request, self._settings))
         phone = Phone(body.address, owner, body.choice, network)
-        if self._minute != (minute := time.time() // 60):
-            self._minute, self._requests, self._addresses = minute, Quota(PER_MINUTE), Counter()
-        if self._addresses[phone.network] >= per_address or not self._requests.take(owner.user):
-            raise RefusedError("too many requests; try again in a minute", code="limit")
-        self._addresses[phone.network] += 1
+        self._count_request(owner.user, network)
         if known is None:
             outbox.check_space(phone, per_address)
-        if body.test or known is None or known.address != phone.address:
-            if not self._tests.take(owner.user):
-                raise RefusedError("too many requests; try again in a minute", code="limit")
-            try:
-                await outbox.sender.post(phone.address, outbox.audience.message(phone, []))
-            finally:
-                self._tests.release(owner.user)
-        outbox.put(phone, per_address)
+        if is_tested := body.test or known is None or known.address != phone.address:
+            await self._test(outbox, phone, phone.address)
+        outbox.put(phone, per_address, is_tested=is_tested)
         try:
             await outbox.records.save()
         except KittiwakeError:
@@ -147,8 +141,41 @@ class _Routes:
                 outbox.delete(phone.address.endpoint)
             raise
 
+    async def _move(self, request: web.Request, outbox: PushOutbox, body: _Registration) -> None:
+        if body.former is None:
+            raise ValueError("PATCH needs the phone's `former` address")
+        if (phone := _proven_phone(outbox, body.former)) is None or outbox.audience.is_revoked(phone.owner):
+            raise DestinationGoneError("the phone is no longer registered")
+        self._count_request(phone.owner.user, outbox.records.digest(visitor_address(request, self._settings)))
+        await self._test(outbox, phone, body.address)
+        outbox.move(body.former.endpoint, body.address)
+        await outbox.records.save()
+
+    def _count_request(self, user: str, network: str) -> None:
+        if self._minute != (minute := time.time() // 60):
+            self._minute, self._requests, self._addresses = minute, Quota(PER_MINUTE), Counter()
+        if self._addresses[network] >= self._settings.viewers_per_address or not self._requests.take(user):
+            raise RefusedError("too many requests; try again in a minute", code="limit")
+        self._addresses[network] += 1
+
+    async def _test(self, outbox: PushOutbox, phone: Phone, address: PushAddress) -> None:
+        if not self._tests.take(phone.owner.user):
+            raise RefusedError("too many requests; try again in a minute", code="limit")
+        try:
+            await outbox.sender.post(address, outbox.audience.message(phone, []))
+        finally:
+            self._tests.release(phone.owner.user)
+
     def _outbox(self) -> PushOutbox:
         if self._runner.outbox is None:
             reason = "the cluster is unavailable, or another web server sends the alarms"
             raise refusal(web.HTTPServiceUnavailable, reason, "unavailable")
         return self._runner.outbox
+
+
+def _proven_phone(outbox: PushOutbox, address: PushAddress) -> Phone | None:
+    """Return the phone at an endpoint, if any. The request is refused unless it has that phone's secret."""
+    known = outbox.find(address.endpoint)
+    if known is not None and not hmac.compare_digest(known.address.auth, address.auth):
+        raise refusal(web.HTTPForbidden, "this endpoint is registered with other keys", "gone")
+    return known

@@ -24,6 +24,7 @@ from actors.sinks.muting import MutingDestination
 from actors.storage.ngsi_key import ngsi_key
 from actors.web.about import About
 from actors.web.conditions import results_filter
+from actors.web.console.alarms.records import RecordStore
 from actors.web.push.audience import Audience
 from actors.web.push.outbox import PushOutbox
 from actors.web.push.protocol import PushSender
@@ -59,11 +60,11 @@ class PushRunner:
 
     def report(self) -> dict[str, Any]:
         """Return the row for `kittiwake sink list`, the metrics and the health verdict."""
-        row, reading = msgspec.structs.asdict(self._progress), self._consumer_progress
+        counts = {} if self.outbox is None else self.outbox.report()  # first, because it can record a loss
+        row, reading = msgspec.structs.asdict(self._progress) | counts, self._consumer_progress
         if self.outbox is None:
             row |= {"state": "failed", "stalled_s": time.monotonic() - self._last_healthy_s}
         else:
-            row |= self.outbox.report()
             row["state"] = "retrying" if row["stalled_s"] else "running"
             row["stalled_s"] = max(row["stalled_s"], reading.stalled_s)
         row |= {name: row[name] + getattr(reading, name) for name in ("dropped", "dead_letters", "skipped")}
@@ -107,7 +108,8 @@ class PushRunner:
         config, secret, gate = self._config, await ngsi_key(self._config), await self._users.gate()
         if self._users.are_unknown:  # nobody would be permitted, and the waiting alarms would be discarded
             raise KittiwakeError("the users cannot be read")
-        records, sender = PushRecords(self._site, secret, verify), PushSender(self._settings, secret)
+        records = PushRecords(RecordStore(config, self._site.writing_records), secret, verify)
+        sender = PushSender(self._settings, secret)
         source = AlarmSource(
             config, Sink(filter="condition is string"), lambda: internal_client(config, f"push-{secrets.token_hex(4)}")
         )
@@ -130,7 +132,7 @@ class PushRunner:
                     consumer.refresh()
                     self._muted_count = len(muting.held)
                     with contextlib.suppress(KittiwakeError):  # the coordinator is being replaced
-                        await (await source.admin())._report_push(self.report())
+                        await outbox.delete_ids(await (await source.admin())._report_push(self.report()))
                     await asyncio.sleep(TICK_S)
                     await outbox.save()
                     self._last_healthy_s = time.monotonic()

@@ -1,5 +1,5 @@
 // The visitor's session (actors/web/visitors.py). The page reloads when it changes, so no earlier data stays on screen.
-import { logOut, storedToken } from "../account.js";
+import { logOut, stopOthersAlarms, storedToken } from "../account.js";
 import { html } from "../vendor/lit-html.js";
 import { fetchPatiently } from "./fetching.js";
 import { say } from "./words.js";
@@ -7,6 +7,7 @@ import { say } from "./words.js";
 /** @type {{ mode: "none" | "optional" | "required", user: string | null, view: string }} */
 export const session = await fetchPatiently("login");
 
+await stopOthersAlarms(session.user);
 if (session.mode === "required" && session.user === null) await (await import("./login-form.js")).loginPage();
 
 /** Reload the page if the session has ended, or has another user or permission now. */

@@ -1,5 +1,5 @@
 // "Notify me" in the Alarms tab. The browser keeps the choice, and registers it again at each visit.
-import { request, stop, STORED } from "../phone.js";
+import { addressOf, notes, request, stop, stored, STORED } from "../phone.js";
 import { html } from "../vendor/lit-html.js";
 import { session } from "./login.js";
 import { language, say } from "./words.js";
@@ -10,14 +10,12 @@ const RADII_KM = [2, 10, 50];
 /** 500 m in degrees of latitude. The server learns no more exact position. */
 const GRID = 500 / 111_195;
 const RENEW_MS = 300_000;
+const TAP_MS = 120_000;
 const REASONS = ["denied", "position", "service", "limit", "login"];
 const supported = window === top && "serviceWorker" in navigator && "PushManager" in window && "Notification" in window;
 let kind = "all", note = "", pending = 0, queue = Promise.resolve();
 
 document.head.append(Object.assign(document.createElement("link"), { rel: "manifest", href: "manifest.json", crossOrigin: "use-credentials" }));
-
-/** @returns {{ user: string | null, choice: Choice } | null} */
-const stored = () => JSON.parse(localStorage.getItem(STORED) ?? "null");
 
 /** @param {number} metres */
 async function circleHere(metres) {
@@ -36,8 +34,10 @@ async function register(choice, test, mayRepeat = true) {
   const { pushManager } = await navigator.serviceWorker.ready;
   try {
     const subscription = await pushManager.subscribe({ userVisibleOnly: true, applicationServerKey: key });
-    await request("PUT", subscription, { choice: { ...choice, language }, user: session.user, test });
+    const fields = { choice: { ...choice, language }, user: session.user };
+    await request("PUT", subscription, { ...fields, test });
     localStorage.setItem(STORED, JSON.stringify({ user: session.user, choice }));
+    await (await notes()).put("registration", new Response(JSON.stringify({ address: addressOf(subscription), fields, lapsed: say("push.lapsed") })));
   } catch (/** @type {any} */ error) {
     // The push service has ended the subscription, or the server has a new key.
     if (!mayRepeat || (error.message !== "gone" && error.name !== "InvalidStateError")) throw error;
@@ -101,7 +101,16 @@ function stationsOf(marks) {
   return [...offered];
 }
 
+/** Show the target of the notification that has just opened the map, if the browser has opened another address. */
+async function followTap() {
+  const all = await notes(), tap = await (await all.match("tap"))?.json();
+  if (!(await all.delete("tap")) || Date.now() - tap.atMs > TAP_MS || location.search === tap.search) return;
+  history.replaceState(null, "", tap.search);
+  dispatchEvent(new PopStateEvent("popstate"));
+}
+
 if (supported) {
+  followTap().catch(() => {});
   act(renew);
   setInterval(() => document.hidden || pending || act(renew), RENEW_MS);
 }

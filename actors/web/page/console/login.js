@@ -1,5 +1,6 @@
 // The login form, shown until the server accepts a key or a login.
 
+import { stopOthersAlarms } from "../account.js";
 import { html, nothing } from "../vendor/lit-html.js";
 import { capital } from "./parts.js";
 import { ask, session, setToken } from "./session.js";
@@ -23,6 +24,8 @@ export function loginView(proceed) {
     if (answer.token) setToken(answer.token);
     else session.denied = { users, error: answer.error };
     proceed();
+    // With a token as the password, only the server knows the user's name.
+    if (answer.token) await fetch("login").then(async (response) => stopOthersAlarms((await response.json()).user)).catch(() => {});
   }
 
   function useKey(/** @type {SubmitEvent} */ event) {
