@@ -15,7 +15,7 @@ from typing import Any, cast
 
 import msgspec
 
-from cluster.conditions.mutes import CACHED_S, Mute, MuteState
+from cluster.conditions.mutes import CACHED_S, Mute, MuteLogin, MuteState
 from cluster.errors import KittiwakeError, RefusedError
 from cluster.helpers.timeouts import time_limit
 from cluster.language.why import judged
@@ -400,6 +400,8 @@ class Admin:
         by: str = "",
         note: str = "",
         scope: str = "all",
+        exact: bool = False,
+        login: MuteLogin | None = None,
     ) -> Mute:
         """Stop sinks from notifying people of new alarms. Those still active are sent when the mute ends.
 
@@ -408,19 +410,22 @@ class Admin:
             device: The attribute values that identify a device, such as `{"truck": "T7"}`, or None for all devices.
             until_s: When the mute ends, in Unix seconds.
             scope: Identifies a restricted user's permission. Only the console sets it.
+            exact: Whether the types in `device` matter. Otherwise 28 and "28" name the same device.
+            login: The login with whose permission the mute ends. Only the console sets it.
         """
         mute = Mute(secrets.token_hex(6), condition, dict(device or {}), until_s, by, note, scope, time.time())
+        mute = msgspec.structs.replace(mute, exact=exact, login=login or MuteLogin())
         await self._mute_state(add=mute)
         await asyncio.sleep(CACHED_S)  # until every sink's cached list of mutes has expired
         return mute
 
     async def unmute(self, id: str) -> None:
         """End the mute with this `Mute.id` now."""
-        await self._mute_state(remove=id)
+        await self._mute_state(remove=id, at_s=time.time())
 
     async def mutes(self) -> list[Mute]:
         """Return the mutes that have not ended, oldest first."""
-        return [one for one in (await self._mute_state()).mutes if one.until_s > time.time()]
+        return (await self._mute_state()).in_force(time.time())
 
     async def _mute_state(self, **request: object) -> MuteState:
         """Send the fields of a `MuteRequest`."""

@@ -19,6 +19,7 @@ from actors.commands.duration import DurationType
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
 from actors.monitoring.text_table import table
+from cluster.conditions.mutes import has_values
 from cluster.errors import KittiwakeError
 
 note_option = click.option("--note", default="", metavar="TEXT", help="A note for your colleagues.")
@@ -56,7 +57,12 @@ def list_alarms(search: str, config_path: str | None, as_json: bool) -> None:
     kittiwake alarm list warm
     """
     found = _request(config_path, "alarms", search=search)["alarms"]
-    _print(found, "condition key severity since_s muted_until_s acknowledged", "no active alarm was found", as_json)
+    _print(
+        found,
+        "condition key kind severity since_s muted_until_s per acknowledged",
+        "no active alarm was found",
+        as_json,
+    )
 
 
 @alarm.command(short_help="Show past alarms, and who acknowledged them.")
@@ -75,25 +81,34 @@ def history(search: str, config_path: str | None, as_json: bool) -> None:
     empty = "no past alarm was found"
     if not chosen_config(config_path).web.enabled:
         empty += "; only the web server records them, and web.enabled is false"
-    _print(found, "condition key severity since_s ended_s acknowledged note", empty, as_json)
+    _print(found, "condition key kind severity since_s ended_s acknowledged note", empty, as_json)
 
 
 @alarm.command(short_help="Record that you have seen alarms.")
 @click.argument("condition")
-@click.argument("keys", nargs=-1, metavar="[KEY]...")
+@click.argument("keys", nargs=-1, metavar="[KEY | NAME=VALUE]...")
 @note_option
 @cluster_option
 def acknowledge(condition: str, keys: tuple[str, ...], note: str, config_path: str | None) -> None:
     """Acknowledge the active alarms of CONDITION with these keys, or all of them. Exit code 1 if one is not active.
 
+    Give the keys as `alarm list` prints them, or one device's values as for `alarm mute`.
+
     \b
     kittiwake alarm acknowledge warm T7 T9 --note 'the drivers know'
+    kittiwake alarm acknowledge warm customer=acme truck=T7
     """
     active = _request(config_path, "alarms", search=condition)["alarms"]
-    chosen = [one for one in active if one["condition"] == condition and (not keys or one["key"] in keys)]
-    if (missing := set(keys) - {one["key"] for one in chosen}) or not chosen:
+    active = [one for one in active if one["condition"] == condition]
+    chosen = [one for one in active if not keys or one["key"] in keys]
+    missing = set(keys) - {one["key"] for one in chosen}
+    if keys and not chosen and all("=" in one[1:] for one in keys):
+        values = dict(map(_attribute, keys))
+        chosen = _with_values(active, values, exact=True) or _with_values(active, values, exact=False)
+        missing = set() if chosen else {" ".join(keys)}
+    if missing or not chosen:
         raise KittiwakeError(f"{condition} has no active alarm{f' for {min(missing)!r}' if missing else ''}")
-    done = _request(config_path, "alarm-acknowledge", activations=[one["activation"] for one in chosen], note=note)
+    done = _request(config_path, "alarm-acknowledge", ids=[one["id"] for one in chosen], note=note)
     others = len(chosen) - done["acknowledged"]
     click.echo(f"{done['acknowledged']} acknowledged" + f", {others} already acknowledged or ended" * bool(others))
 
@@ -117,6 +132,8 @@ def mute(
 
     A muted alarm stays listed. Sinks that notify people send it when the mute ends, if it is still active.
 
+    truck=55 means the number if such a device or alarm is listed, and otherwise also the text, which is truck='"55"'.
+
     \b
     kittiwake alarm mute truck=T7 --for 8h
     kittiwake alarm mute --condition warm --for 30m --note defrosting
@@ -126,8 +143,13 @@ def mute(
     if (for_s is None) == (until is None) or not (device or condition):
         raise click.UsageError("give a device or --condition, and either --for or --until")
     values, until_s = dict(map(_attribute, device)), until.timestamp() if until else time.time() + (for_s or 0)
+    exact = bool(values) and is_listed(chosen_config(config_path), values)
+    if not exact and any(type(_attribute(f"_={one}")[1]) in (int, float) for one in values.values()):
+        with contextlib.suppress(KittiwakeError):
+            exact = bool(_with_values(_request(config_path, "alarms")["alarms"], values, exact=True))
     new_mute = _ask(
-        config_path, lambda admin: admin.mute(condition, values, until_s=until_s, by=_operator(), note=note)
+        config_path,
+        lambda admin: admin.mute(condition, values, until_s=until_s, by=_operator(), note=note, exact=exact),
     )
     click.echo(
         f"muted until {_text('until_s', new_mute.until_s)}; to end it earlier: kittiwake alarm unmute {new_mute.id}"
@@ -163,6 +185,10 @@ def mutes(config_path: str | None, as_json: bool) -> None:
     """
     found = msgspec.to_builtins(_ask(config_path, lambda admin: admin.mutes()))
     _print(found, "id condition device until_s by note", "nothing is muted", as_json)
+
+
+def _with_values(rows: list[dict[str, Any]], values: dict[str, Any], *, exact: bool) -> list[dict[str, Any]]:
+    return [one for one in rows if has_values(one["per"], values, exact=exact)]
 
 
 def _request(config_path: str | None, name: str, **body: object) -> dict[str, Any]:
@@ -218,4 +244,10 @@ def _text(column: str, value: Any) -> str:
         return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(value))
     if column == "acknowledged":
         return ": ".join(filter(None, (value["by"], value["note"])))
-    return " ".join(f"{name}={one}" for name, one in value.items()) if column == "device" else str(value)
+    return " ".join(_argument(*one) for one in value.items()) if column in ("device", "per") else str(value)
+
+
+def _argument(name: str, value: object) -> str:
+    """Return the NAME=VALUE that a command reads as this value. Text that looks like a number is quoted."""
+    plain = f"{name}={value}"
+    return plain if _attribute(f"_={value}")[1] == value else f"{name}={json.dumps(value)}"

@@ -10,7 +10,8 @@ from actors.clients.admin_client import open_admin
 from cluster.admin import Admin
 from cluster.client import Client, Notification
 from cluster.conditions import alarms
-from cluster.conditions.recipients import parse_sink_filter
+from cluster.conditions.recipients import parse_sink_filter, sink_subscription
+from cluster.conditions.subjects import subject_of
 from cluster.config import Config
 from cluster.config.sinks import Sink
 from cluster.errors import KittiwakeError
@@ -59,6 +60,7 @@ class AlarmSource:
         self._connect = connect
         self._admin: Admin | None = None
         self._filter, self.has_rule = parse_sink_filter(settings.filter)
+        self.subject = subject_of(sink_subscription(settings.filter)) if self.has_rule else ()
         self.selects_alarms = self.has_rule or NAME_ATTRIBUTE in attributes_of(self._filter)
         self.misses_ends = False
         """Whether only `active` can show that an alarm has ended."""
@@ -74,7 +76,13 @@ class AlarmSource:
 
     async def active(self) -> dict[str, Notification]:
         """Return the starts of the conditions' active alarms that the sink selects, by `alarm_of`."""
-        text = f"({text_of(self._filter)}) and what in {STARTS}"
+        return await self._retained(f"({text_of(self._filter)}) and what in {STARTS}")
+
+    async def ends(self) -> dict[str, Notification]:
+        """Return the retained ends of the conditions' alarms, whether or not the sink selects them."""
+        return await self._retained(f"{NAME_ATTRIBUTE} is string and what in {tuple(alarms.ENDS)}")
+
+    async def _retained(self, text: str) -> dict[str, Notification]:
         try:
             async with asyncio.timeout(SEARCH_S), self._connect() as client:
                 subscription = await client.subscribe(text, policy="disconnect", initial="valid", wakes=False)

@@ -2,6 +2,7 @@
 
 A muted alarm's start moves from the sink's queue to the coordinator's stored state, so it delays nothing behind it.
 If the alarm's end arrives meanwhile, neither is sent. Otherwise the start returns to the consumer when the mute ends.
+The times of the results decide, so a sink that works off a backlog sends what it would have sent at once.
 
 A start is *held* until it has been sent or discarded, and is *released* while it is back in the consumer's queue.
 
@@ -16,10 +17,11 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
+from typing import Any
 
 import msgspec
 
-from actors.sinks.alarms import STARTS, AlarmSource, alarm_of
+from actors.sinks.alarms import STARTS, AlarmSource, alarm_of, condition_of
 from actors.sinks.consumer import SKIPPED, Consumer, Destination
 from cluster.client import Notification
 from cluster.conditions.mutes import CACHED_S, HeldAlarm, Mute, MuteState
@@ -97,7 +99,7 @@ class MutingDestination(Destination):
         if probe.what not in STARTS:
             return None if starts else []
         await self._refresh_mutes()
-        if related and (name in self.held or self._is_muted(probe)):
+        if related and (name in self.held or self._was_muted(probe, probe)):
             return None  # a retry of the earlier end or notice would discard the held start
         return same_alarm if starts <= 1 else None  # a recovery during the probe must not outdate a long history
 
@@ -106,37 +108,54 @@ class MutingDestination(Destination):
         if not result.position:  # only a released start has none; its end may have discarded it since
             return self._released.get(name) is not result
         if result.what not in STARTS:
-            held = self.held.get(name)
-            self._discard(name)
-            return held is not None and not held.may_be_sent and result.what != "full"  # a loss of state is always sent
+            return name in self.held and await self._end_held(name, result)
         await self._refresh_mutes()
         # An alarm is held already after a redelivery, or after an end that the sink's filter does not select.
         if (held := self.held.get(name)) is None:
-            if not self._is_muted(result):
+            if not self._was_muted(result, result):
                 return False
             if self._state.is_full:
                 self._report("a muted alarm was sent, because the space for held alarms is full; end some mutes")
                 return False
-        payload = result.payload if result.content is None else result._payload
+        payload = result.payload if result.content is None and self._source.has_rule else result._payload
         may_be_sent = held.may_be_sent if held else result.redelivered
         self._hold(name, HeldAlarm(result._run, result.sequence, payload, result._rule_facts, may_be_sent))
-        if held or self._compared_mutes != self._current_mutes():  # an earlier comparison does not cover this start
-            self._hold_again(name)
+        if held or self._compared_mutes != self._current_mutes() or not self._mutes_of(result):
+            self._hold_again(name)  # an earlier comparison does not cover this start
         return True
 
-    def _is_muted(self, start: Notification) -> bool:
-        """Return whether an alarm began during a present mute. An earlier alarm may have been sent, so it passes."""
-        raised_s = max(start.time, start.at)
-        return any(mute.from_s <= raised_s for mute in self._mutes_of(start))
+    async def _end_held(self, name: str, end: Notification) -> bool:
+        """Send a held start if the alarm has outlasted its mutes, and return whether to withhold the end."""
+        await self._refresh_mutes()
+        if (held := self.held.get(name)) is None:
+            return False
+        if has_outlasted := not self._was_muted(start := _start_of(held), end):
+            await self._inner.write([start])  # if this fails, the end is retried, and the start is still held
+        self._discard(name)
+        return not (has_outlasted or held.may_be_sent or end.what == "full")  # a loss of state is always sent
+
+    def _was_muted(self, start: Notification, end: Notification) -> bool:
+        """Return whether an alarm was muted from one result to another, by the broker's clock or by the rule's.
+
+        The two differ for the readings of a late gateway, and of a device whose clock is wrong.
+        """
+        if not self._state.mutes:
+            return False
+        attributes, periods = self._attributes(start), ((start.time, end.time), (start.at, end.at))
+        return any(self._state.was_muted(attributes, *period, self._source.subject) for period in periods)
 
     def _mutes_of(self, start: Notification) -> list[Mute]:
+        return self._state.mutes and self._state.covering(self._attributes(start), time.time(), self._source.subject)
+
+    def _attributes(self, start: Notification) -> dict[str, Any]:
+        """Return a start's attributes as a condition publishes them. A reading cannot pass for a muted condition."""
+        if not self._source.has_rule:
+            return msgspec.msgpack.decode(start._payload, type=dict[str, Any])
         assert start._rule_facts is not None, "an alarm without a rule"
-        attributes = fact_attributes("", "", start._rule_facts) | start.attributes  # for the key of a sink's own rule
-        return [mute for mute in self._current_mutes() if mute.covers(attributes)]
+        return start.attributes | fact_attributes(condition_of(start) or "", "", start._rule_facts)
 
     def _current_mutes(self) -> list[Mute]:
-        now_s = time.time()
-        return [] if self._ignores_mutes else [mute for mute in self._state.mutes if mute.until_s > now_s]
+        return self._state.in_force(time.time())
 
     async def unmuted(self, starts: dict[str, Notification], sent: Container[str]) -> dict[str, Notification]:
         """Return the alarms that no mute covers, except the unsent ones that are still held."""
@@ -177,7 +196,8 @@ class MutingDestination(Destination):
             self._next_save_s = time.monotonic() + min(1.0, 9 * (time.monotonic() - begun_s))
 
     async def _ask_coordinator(self, **request: object) -> MuteState:
-        return await (await self._source.admin())._mute_state(**request)
+        state = await (await self._source.admin())._mute_state(**request)
+        return msgspec.structs.replace(state, mutes=[]) if self._ignores_mutes else state
 
     async def _refresh_mutes(self) -> None:
         async with self._asking:
@@ -213,15 +233,17 @@ class MutingDestination(Destination):
     ) -> None:
         await catch_up()  # an alarm's end may still be in the queue
         active = await self._source.active() if self._source.misses_ends else None
+        missed = set() if active is None else (unmuted.keys() & self.held.keys()) - active.keys()
+        ends = await self._source.ends() if missed else {}  # the sink has not received these
         await self._refresh_mutes()
         starts = {}
         async for name, held in in_turns(unmuted.items()):
             if self.held.get(name) is not held or self._mutes_of(start := _start_of(held)):
                 self._compared_mutes = None  # it was replaced, ended or muted again during the waits above
-            elif active is not None and name not in active:  # it has ended, and the sink did not receive the end
+            elif name in missed and (name not in ends or self._was_muted(start, ends[name])):
                 self._discard(name)
             else:
-                starts[name] = self._released[name] = start if active is None else active[name]
+                starts[name] = self._released[name] = (active or {}).get(name, start)
                 self._hold(name, msgspec.structs.replace(held, may_be_sent=True))
         await consumer.flush()  # stores `may_be_sent` before anything is sent
         consumer.add(list(starts.values()))

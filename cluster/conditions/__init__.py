@@ -9,6 +9,7 @@
     runner       the internal client that runs one condition in a connection point
     alarms       identifies an alarm by its condition, typed key and kind
     mutes        decides which alarms a mute covers
+    subjects     works out from a rule what its alarms are about
 
 The coordinator stores the definitions, and `connection_point/rules/conditions/` hosts the runners. See
 docs/reference/conditions.md.

@@ -1,20 +1,36 @@
-"""A mute stops sinks from notifying people of a condition's or a device's alarms, until a given time."""
+"""A mute stops sinks from notifying people of a condition's or a device's alarms, until a given time.
+
+`MuteState` decides whether an alarm is muted, for the console, sinks and phones. It considers what the alarm is about,
+not which reading raised it, and when the alarm happened, not when a sink gets to it.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
 
 from cluster.payloads.device_messages import station_name
 from cluster.wire.frames import Facts
-from cluster.wire.results import NAME_ATTRIBUTE, SCOPE_ATTRIBUTE, reserved_names
+from cluster.wire.mqtt_state import GuestLogin
+from cluster.wire.results import NAME_ATTRIBUTE, PER_ATTRIBUTE, PER_SEPARATOR, SCOPE_ATTRIBUTE, reserved_names
 
 CACHED_S: Final = 0.2
 """How long a sink uses a list of mutes. `Admin.mute` waits as long, so the mute is in force when it returns."""
 
 _KEY_NAMES = {name for name in reserved_names("") if name.startswith("key")}
+
+Subject = tuple[str, ...]
+"""The attributes that all readings behind one alarm have in common. Its others are those of the last reading."""
+
+
+class MuteLogin(msgspec.Struct, frozen=True):
+    """The console login that has set a mute. `user` is empty for the console key, the command and `Admin`."""
+
+    user: str = ""
+    identity: str = ""  # tells the user from a later one with the same name
+    guest: GuestLogin | None = None
 
 
 class Mute(msgspec.Struct, frozen=True):
@@ -31,18 +47,28 @@ class Mute(msgspec.Struct, frozen=True):
     scope: str = "all"
     """Identifies what the muting user may receive (`scope_of`)."""
     from_s: float = 0.0
+    exact: bool = False
+    """Whether 28 and "28" are different devices. They always are for a restricted user."""
+    login: MuteLogin | None = None
+    """None in the mutes of releases up to 0.19."""
 
-    def covers(self, attributes: Mapping[str, Any]) -> bool:
-        """Return whether the mute applies to the alarm with these attributes, whatever the time."""
+    def covers(self, attributes: Mapping[str, Any], subject: Subject = (), device_key: str = "") -> bool:
+        """Return whether the mute applies to the alarm with these attributes, whatever the time.
+
+        Args:
+            attributes: Those of the alarm's start, including the hidden ones.
+            device_key: The attribute that names a device. All attributes of an alarm about one device are its own.
+        """
         if self.condition not in ("", attributes.get(NAME_ATTRIBUTE)):
             return False
-        if any(_as_name(attributes.get(name)) != _as_name(value) for name, value in self.device.items()):
+        if not has_values(attributes, self.device, exact=self.exact or self.scope != "all"):
             return False
-        if self.scope in ("all", attributes.get(SCOPE_ATTRIBUTE)):
-            return True
-        # An alarm about many tenants has the attributes of one tenant's reading. Only its key shows whose it is.
-        key = {_as_name(attributes[name]) for name in _KEY_NAMES & attributes.keys()}
-        return bool(self.device) and key.issuperset(map(_as_name, self.device.values()))
+        named = self.device.keys() - _KEY_NAMES
+        # The result lists its key itself, in case its condition has been removed or replaced since.
+        common = {*subject, *filter(None, str(attributes.get(PER_ATTRIBUTE, "")).split(PER_SEPARATOR))}
+        if self.scope not in ("all", attributes.get(SCOPE_ATTRIBUTE)):
+            return bool(self.device) and named <= common  # two tenants' devices can have the same name
+        return named <= common or device_key in common
 
 
 class HeldAlarm(msgspec.Struct, array_like=True):
@@ -61,15 +87,43 @@ class MuteState(msgspec.Struct):
     """The coordinator's reply to every request about mutes."""
 
     mutes: list[Mute] = []
+    """Includes the latest that have ended, for a sink that is behind."""
     is_full: bool = False
     """Whether there is no space for more held alarms."""
     held: dict[str, HeldAlarm] = {}
     """The held alarms of the sink that has asked for them."""
+    subjects: dict[str, Subject] = {}  # by condition
+    device_key: str = ""
+
+    def in_force(self, now_s: float) -> list[Mute]:
+        return [one for one in self.mutes if one.until_s > now_s]
+
+    def covering(self, start: Mapping[str, Any], since_s: float, subject: Subject = ()) -> list[Mute]:
+        """Return an alarm's mutes that had not ended by `since_s`. Only the rule of a sink needs a `subject`."""
+        subject = subject or self.subjects.get(start.get(NAME_ATTRIBUTE, ""), ())
+        return [one for one in self.in_force(since_s) if one.covers(start, subject, self.device_key)]
+
+    def until(self, start: Mapping[str, Any], now_s: float) -> float | None:
+        """Return when an alarm's last mute ends, or None if the alarm is not muted."""
+        return max((one.until_s for one in self.covering(start, now_s)), default=None)
+
+    def was_muted(self, start: Mapping[str, Any], from_s: float, to_s: float, subject: Subject = ()) -> bool:
+        """Return whether an alarm was muted for a whole period, by one mute or by several that overlap."""
+        reached_s = from_s
+        for one in sorted(self.covering(start, from_s, subject), key=lambda one: one.from_s):
+            if one.from_s <= reached_s:
+                reached_s = max(reached_s, one.until_s)
+        return reached_s > max(from_s, to_s)
 
 
-def muted_until(mutes: Iterable[Mute], result_attributes: Mapping[str, Any], now_s: float) -> float | None:
-    """Return when the last mute that covers an alarm ends, or None if the alarm is not muted."""
-    return max((one.until_s for one in mutes if one.until_s > now_s and one.covers(result_attributes)), default=None)
+def has_values(attributes: Mapping[str, Any], device: Mapping[str, Any], *, exact: bool = False) -> bool:
+    """Return whether the attributes include a device's values; see `Mute.exact`."""
+    convert = _as_key if exact else _as_name
+    return all(convert(attributes.get(name)) == convert(value) for name, value in device.items())
+
+
+def _as_key(value: object) -> object:
+    return value, type(value) is bool  # as in a rule's key, 1 equals 1.0 but not true
 
 
 def _as_name(value: object) -> object:

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from cluster.conditions.definition import UNRESTRICTED
 from cluster.config import Config
 from cluster.config.ports import ports_of_slot_zero
 from cluster.coordinator.pipeline import PipelineReports
@@ -84,7 +85,7 @@ class HealthWatch:
     def tick(self) -> None:
         self.waits.tick()
         shared = self._shared
-        idle = (name for name, one in shared.stored.conditions.items() if one.state != "running")
+        idle = (name for name, one in shared.stored.conditions.items() if one.state not in ("running", "paused"))
         self._idle_ms = {name: self._idle_ms.get(name, shared.now_ms) for name in idle}
 
     def faults(self, status: Mapping[str, Any]) -> list[Fault]:
@@ -97,7 +98,17 @@ class HealthWatch:
             *certificate_faults(status),
             *self.waits.faults,
             *faults_of(self._flows()),
+            *self.paused_conditions(of_tenants=False),
             *self.host_faults(),
+        ]
+
+    def paused_conditions(self, *, of_tenants: bool) -> list[Fault]:
+        """Describe the paused conditions of restricted users, which are only warnings, or those of the others."""
+        advice = "restore the user's permission, define the condition again as another user, or remove it"
+        return [
+            Fault("condition", name, "problem", f"condition {name} is paused: {one.reason}", advice)
+            for name, one in sorted(self._shared.stored.conditions.items())
+            if one.state == "paused" and of_tenants == (one.receives != UNRESTRICTED)
         ]
 
     def count_unusable_files(self) -> int:

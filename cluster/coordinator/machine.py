@@ -454,7 +454,9 @@ class Coordinator:
         if errors := self.health.unusable_files():
             document["unusable_files"] = errors
         document["health"] = msgspec.to_builtins(self.health.faults(document))
-        document["warnings"] = msgspec.to_builtins(warnings_in(document))
+        document["warnings"] = msgspec.to_builtins(
+            warnings_in(document) + self.health.paused_conditions(of_tenants=True)
+        )
         return document | {"environment": self.environment} if self.environment else document
 
     def faults(self) -> list[Fault]:

@@ -6,15 +6,21 @@ A *mute* suspends the sending of some alarms for a time. Its *scope* identifies 
 from __future__ import annotations
 
 import msgspec
+from msgspec.structs import replace
 
-from cluster.conditions.definition import UNRESTRICTED, check_device
-from cluster.conditions.mutes import HeldAlarm, Mute, MuteState
+from cluster.conditions.definition import UNRESTRICTED, check_device, scope_of
+from cluster.conditions.mutes import HeldAlarm, Mute, MuteLogin, MuteState, Subject
+from cluster.conditions.subjects import subject_of
 from cluster.coordinator.shared import SharedState
+from cluster.coordinator.stored_state import StoredState
 from cluster.errors import RefusedError
+from cluster.users.gate import Gate
 
 MUTES_MAX = 2000
 SCOPE_MUTES_MAX = 100
 """Maximum mutes of the restricted users with one permission. All restricted users together may take half the mutes."""
+ENDED_KEPT = 500
+"""How many mutes are kept after their end. A sink that is further behind sends the alarms that earlier ones covered."""
 NOTE_CHARACTERS = 500
 DAYS_MAX = 366
 HELD_BYTES = 4 << 20
@@ -24,6 +30,7 @@ HELD_BYTES = 4 << 20
 class MuteRequest(msgspec.Struct):
     add: Mute | None = None
     remove: str | None = None  # the id of a mute
+    at_s: float = 0.0  # the Unix time of `remove`
     sink: str = ""
     """A sink's client id. Without `changes`, the reply has the sink's held alarms."""
     changes: dict[str, HeldAlarm | None] = {}  # the sink's held alarms to store, by name; None deletes one
@@ -32,6 +39,7 @@ class MuteRequest(msgspec.Struct):
 class MuteKeeper:
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
+        self._gate = Gate()
         self._update_is_full()
 
     def answer(self, arguments: bytes) -> MuteState:
@@ -41,18 +49,26 @@ class MuteKeeper:
         if request.add is not None:
             self._add(request.add)
         elif request.remove is not None:
-            if all(one.id != request.remove for one in stored.mutes):
+            if all(one.id != request.remove or one.until_s <= request.at_s for one in stored.mutes):
                 raise RefusedError(
                     f"there is no mute {request.remove!r}; `kittiwake alarm mutes` lists them", code="unknown"
                 )
-            stored.mutes = [one for one in stored.mutes if one.id != request.remove]
+            stored.mutes = [
+                replace(one, until_s=request.at_s) if one.id == request.remove else one for one in stored.mutes
+            ]
         elif request.changes:
             stored.held_alarms[request.sink] = {name: one for name, one in (held | request.changes).items() if one}
             self._update_is_full()
         else:
-            return MuteState(stored.mutes, self._is_full, held)
+            return MuteState(stored.mutes, self._is_full, held, self._subjects(), self._shared.device_key)
         self._shared.persist()
         return MuteState(stored.mutes, self._is_full)
+
+    def _subjects(self) -> dict[str, Subject]:
+        stored = self._shared.stored
+        if not any(one.device for one in stored.mutes):
+            return {}
+        return {one.name: subject_of(one.text) for one in stored.conditions.values() if one.kind != "shared"}
 
     def prune(self, kept: list[str]) -> None:
         """Delete the held alarms of all sinks except those with these client ids."""
@@ -75,11 +91,51 @@ class MuteKeeper:
             raise RefusedError(f"a mute must end in the future, and within {DAYS_MAX} days", code="mute")
         if max(len(new.note), len(new.by)) > NOTE_CHARACTERS:
             raise RefusedError(f"a mute's note and author have at most {NOTE_CHARACTERS} characters each", code="mute")
-        mutes = [one for one in stored.mutes if one.until_s > new.from_s]  # drop those that have ended
+        if new.login and new.login.user and stored.users:  # the console may not know of a change yet
+            if self._gate.version != stored.users.version:
+                self._gate.install(stored.users)
+            if not _is_allowed(new, new.login, self._gate):
+                raise RefusedError("this user's permission has just changed; log in again", code="mute")
+        mutes = [one for one in stored.mutes if one.until_s > new.from_s]
+        ended = sorted((one for one in stored.mutes if one.until_s <= new.from_s), key=lambda one: one.until_s)
         restricted = [one.scope for one in mutes if one.scope != UNRESTRICTED]
         is_quota_used = len(restricted) >= MUTES_MAX / 2 or restricted.count(new.scope) >= SCOPE_MUTES_MAX
         if len(mutes) >= MUTES_MAX or (new.scope != UNRESTRICTED and is_quota_used):
             raise RefusedError(
                 "there are too many mutes; end some, or mute a condition instead of its devices", code="too_many"
             )
-        stored.mutes = [*mutes, new]
+        stored.mutes = [*ended[-ENDED_KEPT:], *mutes, new]
+
+
+def revoke_mutes(stored: StoredState) -> list[str]:
+    """Delete the mutes that their authors may no longer set, and return a warning for each such user."""
+    if stored.users is None or all(one.login == MuteLogin() for one in stored.mutes):
+        return []
+    gate, kept, revoked = Gate(), [], set()
+    gate.install(stored.users)
+    for one in stored.mutes:
+        login = one.login or _presumed_login(one, gate)
+        if not login.user or _is_allowed(one, login, gate):
+            kept.append(replace(one, login=login))
+        else:
+            revoked.add(login.user)
+    stored.mutes = kept
+    return [f"the mutes of {user} have ended with the permission that allowed them" for user in sorted(revoked)]
+
+
+def _is_allowed(mute: Mute, login: MuteLogin, gate: Gate) -> bool:
+    permission = gate.permission(login.user, login.guest, "console")
+    if permission is None or gate.has_removed(login.user, login.identity):
+        return False
+    return permission.acknowledges and scope_of(permission.receives) in (UNRESTRICTED, mute.scope)
+
+
+def _presumed_login(mute: Mute, gate: Gate) -> MuteLogin:
+    """Return the login of an older mute. Its `by` is a user's name if the console has set it, and else any text."""
+    permission = None if gate.is_open else gate.permission(mute.by, None, "console")
+    login = MuteLogin(mute.by, permission.identity if permission else "")
+    if mute.scope == UNRESTRICTED:
+        is_user = permission is not None and _is_allowed(mute, login, gate)
+    else:
+        is_user = permission is not None or gate.has_removed(mute.by, "")  # otherwise it may be a guest
+    return login if is_user else MuteLogin()

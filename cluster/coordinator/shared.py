@@ -28,6 +28,7 @@ class SharedState:
     def __init__(self, config: Config, stored: StoredState) -> None:
         self.settings = config.transitions
         self.lost_ms = config.slice_lost_ms
+        self.device_key = config.device_keys[-1]
         self.stored = stored
         self.machines = Machines(config, stored)
         self.view = None if stored.view is None else view_of(stored.view)

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from cluster.coordinator.conditions import ConditionKeeper
+from cluster.coordinator.mutes import revoke_mutes
 from cluster.coordinator.records import State
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
@@ -41,7 +42,7 @@ class UserDistribution:
         self._conditions = conditions
         self._revision = 0
         self._warnings: list[str] = []
-        """Which conditions the latest change of the users has paused, removed or restarted."""
+        """What the latest change of the users has done to conditions and mutes."""
 
     def answer(self, arguments: bytes) -> dict[str, Any]:
         """Serve the `users` operator request.
@@ -110,7 +111,7 @@ class UserDistribution:
         elif former is not None:
             raise TargetError("this cluster has users; restart it to turn authentication off")
         stored.users = Users(stored.users_version if document else 0, document)
-        self._warnings = self._conditions.users_changed()
+        self._warnings = self._conditions.users_changed() + revoke_mutes(stored)
         shared.persist()
         if former is None:  # the first list, for which a starting cluster has kept its clients out
             if shared.state is State.SERVING and shared.recovery is None:

@@ -2,7 +2,6 @@
 
 import pytest
 
-from cluster.conditions.mutes import Mute, muted_until
 from cluster.conditions.recipients import expected_conditions, parse_sink_filter, sinks_of
 from cluster.messages import Definition
 
@@ -27,12 +26,3 @@ def test_sinks_of_a_condition(filter, is_certain):
 def test_excluded_and_built_in_conditions_need_not_be_defined():
     tree, _ = parse_sink_filter("condition in ('a', '$clients') or (x > 1 and not condition in ('b', 'c'))")
     assert expected_conditions(tree) == {"a"}
-
-
-def test_a_tenants_mute_does_not_cover_an_alarm_about_all_tenants():
-    mutes = [Mute("1", "", {"customer": "acme"}, 9, scope="acme")]
-    public = {"condition": "warm", "condition_scope": "all", "customer": "acme"}
-    assert muted_until(mutes, public, 0) is None
-    assert muted_until(mutes, public | {"key_1": "acme", "key_2": 7}, 0) == 9
-    assert muted_until(mutes, public | {"condition_scope": "acme"}, 0) == 9
-    assert muted_until(mutes, public | {"key": "acme"}, 9) is None

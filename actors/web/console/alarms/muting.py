@@ -10,9 +10,10 @@ from cluster.conditions.definition import UNRESTRICTED, per_attributes
 from cluster.language.holds import normal_matches
 from cluster.language.normal import NormalForm, OneOf
 from cluster.messages import Definition
+from cluster.rules.keys import MAX_KEY_PARTS
 from cluster.users.permission import Permission
 from cluster.users.result_grants import ResultGrants
-from cluster.wire.results import NAME_ATTRIBUTE, PER_ATTRIBUTE, SCOPE_ATTRIBUTE, per_text
+from cluster.wire.results import NAME_ATTRIBUTE, PER_ATTRIBUTE, SCOPE_ATTRIBUTE, key_in, per_text
 
 
 class MuteRights:
@@ -71,5 +72,7 @@ def _names_one_tenant(form: NormalForm) -> bool:
 def device_in(result: Mapping[str, Any]) -> dict[str, Any]:
     """Return the attribute values that distinguish an alarm from the others of its condition."""
     named = key_of(result)
+    if not named and 1 < len(values := key_in(result)) <= MAX_KEY_PARTS:
+        return {f"key_{place}": value for place, value in enumerate(values, 1)}
     is_complete = "key" not in result or (named and f"key_{len(named) + 1}" not in result)
     return named if is_complete else named | {"key": result["key"]}  # a chain or a grid cell has no such attributes

@@ -35,8 +35,8 @@ from actors.web.site import Site
 from cluster.admin import Admin
 from cluster.client import Client
 from cluster.conditions.alarms import severity_rank
-from cluster.conditions.definition import read_definition, scope_of
-from cluster.conditions.mutes import Mute, muted_until
+from cluster.conditions.definition import per_attributes, read_definition, scope_of
+from cluster.conditions.mutes import Mute, MuteLogin, MuteState, has_values
 from cluster.conditions.placement import check_place
 from cluster.conditions.recipients import sinks_of
 from cluster.errors import FilterError, KittiwakeError, RefusedError, RejectedError
@@ -196,9 +196,10 @@ class AlarmsScreen:
             note = note or "The acknowledgements cannot be read, so all alarms are shown as new."
         try:
             async with asyncio.timeout(DETAILS_S):
-                definitions, mutes = await asyncio.gather(self._definitions(), self._mutes())
+                definitions, muting = await asyncio.gather(self._definitions(), self._mutes())
         except (KittiwakeError, TimeoutError):
-            definitions, mutes, note = {}, [], note or "The mutes and the rules cannot be read, so they are not shown."
+            definitions, muting = {}, MuteState()
+            note = note or "The mutes and the rules cannot be read, so they are not shown."
         active = unacknowledged = critical = matching = 0  # only `matching` depends on the search
         top: list[tuple[bool, int, float, int, AlarmResult]] = []  # a min-heap of the alarms to show, by rank
         async for one in in_turns(list(starts)):
@@ -214,12 +215,13 @@ class AlarmsScreen:
         rows = await self._rows(caller, listed, definitions, records, are_active=True)
         async for one, row in in_turns(zip(listed, rows, strict=True)):
             attributes, condition = one.attributes(), definitions.get(one.condition)
-            row["muted_until_s"] = muted_until(mutes, attributes, time.time())
+            row["muted_until_s"] = muting.until(attributes, time.time())
             row["may_mute"] = bool(condition and rights.targets([condition], device_in(attributes)))
         (known_device,) = await self._devices.devices_of(caller, [device]) if self._devices and device else [None]
         last_values = known_device.values if known_device else {}
+        mutes = muting.in_force(time.time())
         if body.device:
-            mutes = [one for one in mutes if known_device and _has_values(last_values, one.device)]
+            mutes = [one for one in mutes if known_device and has_values(last_values, one.device)]
         readable = (one for one in definitions.values() if known_device and rule_text(one, permission))
         return {
             "active": active,
@@ -288,7 +290,7 @@ class AlarmsScreen:
         async for start, attributes, key, device in in_turns(zip(starts, results, keys, devices, strict=True)):
             condition, severity = definitions.get(start.condition), _severity(start, definitions if are_active else {})
             ack = visible(records, start, scope, severity)
-            omitted, has_values = (*self._not_measured, *key), start.what == "entered"
+            omitted, shows_values = (*self._not_measured, *key), start.what == "entered"
             row: Document = {
                 "id": start.id,
                 "activation": start.activation,
@@ -297,11 +299,12 @@ class AlarmsScreen:
                 "rule": rule_text(condition, caller.permission),
                 "key": start.key[:KEY_CHARACTERS],
                 "device": device and device.name,
+                "per": device_in(attributes),
                 "kind": start.kind,
                 "silent": start.kind == "silent",
                 "since_s": start.since_s if start.what != "left" else None,
-                "values": values_of(attributes, condition, omitted) if has_values else (),
-                "current": values_of(device.values, condition, omitted) if device and has_values else None,
+                "values": values_of(attributes, condition, omitted) if shows_values else (),
+                "current": values_of(device.values, condition, omitted) if device and shows_values else None,
                 "acknowledged": ack and {"by": ack.by, "at_s": ack.at_s, "note": ack.note},
             }
             rows.append(row)
@@ -342,13 +345,28 @@ class AlarmsScreen:
 
     # Mutes -------------------------------------------------------------------------------------------------------
 
-    async def _mutes(self) -> list[Mute]:
-        return await self._watch.answers.get(("mutes", self._change_count), self._watch.admin().mutes, ALARMS_FRESH_S)
+    async def _mutes(self) -> MuteState:
+        ask = self._watch.admin()._mute_state
+        return await self._watch.answers.get(("mutes", self._change_count), ask, ALARMS_FRESH_S)
+
+    async def _other_keys(self, caller: Caller, condition: str, device: Document) -> dict[str, Document]:
+        """Return the conditions' keys that only this device has, if a fallback such as its topic names it."""
+        if not (self._devices and device) or self._config.device_keys[-1] in device:
+            return {}
+        (known,) = await self._devices.devices_of(caller, [device])
+        keys = {
+            one.name: {name: known.values[name] for name in sorted(per)}
+            for one in (await self._definitions()).values()
+            if known and condition in ("", one.name) and (per := per_attributes(one))
+            if per <= known.values.keys() and device.keys() - per
+        }
+        owners = await self._devices.devices_of(caller, list(keys.values()))
+        return {name: keys[name] for name, owner in zip(keys, owners, strict=True) if owner}
 
     async def _mute(self, caller: Caller, body: _Muted) -> Document:
         _check_right(caller)
         permission, name, device = caller.permission, body.condition, await self._device_selector(caller, body.device)
-        if body.id or body.activation is not None:
+        if is_alarm := bool(body.id or body.activation):
             active = in_turns(await self._active(caller))
             start = await anext(
                 (one async for one in active if body.activation == one.activation or body.id == one.id), None
@@ -365,15 +383,19 @@ class AlarmsScreen:
             targets = MuteRights(permission).targets(named, device)
             if not targets:
                 raise Forbidden("this user may mute only the alarms of its own devices and conditions")
+        elif not is_alarm:
+            targets |= await self._other_keys(caller, name, device)
         mute, scope = self._watch.admin().mute, scope_of(permission.receives)
         terms: Document = {"until_s": body.until_s, "by": caller.name, "note": body.note, "scope": scope}
+        login = caller.session and MuteLogin(caller.name, permission.identity, caller.session.login.guest)
+        terms |= {"exact": is_alarm, "login": login}
         async with self._changing():
             await asyncio.gather(*(mute(*one, **terms) for one in targets.items()))
         return {}
 
     async def _unmute(self, caller: Caller, body: _Unmuted) -> Document:
         _check_right(caller)
-        if not any(one.id == body.id and _is_own(one, caller) for one in await self._mutes()):
+        if not any(one.id == body.id and _is_own(one, caller) for one in (await self._mutes()).in_force(time.time())):
             raise RejectedError("this mute has already ended")  # another tenant's mute gets the same answer
         async with self._changing():
             await self._watch.admin().unmute(body.id)
@@ -527,11 +549,7 @@ def _matches_search(
     has_text = not search or search in f"{start.condition} {start.key}".casefold()
     if device is None or not (has_text or (search in SEVERITIES and search == _severity(start, definitions))):
         return False
-    return not device or (bool(start.key) and _has_values(start.attributes(), device))
-
-
-def _has_values(attributes: dict[str, Any], device: dict[str, Any]) -> bool:
-    return Mute("", "", device, 0).covers(attributes)
+    return not device or (bool(start.key) and has_values(start.attributes(), device))
 
 
 def _is_own(mute: Mute, caller: Caller) -> bool:

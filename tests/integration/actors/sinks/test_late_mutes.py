@@ -1,0 +1,43 @@
+"""A sink that is behind applies the mutes that were in force when each alarm happened."""
+
+import asyncio
+
+import pytest
+
+from actors.sinks import consumer, muting
+from cluster import connect
+from tests.integration.actors.sinks.alarms_support import RULE, broker_for, mute, report, sent
+from tests.support.sinks import Receiver, running
+from tests.support.waiting import until
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("filter", ["exists condition", "exists condition and what == 'entered'", RULE])
+def test_only_the_alarms_that_outlasted_a_mute_are_sent_after_an_outage(tmp_path, monkeypatch, filter):
+    monkeypatch.setattr(consumer, "IDLE_S", 0.1)
+    monkeypatch.setattr(muting, "POLL_S", 0.02)
+
+    async def scenario():
+        async with (
+            Receiver(lambda _: 503) as receiver,
+            broker_for(tmp_path, receiver, filter) as broker,
+            running(broker, "a") as sink,
+        ):
+            await report(broker, 9, "first")
+            await until(lambda: receiver.requests)
+            async with connect(broker.url) as client:
+                ends = await client.subscribe("condition == 'warm' and what == 'left'")
+                muted = await mute(broker)
+                await report(broker, 9, "within", "longer", "active")
+                await report(broker, 1, "within")
+                await anext(ends)
+                await broker.admin.unmute(muted)
+                await report(broker, 1, "longer")
+                await anext(ends)
+            await asyncio.sleep(muting.CACHED_S)
+            receiver.respond = lambda _: 200
+            await until(lambda: ("active", "entered") in sent(receiver) and not sink.report()["held"])
+            return sent(receiver)
+
+    ends = [] if "entered" in filter else [("longer", "left")]
+    assert sorted(asyncio.run(scenario())) == [*((one, "entered") for one in ("active", "first", "longer")), *ends]
