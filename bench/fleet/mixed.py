@@ -17,6 +17,7 @@ import resource
 import ssl
 import sys
 import time
+from dataclasses import replace
 
 from bench.common.process import run
 from bench.fleet.client import LOOPBACK, MixedClient
@@ -42,6 +43,7 @@ class MixedFleet:
         credentials: The user name and password of all clients.
         tls: The context for TLS, or None for plain TCP.
         login_gap_s: The time between the first logins of two clients.
+        all_persistent: Whether every device has a persistent session and publishes with QoS 1.
     """
 
     def __init__(
@@ -57,12 +59,13 @@ class MixedFleet:
         host: str = LOOPBACK,
         tls: ssl.SSLContext | None = None,
         login_gap_s: float = 0.0,
+        all_persistent: bool = False,
     ) -> None:
         self.rate, self.timeout_s, self.ledger = rate, timeout_s, FleetLedger()
         self.applications: dict[str, MixedClient] = {}
         self.clients: list[MixedClient] = []
         """The clients of the devices and bridges."""
-        planned = profiles(devices, seed)
+        planned = [replace(one, persistent=True, qos=1) if all_persistent else one for one in profiles(devices, seed)]
         for number, begin in enumerate(range(0, len(planned), CLIENTS_PER_APPLICATION)):
             group, name = planned[begin : begin + CLIENTS_PER_APPLICATION], f"application-{seed}-{number}"
             filters = tuple(one for profile in group for one in profile.filters())

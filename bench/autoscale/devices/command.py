@@ -38,6 +38,7 @@ def _options(arguments: list[str]) -> argparse.Namespace:
     add("--tls", action="store_true", help="the devices use TLS")
     add("--machines", action="store_true", help="two test hosts behind HAProxy, and a third for a while; needs root")
     add("--workers", action="store_true", help="scale workers instead of single layers")
+    add("--production", action="store_true", help="persistent QoS 1 sessions, the stored output, a divided condition")
     add("--devices", type=int, default=210)
     add("--message-ms", type=float, default=7.0, help="a connection point's pause per publication and notification")
     add("--capacity", type=float, help="messages per second of one connection point (default: measure it)")
@@ -53,6 +54,8 @@ def _options(arguments: list[str]) -> argparse.Namespace:
     options.policy = options.policy or THIS_CHECKOUT / f"configs/{'workers' if options.workers else 'autoscaler'}.yaml"
     if options.devices < 1 or (options.capacity is not None and not options.capacity > 0):
         parser.error("--devices and --capacity must be positive")
+    if options.machines and options.production:
+        parser.error("--production stores its output in a local folder, so it cannot be used with --machines")
     if options.machines and os.geteuid():
         parser.error("--machines needs root")
     options.logs = (options.logs or Path(tempfile.mkdtemp(prefix="kw-"))).resolve()
@@ -65,7 +68,7 @@ async def _capacity(options: argparse.Namespace) -> float:
     """Use a cluster of its own, so that the autoscaler learns nothing from the saturation."""
     async with (
         webhook_receiver(lambda _: None) as url,
-        one_machine(options.logs / "capacity", settings(url, None), options.tls) as cluster,
+        one_machine(options.logs / "capacity", settings(url, None, options.production), options.tls) as cluster,
     ):
         capacity = await measure_capacity(cluster, options)
     assert capacity * 2 * options.message_ms < 1000, f"{capacity:.0f} messages/s: the throttle has no effect"
@@ -77,7 +80,7 @@ async def _trial(options: argparse.Namespace) -> Trial:
     posts: list[dict[str, Any]] = []
     async with (
         webhook_receiver(posts.append, host) as url,
-        deploy(options.logs / "run", settings(url, options.policy), options.tls) as cluster,
+        deploy(options.logs / "run", settings(url, options.policy, options.production), options.tls) as cluster,
     ):
         print("the cluster serves; the devices log in", file=sys.stderr)
         trial = Trial(cluster, options, posts)

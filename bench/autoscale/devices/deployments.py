@@ -42,8 +42,8 @@ class Deployment:
     """The test hosts. The last node has not booted yet."""
 
 
-def settings(webhook: str, policy: Path | None) -> dict[str, Any]:
-    return {
+def settings(webhook: str, policy: Path | None, is_production: bool) -> dict[str, Any]:
+    sections: dict[str, Any] = {
         "autoscaler": policy and str(policy.resolve()),
         "users": "users.yaml",
         "web": {"port": 0},
@@ -54,6 +54,10 @@ def settings(webhook: str, policy: Path | None) -> dict[str, Any]:
         "timing": {"role_lost_ms": 15_000},
         "folding": {"grace_ms": 2000},  # the default, which would otherwise grow with role_lost_ms
     }
+    if is_production:
+        sections["output"] = {"path": "output", "all": True}
+        sections["folding"]["divide_keys"] = 1  # the throttled fleet stands for a much larger one
+    return sections
 
 
 def _add_user(folder: Path) -> tuple[str, str]:

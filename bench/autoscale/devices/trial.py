@@ -45,6 +45,7 @@ def _fleet(cluster: Deployment, options: argparse.Namespace, login_gap_s: float)
         host=cluster.host,
         tls=cluster.tls,
         login_gap_s=login_gap_s,
+        all_persistent=options.production,
     )
     random.Random(options.seed).shuffle(fleet.names)  # or each application would receive its readings in one burst
     for client in fleet.clients:
