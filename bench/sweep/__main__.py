@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 import math
+import resource
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -30,6 +31,7 @@ from cluster.helpers.resources import whole_cores
 from cluster.messages import SUBSCRIPTION_BITS
 
 SIZES = ("1-1-1-1", "1-1-8-1", "1-1-8x1-1", "2-2-2-2", "8-8-8-8")
+SPARE_FILES = 800
 METHODS = {"processes": "measured in real time", "slowed": "measured in slowed time, as if each process had a core"}
 
 
@@ -57,7 +59,12 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
     add("--subscriptions", type=_positive, nargs="+", default=[100_000], help="the JSON key `sizes` describes the last")
     add("--publishers", type=_positive, default=64, help="1 for one fast publisher")
     add("--subscribers", type=_positive, default=16, help="1 for one large subscriber")
-    add("--devices", type=_positive, default=2000, help="MQTT devices per connection point")
+    add(
+        "--devices",
+        type=_positive,
+        default=2000,
+        help="MQTT devices per connection point, if the open-file limit allows",
+    )
     add("--method", choices=(*METHODS, "projected"), help="default: processes if there are enough cores, else slowed")
     add("--factor", type=_positive, help="how many times slower the clocks run (default: what each size needs)")
     add("--share", "--publications", dest="retired", help=argparse.SUPPRESS)
@@ -71,6 +78,7 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
     add("--counts", action="store_true", help="count lane messages, rows, syncs and calls, in two further rounds")
     add("--check", action="store_true", help="check slowed time: measure each size in real time as well")
     add("--mosquitto", action="store_true", help="measure Mosquitto in the same run")
+    add("--store", type=_size, nargs="+", default=[], metavar="SIZE", help="measure these with PostgreSQL as well")
     add("--profile", metavar="PREFIX", help="write cProfile's statistics of slot 0 to PREFIX.SIZE.LAYER")
     add("--frames", type=_positive, default=16, help=f"distinct frames, of {FRAME} publications each")
     add("--baseline", type=Path, metavar="DIR", help="another checkout to measure in the same run")
@@ -95,7 +103,7 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
     if options.plot is not None and not options.plot.parent.is_dir():
         parser.error(f"--plot: there is no directory {options.plot.parent}")
     options.baseline_sizes = [] if options.baseline is None else options.baseline_sizes or options.sizes[:1]
-    needed = max(size.cores for size in options.sizes + options.baseline_sizes)
+    needed = max(size.cores for size in options.sizes + options.baseline_sizes + options.store)
     if options.retired or options.method == "projected" or (options.method == "processes" and needed > cores):
         print("bench.sweep: using slowed time, which replaces the projection and the throttle", file=sys.stderr)
         options.method = "slowed"
@@ -115,8 +123,12 @@ def _trial(options: argparse.Namespace, group: str, size: Size) -> Trial:
     factor = options.factor or math.ceil(2 * (cores + 2) / min(whole_cores(), 2))
     if group == "real" or options.method == "processes":
         factor = 1
-    settings = (options.workload, options.publishers, options.subscribers, options.seconds, factor, options.output)
-    return Trial(size, *settings, options.profile if group == "sizes" else None, group == "mosquitto")
+    _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    publishers = options.publishers
+    if options.workload in (MQTT, PERSISTENT):  # the load generator has a socket for each device
+        publishers = min(publishers, (files - SPARE_FILES) // size.connection_points)
+    settings = (options.workload, publishers, options.subscribers, options.seconds, factor, options.output)
+    return Trial(size, *settings, options.profile if group == "sizes" else None, group == "mosquitto", group == "store")
 
 
 def sweep(options: argparse.Namespace, subscriptions: int) -> dict[str, Any]:
@@ -125,6 +137,7 @@ def sweep(options: argparse.Namespace, subscriptions: int) -> dict[str, Any]:
         "sizes": options.sizes,
         "real": options.sizes if options.check else [],
         "baseline": options.baseline_sizes,
+        "store": options.store,
         "mosquitto": [parse_size("w1")] if options.mosquitto else [],
     }
     rounds: dict[str, dict[Size, list[Round]]] = {group: {} for group in groups}

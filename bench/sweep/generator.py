@@ -6,6 +6,7 @@ which the layers would process one after another instead of in parallel.
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import os
 import random
@@ -39,7 +40,7 @@ class Generator:
         self, trial: Trial, clients: Clients | Devices, addresses: Sequence[str], pids: Mapping[Peer, int]
     ) -> None:
         self._trial, self._clients, self._pids = trial, clients, pids
-        self._children = process_tree(os.getpid())[1:]
+        self.logins: dict[str, float] = {}
         self._selector = selectors.DefaultSelector()
         self._sockets: list[socket.socket] = []
         # Shuffle the publishers, or consecutive ones would always use the same access point at the same time.
@@ -94,7 +95,7 @@ class Generator:
         for peer, own in zip(self._pids, cores, strict=True):
             process_us.setdefault(peer.layer, []).append(1e6 * own / self._rate)
         each = (clients.notifications - notifications) / (clients.published - published)
-        return Round(self._rate, process_us, each, 1e3 * float(samples[:, 1].mean()) / self._rate)
+        return Round(self._rate, process_us, each, 1e3 * float(samples[:, 1].mean()) / self._rate, logins=self.logins)
 
     def _saturate(self) -> list[list[float]]:
         """Return samples of [time, publications in flight, completed publications, CPU time of each process...]."""
@@ -128,8 +129,9 @@ class Generator:
         return list(map(processor_s, self._pids.values()))
 
     def _signal(self, number: int) -> None:
-        for pid in self._children:
-            os.kill(pid, number)
+        for pid in process_tree(os.getpid())[1:]:
+            with contextlib.suppress(ProcessLookupError):  # PostgreSQL's processes come and go
+                os.kill(pid, number)
 
     def _publish(self) -> None:
         self._turns.rotate(-1)

@@ -116,7 +116,7 @@ class Processes:
     def __init__(self, config: Config, *, has_workers: bool = False, users: bytes = b"") -> None:
         self._children: list[tuple[BaseProcess, Connection]] = []
         secret = secrets.token_bytes(32)
-        _, self._coordinator = self._fork(partial(_coordinate, config, secret, users))
+        self.coordinator_pid, self._coordinator = self._fork(partial(_coordinate, config, secret, users))
         address, incarnations = _answer(self._coordinator)
         self.pids: dict[Peer, int] = {}
         self._pipes: dict[Peer, Connection] = {}

@@ -51,6 +51,7 @@ def summarise(rounds: Mapping[Size, Sequence[Round]]) -> Results:
             "saturated": utilisation >= SATURATED,
             "notifications_per_publication": round(median(one.notifications_per_publication for one in own), 2),
             "counts": {name: fmean(one.counts.get(name, 0) for one in own) for name in _names(own)},
+            "logins": own[0].logins,
             "slices": size.slices,
             "partitions": size.partitions,
             "copies": size.copies,
@@ -83,10 +84,15 @@ def table(document: Mapping[str, Any]) -> str:
         }
         lines += [f"{document['workload']}, {int(count):,} subscriptions; {document['result']}", ""]
         lines += _markdown(head, [_row(name, result) for name, result in named.items()])
-        if counted := sorted({key for result in named.values() for key in result["counts"]}):
-            rows = [[key, *(f"{one['counts'].get(key, 0):.3g}" for one in named.values())] for key in counted]
-            lines += _markdown(["per publication", *named], rows)
+        for part, title in (("counts", "per publication"), ("logins", "per login")):
+            if counted := sorted({key for result in named.values() for key in result[part]}):
+                rows = [[key, *(_number(one[part].get(key, 0)) for one in named.values())] for key in counted]
+                lines += _markdown([title, *named], rows)
     return "\n".join(lines)
+
+
+def _number(value: float) -> str:
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
 
 
 def _markdown(head: list[str], rows: list[list[str]]) -> list[str]:

@@ -24,13 +24,16 @@ from pathlib import Path
 import msgspec
 
 from actors.supervision.processes import prepare_process
+from bench.common.process import rss_mb
 from bench.common.servers import find_program, serving, unused_port
 from bench.sweep import counting
 from bench.sweep.clients import Clients, Load, SweepError
 from bench.sweep.devices import USERS, Devices
 from bench.sweep.generator import Generator
 from bench.sweep.processes import HOST, TIMEOUT_S, WORKER, Processes
+from bench.sweep.store import Store, running_store
 from bench.sweep.trial import PERSISTENT, Round, Trial, configure, fill, subscriber_keys
+from bench.throttle import processor_s
 from cluster.index import warm
 from cluster.messages import MATCHER, Peer
 from cluster.users.document import encode, users_from
@@ -128,11 +131,12 @@ def _start_mosquitto(trial: Trial, directory: str, stack: contextlib.ExitStack) 
     return Generator(trial, devices, [f"{HOST}:{port}"], {Peer(WORKER, 0): process.pid})
 
 
-def _start_cluster(trial: Trial, directory: str) -> Processes:
+def _start_cluster(trial: Trial, directory: str, store: Store | None) -> Processes:
     warm()
     prepare_process()
     users = encode(users_from(msgspec.json.encode(USERS), "users", ROOT)) if trial.workload == PERSISTENT else b""
-    cluster = Processes(configure(trial, directory), has_workers=trial.size.has_workers, users=users)
+    config = configure(trial, directory, store.url if store else None)
+    cluster = Processes(config, has_workers=trial.size.has_workers, users=users)
     if trial.factor > 1:
         cluster.call(_pace, cluster.pids)
     elif len(cores := os.sched_getaffinity(0)) >= len(cluster.pids):
@@ -142,7 +146,15 @@ def _start_cluster(trial: Trial, directory: str) -> Processes:
     return cluster
 
 
-def _connect_clients(trial: Trial, cluster: Processes, load_path: str) -> Generator:
+def _login_work(cluster: Processes, store: Store | None) -> Counter[str]:
+    work = store.totals() if store else Counter()
+    for name, pids in (("coordinator", [cluster.coordinator_pid]), ("slices", list(cluster.pids.values()))):
+        work[f"{name}_us"] = round(1e6 * sum(map(processor_s, pids)))
+        work[f"{name}_bytes"] = round(1e6 * sum(map(rss_mb, pids)))
+    return work
+
+
+def _connect_clients(trial: Trial, cluster: Processes, store: Store | None, load_path: str) -> Generator:
     addresses = [row["mqtt_address" if trial.is_mqtt else "client_address"] for row in cluster.connection_points()]
     if not trial.is_mqtt:
         load = msgspec.msgpack.decode(Path(load_path).read_bytes(), type=Load)
@@ -152,7 +164,10 @@ def _connect_clients(trial: Trial, cluster: Processes, load_path: str) -> Genera
         cluster.call(partial(fill, load.forms, subscriber_keys(clients, trial.size)), matchers)
         return generator
     devices = Devices(trial.publishers * len(addresses), trial.subscribers, is_persistent=trial.workload == PERSISTENT)
+    before, count = _login_work(cluster, store), len(devices.everyone)
     generator = Generator(trial, devices, addresses, cluster.pids)
+    work = _login_work(cluster, store) - before
+    generator.logins = {"clients": count} | {name: total / count for name, total in work.items()}
     generator.prime()  # a device's first reading costs more, and gives the condition a key
     deadline = time.monotonic() + TIMEOUT_S
     while devices.has_alarms and not cluster.has_spread_keys():
@@ -162,9 +177,9 @@ def _connect_clients(trial: Trial, cluster: Processes, load_path: str) -> Genera
     return generator
 
 
-def _cluster_round(trial: Trial, cluster: Processes, generator: Generator, counter: str) -> Round:
+def _cluster_round(trial: Trial, cluster: Processes, store: Store | None, generator: Generator, counter: str) -> Round:
     def totals() -> Counter[str]:
-        return sum(cluster.call(counting.totals, cluster.pids), Counter())
+        return sum(cluster.call(counting.totals, cluster.pids), store.totals() if store else Counter())
 
     published, before = generator.published, totals()
     profiled = [host for host in cluster.pids if trial.profile and not host.slot and not counter]
@@ -192,8 +207,10 @@ def serve(load_path: str) -> None:
             if trial.is_mosquitto:
                 generator = _start_mosquitto(trial, directory, stack)
             else:
-                cluster = stack.enter_context(contextlib.closing(_start_cluster(trial, directory)))
-                generator = _connect_clients(trial, cluster, load_path)
+                store = stack.enter_context(running_store()) if trial.has_store else None
+                cluster = stack.enter_context(contextlib.closing(_start_cluster(trial, directory, store)))
+                generator = _connect_clients(trial, cluster, store, load_path)
+                stack.callback(generator.resume)  # a suspended server would not exit
             gc.disable()
             generator.prime()
             generator.suspend()
@@ -203,7 +220,7 @@ def serve(load_path: str) -> None:
                 if trial.is_mosquitto:
                     result = generator.round()
                 else:
-                    result = _cluster_round(trial, cluster, generator, line.strip())
+                    result = _cluster_round(trial, cluster, store, generator, line.strip())
                 generator.suspend()
                 reply(result)
     except (SweepError, OSError) as error:

@@ -14,6 +14,7 @@
 #include <sys/mman.h>
 #include <sys/param.h>
 #include <sys/prctl.h>
+#include <sys/time.h>
 #include <sys/uio.h>
 #include <time.h>
 #include <unistd.h>
@@ -81,6 +82,14 @@ int clock_gettime(clockid_t id, struct timespec *t) {
     begin();
     long now = id == CLOCK_REALTIME ? world() + unix_offset : own();
     *t = *TIMESPEC(now);
+    return 0;
+}
+
+/* PostgreSQL's clock, by which a cluster's heartbeats in the store expire. */
+int gettimeofday(struct timeval *t, void *zone) {
+    begin();
+    long now = world() + unix_offset;
+    *t = (struct timeval){now / SECOND, now % SECOND / 1000};
     return 0;
 }
 

@@ -33,6 +33,7 @@ class Trial(msgspec.Struct):
     has_output: bool
     profile: str | None = None
     is_mosquitto: bool = False
+    has_store: bool = False
 
     @property
     def is_mqtt(self) -> bool:
@@ -54,9 +55,11 @@ class Round(msgspec.Struct):
     latency_ms: float
     counts: dict[str, float] = {}
     """The work per publication, in all processes together (`counting.py`)."""
+    logins: dict[str, float] = {}
+    """The number of `clients`, and the work per client while all of them logged in."""
 
 
-def configure(trial: Trial, directory: str) -> Config:
+def configure(trial: Trial, directory: str, store_url: str | None = None) -> Config:
     size = trial.size
     # With the default age, most rounds would end before a segment is sealed. Now each measured interval seals one.
     output = {"path": f"{directory}/output", "segment_age_s": (1 - RAMP) * trial.round_s}
@@ -72,6 +75,7 @@ def configure(trial: Trial, directory: str) -> Config:
         "client_port": {"host": "127.0.0.1", "port": 0, "shared": False},
         "mqtt": {"port": 0} if trial.is_mqtt else {"enabled": False},
         "metrics": {"enabled": False},
+        "store": {"url": store_url},
         "flow": {} if trial.is_mqtt else {"publish_window": WINDOW, "publish_first_window": WINDOW},
         "output": output if trial.has_output else {},
         "conditions": CONDITIONS if trial.workload == PERSISTENT else {},
