@@ -10,6 +10,7 @@ from unittest.mock import MagicMock
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from deltalake import DeltaTable
 
 from cluster.errors import SparkError
 from cluster.output.disk import LocalDisk
@@ -67,6 +68,14 @@ def test_the_store_job_vacuums_only_its_files(tmp_path):
     own = old_file(written.with_name(written.name.replace("part-0", "part-9")))
     store.append_to_delta(rows, store.MERGED_BATCHES - 1, tmp_path)
     assert [path for path in (*others, own) if path.exists()] == others
+
+
+def test_the_store_job_corrects_a_retention_that_deltalake_would_ignore(tmp_path):
+    rows = MagicMock(toArrow=lambda: pa.table({"day": ["1"], "station": ["a"], "value": [1]}))
+    store.append_to_delta(rows, 0, tmp_path)
+    DeltaTable(path := tmp_path / store.DELTA.name).alter.set_table_properties({store.RETENTION: "90 days"})
+    store.append_to_delta(rows, store.MERGED_BATCHES - 1, tmp_path)
+    assert DeltaTable(path).metadata().configuration[store.RETENTION] == "interval 7776000 seconds"
 
 
 @pytest.mark.parametrize("name", [*OTHERS, ""])
