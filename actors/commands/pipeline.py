@@ -181,6 +181,7 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
     from actors.pipeline.places import settings_of
     from cluster.output.disk import open_disk
     from cluster.spark.pipeline import delta, erasing, state
+    from cluster.spark.retention import RETENTIONS
 
     config = chosen_config(config_path)
     settings, failures = settings_of(config), []
@@ -204,9 +205,7 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
             click.echo(f"table {name}: erased {count:,} rows" + ("" if count else f"; none had the name {device!r}"))
             unhandled -= {one.name for one in family}
             for one in family:
-                retention = (
-                    one.delta.metadata().configuration.get(delta.RETENTIONS[0], "1 week").removeprefix("interval ")
-                )
+                retention = one.delta.metadata().configuration.get(RETENTIONS[0], "1 week").removeprefix("interval ")
                 copies.append(f"old versions of {one.name}: {retention} and 10 minutes, if the pipeline runs")
             for one in aggregates if settings.postgres else ():
                 from actors.pipeline.postgres import PostgresCopy
