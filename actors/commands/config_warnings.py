@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from actors.clients.admin_client import open_admin
 from actors.process.extras import missing_extra
+from cluster.conditions.recipients import sink_hints
 from cluster.config import ClientLimits, Config
 from cluster.config.sections import SESSION_BYTES
 from cluster.errors import KittiwakeError
@@ -54,9 +55,10 @@ async def start_warnings(site: LocalUplink) -> list[str]:
 def _of_filters(site: LocalUplink, defined: Collection[str]) -> Iterator[tuple[str, str]]:
     config, privacy = site.config, site.rules.settings
     filters = {f"sinks.{name}.filter": sink.subscription for name, sink in config.sinks.items()}
-    for name in config.conditions:
-        definition = config.definition(name)
-        filters[f"conditions.{name}"] = f"{definition.filter} then {definition.rule}"
+    definitions = [config.definition(name) for name in config.conditions]
+    filters |= {f"conditions.{one.name}": f"{one.filter} then {one.rule}" for one in definitions}
+    for name, sink in config.sinks.items():
+        yield from ((f"sinks.{name}.filter", hint) for hint in sink_hints(sink.filter, definitions))
     for key in () if privacy is None else ("readings", "never", "raw"):
         if getattr(privacy, key) not in (ALL, NONE, None):
             filters[f"privacy.{key}"] = getattr(privacy, key)

@@ -84,12 +84,15 @@ class ResultWriter:
         # permission restricts, or the notice would reveal one tenant's condition to the others.
         self._notice_per = [name for name in self._per if name not in restricted_attributes(definition.receives)]
 
-    def write(self, facts: Facts, payload: bytes, accepted_us: int, now_us: int) -> ResultPublication:
+    def write(self, facts: Facts, payload: bytes, accepted_us: int, now_us: int, source: str = "") -> ResultPublication:
         """Convert a rule's result to a publication.
 
-        `payload` and `accepted_us` come from the reading that caused the result, or from the rule's report.
+        `payload` and `accepted_us` come from the reading that caused the result, or from the rule's report. `source`
+        is that reading's publisher, or "" if the rule has written the payload.
         """
         reading = _attributes(payload)
+        if NOTE_ATTRIBUTE in reading and source and self._definition.kind != "shared":
+            del reading[NOTE_ATTRIBUTE]  # only a change of this condition gives a note, not its input
         valid_for_ms = self._valid_for_ms(facts, accepted_us, now_us)
         if facts.what == "retired" and NOTE_ATTRIBUTE in reading:
             valid_for_ms = min(valid_for_ms, EVICTED_RETAINED_MS)

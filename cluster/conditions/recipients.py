@@ -3,20 +3,35 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
+
+from msgspec.structs import replace
 
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import read_filter
+from cluster.language.holds import normal_matches
 from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.normal import AnyAtom, GeoAtom
+from cluster.language.normalise import normal_form
 from cluster.language.text import tree_of_text
 from cluster.language.tree import And, Comparison, Membership, Or, Tree, attributes_of
 from cluster.messages import Definition
 from cluster.rules.parser import parse_rule
 from cluster.rules.subscription import read_subscription
-from cluster.wire.results import CLIENT_EVENTS, NAME_ATTRIBUTE, SEVERITY_ATTRIBUTE
+from cluster.wire.results import (
+    CLIENT_EVENTS,
+    NAME_ATTRIBUTE,
+    NOTE_ATTRIBUTE,
+    SCOPE_ATTRIBUTE,
+    SEVERITIES,
+    SEVERITY_ATTRIBUTE,
+    STATE_NOTICES,
+)
 
 _NEVER, _MAYBE, _ALWAYS = range(3)
+_ALARM_TYPES = ("entered", "left", "silent", "back")
+_OTHER_TYPES = ("reading", "urgent", "report", "full", "forgotten", "retired", *STATE_NOTICES)
 
 
 def sinks_of(definition: Definition, filters_by_sink_name: Mapping[str, str]) -> dict[str, bool]:
@@ -34,6 +49,55 @@ def sinks_of(definition: Definition, filters_by_sink_name: Mapping[str, str]) ->
         if chances != {_NEVER}:
             selects_all[name] = chances == {_ALWAYS} and not has_rule
     return selects_all
+
+
+def asks_for_results(text: str) -> bool:
+    """Return whether a sink's filter tests an attribute that the cluster adds to results."""
+    return not attributes_of(parse_sink_filter(text)[0]).isdisjoint((NAME_ATTRIBUTE, SEVERITY_ATTRIBUTE))
+
+
+def sink_hints(text: str, definitions: Sequence[Definition]) -> list[str]:
+    """Return a warning for each alternative of a sink's filter that misses the results that it seems to ask for."""
+    alternatives = normal_form(parse_sink_filter(text)[0], WIDEST_LIMITS)
+    hints = [next(_hints(one, definitions), "") for one in alternatives]
+    for one in definitions:
+        is_missed = not one.severity and _alarm_types(one) and not sinks_of(one, {"": text})
+        if is_missed and sinks_of(replace(one, severity="warning"), {"": text}):
+            hints.append(f"{one.name!r} is shown as a warning, but has no severity, so the filter misses its alarms")
+    return [*dict.fromkeys(filter(None, hints))]
+
+
+def _hints(atoms: Sequence[AnyAtom], definitions: Sequence[Definition]) -> Iterator[str]:
+    def allows(name: str, *values: str) -> bool:  # "" is a missing attribute
+        tests = tuple(one for one in atoms if not isinstance(one, GeoAtom) and one.attribute == name)
+        return any(normal_matches((tests,), {name: one} if one else {}) for one in values)
+
+    def seeks(name: str, *values: str) -> bool:
+        return allows(name, *values) and not allows(name, "", "any other value")
+
+    if allows(NAME_ATTRIBUTE, ""):
+        fields = SEVERITY_ATTRIBUTE, NOTE_ATTRIBUTE, SCOPE_ATTRIBUTE
+        if seeks("what", *_ALARM_TYPES) or not all(allows(one, "") for one in fields):
+            yield "only a filter that tests `condition` gets alarms; add `exists condition and` to each alternative"
+        return
+    if not allows(SEVERITY_ATTRIBUTE, "", *SEVERITIES):
+        yield f"no result matches, because {SEVERITY_ATTRIBUTE} is one of {', '.join(SEVERITIES)}"
+    if seeks("severity", *SEVERITIES):
+        yield f"`severity` is an attribute of the reading; that of an alarm is `{SEVERITY_ATTRIBUTE}`"
+    if not allows("what", *_ALARM_TYPES, *_OTHER_TYPES) and not seeks(NAME_ATTRIBUTE, CLIENT_EVENTS):
+        yield f"no alarm matches, because its `what` is one of {', '.join(_ALARM_TYPES)}"
+    named = [one for one in definitions if seeks(NAME_ATTRIBUTE, one.name)]
+    names = ", ".join(repr(one.name) for one in named)
+    if named and not allows(SEVERITY_ATTRIBUTE, *(one.severity for one in named)):
+        yield f"the filter excludes the severity of {names}"
+    types = [_alarm_types(one) for one in named]
+    if named and all(one and not allows("what", *one, *_OTHER_TYPES) for one in types):
+        yield f"the filter excludes every `what` of {names}"
+
+
+def _alarm_types(definition: Definition) -> tuple[str, ...]:
+    rule = parse_rule(definition.rule, WIDEST_LIMITS)
+    return ("entered", "left") * bool(rule.when) + ("silent", "back") * bool(rule.silent)
 
 
 def expected_conditions(tree: Tree) -> set[str]:

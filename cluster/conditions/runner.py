@@ -84,8 +84,9 @@ class ConditionRunner:
         self._text = subscription_text(definition)
         self._receives_at: Callable[[int], str] | None = None
         """For an edited condition: returns the permission under which the result with a given number was computed."""
+        self._severity_at: Callable[[int], str] = lambda _: definition.severity
         self._limits = limits
-        self._writers = {definition.receives: ResultWriter(definition, limits)}
+        self._writers = {(definition.receives, definition.severity): ResultWriter(definition, limits)}
         self._frame_results = min(frame_results, FRAME_RESULTS)
         self._waiting: deque[QueuedResult] = deque()
         self._in_flight: deque[QueuedResult] = deque()
@@ -101,20 +102,20 @@ class ConditionRunner:
         queue = self._in_flight or self._waiting
         return queue[0].number if queue else None
 
-    def use(self, definition: Definition, receives_at: Callable[[int], str]) -> None:
+    def use(self, definition: Definition, receives_at: Callable[[int], str], severity_at: Callable[[int], str]) -> None:
         """Follow an edit of the condition."""
-        self._receives_at = receives_at
+        self._receives_at, self._severity_at = receives_at, severity_at
         if definition is not self.definition:
             self.definition, self._writers = definition, {}
 
     def _status(self, outcome: Literal["running", "failed", "lost"], reason: str = "") -> ConditionReport:
         return ConditionReport(self.definition.name, self.definition.generation, outcome, reason)
 
-    def _writer_of(self, receives: str) -> ResultWriter:
-        if receives not in self._writers:
-            definition = msgspec.structs.replace(self.definition, receives=receives)
-            self._writers[receives] = ResultWriter(definition, self._limits)
-        return self._writers[receives]
+    def _writer_of(self, receives: str, severity: str) -> ResultWriter:
+        if (receives, severity) not in self._writers:
+            definition = msgspec.structs.replace(self.definition, receives=receives, severity=severity)
+            self._writers[receives, severity] = ResultWriter(definition, self._limits)
+        return self._writers[receives, severity]
 
     def receive(self, frame: frames.ServerFrame, now_us: int) -> list[frames.ClientFrame]:
         """Handle a frame from the connection point, and return the frames to send in reply."""
@@ -163,8 +164,9 @@ class ConditionRunner:
             failure = msgspec.msgpack.decode(payload)["reason"] if facts.what == "ended" else None
             receives = self.definition.receives if self._receives_at is None else self._receives_at(facts.number)
             if receives != PAUSED:
-                _, _, accepted_us = frame.runs[run]
-                publication = self._writer_of(receives).write(facts, payload, accepted_us, now_us)
+                source, _, accepted_us = frame.runs[run]
+                writer = self._writer_of(receives, self._severity_at(facts.number))
+                publication = writer.write(facts, payload, accepted_us, now_us, source)
                 self._waiting.append(QueuedResult(facts.number, position, publication, failure))
                 self._paused_position = 0
             elif failure is None:

@@ -21,6 +21,9 @@ from cluster.rules.table import AnyRow
 from cluster.rules.windows import NEVER
 from cluster.wire.results import NOTE_ATTRIBUTE
 
+SEVERITY_NOTE = "the severity was changed"
+"""The note in the end of an alarm that starts again at once, with its condition's new severity."""
+
 
 def can_carry(old: ParsedRule, new: ParsedRule) -> bool:
     """Return whether both rules are alarms without a lifetime that have the same keys and the same source of time."""
@@ -75,27 +78,20 @@ class CarriedState:
                 if key in fresh.clocks:
                     state.clocks[key] = fresh.clocks[key]
 
-    def load(self, rule: RunningRule, *, note: str, restates: bool) -> tuple[list[RuleResult], list[RuleResult]]:
+    def load(self, rule: RunningRule, *, note: str, restates: str) -> tuple[list[RuleResult], list[RuleResult]]:
         """Load the state into the new rule, and return the ends and the starts of alarms, numbered in that order.
 
-        With `restates`, the alarms that still hold also end and start again. `note` is the reason given in each end.
+        Args:
+            note: The reason that is given in the end of an alarm that no longer holds.
+            restates: Unless empty, the other alarms end too, with this reason, and start again.
         """
         rule.resume(self._state, {})
-        before, after = self._former_alarms, _active_alarms(rule)
-        ends = [self._end_of(one, note) for name, one in before.items() if restates or name not in after]
+        before, after, now_us = self._former_alarms, _active_alarms(rule), self._now_us
+        notes = {name: restates if name in after else note for name in before}
+        ends = [_end_of(one, notes[name], now_us) for name, one in before.items() if notes[name]]
         starts = [one for name, one in after.items() if restates or name not in before]
-        for one in (*ends, *starts):
-            rule.emitted += 1
-            one.number, one.at_us = rule.emitted, self._now_us
+        _number(rule, ends + starts, now_us)
         return ends, starts
-
-    def _end_of(self, alarm: RuleResult, note: str) -> RuleResult:
-        # A silence ends with "retired", because "back" would claim that the device has reported.
-        what, added = ("left", {}) if alarm.what == "entered" else ("retired", {"state": "silent"})
-        added[NOTE_ATTRIBUTE] = note
-        attributes = {} if alarm.arrival is None else decode_attributes(alarm.arrival.payload)
-        # The added attributes come first, because the limit of a publication cuts off the last ones.
-        return RuleResult(what, self._now_us, key=alarm.key, since_us=self._now_us, values=added | attributes | added)
 
     def _is_admitted(self, arrival: RuleInput) -> bool:
         return self._admits is None or bool(self._admits(decode_attributes(arrival.payload)))
@@ -141,6 +137,29 @@ class CarriedState:
         else:
             row.since_us = row.time_us
             rule.adopt(row, None, needs_proof=True)
+
+
+def restate_alarms(rule: RunningRule, note: str, now_us: int) -> tuple[list[RuleResult], list[RuleResult]]:
+    """Return an end and a new start for each active alarm of an unchanged rule, numbered in that order."""
+    starts = [*_active_alarms(rule).values()] if rule.parsed.rule in ("when", "silent") else []
+    ends = [_end_of(one, note, now_us) for one in starts]
+    _number(rule, ends + starts, now_us)
+    return ends, starts
+
+
+def _number(rule: RunningRule, results: list[RuleResult], now_us: int) -> None:
+    for one in results:
+        rule.emitted += 1
+        one.number, one.at_us = rule.emitted, now_us
+
+
+def _end_of(alarm: RuleResult, note: str, now_us: int) -> RuleResult:
+    # A silence ends with "retired", because "back" would claim that the device has reported.
+    what, added = ("left", {}) if alarm.what == "entered" else ("retired", {"state": "silent"})
+    added[NOTE_ATTRIBUTE] = note
+    attributes = {} if alarm.arrival is None else decode_attributes(alarm.arrival.payload)
+    # The added attributes come first, because the limit of a publication cuts off the last ones.
+    return RuleResult(what, now_us, key=alarm.key, since_us=now_us, values=added | attributes | added)
 
 
 def _active_alarms(rule: RunningRule) -> dict[tuple[Key | None, str], RuleResult]:

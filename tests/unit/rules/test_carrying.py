@@ -47,7 +47,7 @@ def test_results_after_readings_at_0_and_10_s_and_an_edit_at_60_s(old, new, expe
         former.take(RuleInput("p", 1, at_s + 1, us(at_s), msgspec.msgpack.encode(reading)), reading, us(at_s))
     former.advance(us(60))
     ends, starts = CarriedState(former, running_rule.parsed, us(60), None, keeps_history=True).load(
-        running_rule, note="changed", restates=False
+        running_rule, note="changed", restates=""
     )
     running_rule.restore(running_rule.encoded())
     results = ends + starts + running_rule.advance(us(200))
@@ -61,6 +61,6 @@ def test_an_expected_device_stays_retired():
     )
     former.retire({"k": 1}, us(5))
     CarriedState(former, running_rule.parsed, us(10), None, keeps_history=True).load(
-        running_rule, note="changed", restates=False
+        running_rule, note="changed", restates=""
     )
     assert [(one.what, one.at_us) for one in running_rule.advance(us(200))] == [("silent", us(40))]

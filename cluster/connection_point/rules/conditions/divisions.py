@@ -300,6 +300,7 @@ class Divisions:
             unreported={},
             name=durable.name,
             receives=durable.receives,
+            context=durable.context,  # the severities (`edits.py`)
         )
         division.stage, subscription.is_dividing = "handing", True
         division.cut = replace(

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator
-from functools import partial
 from typing import Final
 
 from cluster.conditions.definition import UNRESTRICTED
@@ -27,7 +26,7 @@ from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Refusal, Session
 from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.rules.conditions.divisions import Divisions, buckets_of
-from cluster.connection_point.rules.conditions.edits import ConditionEdits, receives_at
+from cluster.connection_point.rules.conditions.edits import ConditionEdits, update_runner
 from cluster.connection_point.rules.conditions.endings import AlarmEndings
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
@@ -325,8 +324,8 @@ class RunningConditions:
         latest = self._definitions.get(runner.definition.name)
         if latest is None or latest.generation != runner.definition.generation:
             latest = runner.definition
-        if durable is not None and latest.first_receives:
-            runner.use(latest, partial(receives_at, self._table.sessions[durable.number], latest))
+        if durable is not None:
+            update_runner(runner, self._table.sessions[durable.number], latest)
 
     def step(self) -> None:
         if self._is_unconfirmed:
