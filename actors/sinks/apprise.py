@@ -24,7 +24,7 @@ from actors.sinks.consumer import (
     UndeliverableError,
 )
 from actors.sinks.files import url_of
-from actors.sinks.messages import NOTICES, is_bare_test, message_id, message_text, render
+from actors.sinks.messages import has_fixed_text, message_id, message_text, render
 from actors.sinks.urls import without_url
 from cluster.client import Notification
 from cluster.config.sinks import REFUSING_STATUSES, UNAVAILABLE_STATUSES, UNCLEAR_STATUSES, AppriseSink
@@ -77,7 +77,7 @@ class AppriseDestination(Destination):
         (notification,) = batch
         if (current := (notification.position, message_id(self._sink, notification))) != self._current:
             self._current, self._reached = current, set()
-        template = "{sink}" if notification.what in NOTICES or is_bare_test(notification) else self._settings.title
+        template = "{sink}" if has_fixed_text(notification) else self._settings.title
         title = " ".join(render(template, self._sink, notification, self._escaped, self._zone, self.time_of).split())
         text = message_text(self._settings.text, self._sink, notification, self._escaped, self._zone, self.time_of)
         await asyncio.wrap_future(self._thread.submit(self._notify, title, text))

@@ -244,6 +244,9 @@ class Consumer:
         self._counted_drops = self._counted_gaps = 0  # the client's counts that `progress` already includes
         self.expects_gap = False
         """Whether a gap before the next write is no loss: after a restore, a new output.path or a new `since`."""
+        self.may_probe = True
+        self.inspect: Callable[[list[Notification]], Awaitable[None]] | None = None
+        """Sees, and may change, the session's notifications before they are queued."""
         self.resumed_s = 0.0  # what was queued before this time can precede the expected gap
         self._last_written_s: dict[int, float] = {}
         """For each subscription, when the cluster accepted its notification that was written last."""
@@ -267,6 +270,8 @@ class Consumer:
                     if not (notifications := [one for one in notifications if one.position > highest]):
                         continue
                     highest = notifications[-1].position
+                    if self.inspect is not None:
+                        await self.inspect(notifications)
                     self.add(notifications)
                 for task in (acknowledging, *self._writers.values()):
                     task.cancel()
@@ -419,7 +424,7 @@ class Consumer:
             self._retrying_lanes.add(lane)
             if progress.state == "running":
                 progress.state = "retrying"
-            if policy.is_in_doubt:
+            if policy.is_in_doubt and self.may_probe:
                 await self._probe(lane, policy, decision.delay_s, error.failure)
             else:
                 await self.retry.wait(decision.delay_s)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from datetime import UTC, datetime, tzinfo
 from functools import lru_cache
 from hashlib import blake2b
@@ -15,16 +15,20 @@ from typing import Any
 
 import msgspec
 
+from actors.sinks.alarms import condition_of
 from cluster.client import Notification
 from cluster.helpers.timestamps import iso_text
 from cluster.payloads.reading_time import reading_time_s
-from cluster.wire.results import NAME_ATTRIBUTE, NOTE_ATTRIBUTE, SCOPE_ATTRIBUTE
+from cluster.rules.carrying import SEVERITY_NOTE
+from cluster.wire.results import NOTE_ATTRIBUTE, SCOPE_ATTRIBUTE, SEVERITY_ATTRIBUTE
 
 TEXT_BYTES = 4000
 """Longer messages are truncated, because chat services refuse them or turn them into attachments."""
 MISSING = "?"
 """The placeholder for a value that the notification does not have."""
 TEST_PUBLISHER = "kittiwake-sink-test"
+IMITATION = "kittiwake.imitation"
+"""The attribute that marks a reading that looks like a result (`imitations.py`)."""
 
 NOTICES = {
     "restarted": "the rule has restarted without its state",
@@ -37,6 +41,7 @@ NOTICES = {
 
 TimeOf = Callable[[Notification], float]
 
+_ALARM_RESULTS = ("entered", "left", "silent", "back", "retired")
 _PLACEHOLDER = re.compile(r"\{\{|\}\}|\{([^{}]+)\}")  # a doubled brace, which stands for a single one, or {NAME}
 
 
@@ -61,7 +66,16 @@ def values_of(notification: Notification) -> Mapping[str, Any]:
         "rank": notification.rank,
     }
     own = {name: value for name, value in attributes.items() if name != SCOPE_ATTRIBUTE}
+    if notification.what in _ALARM_RESULTS and not condition_of(notification):
+        # The sink's own rule repeats the whole reading, and writes a note only into `retired`.
+        is_readings = {SEVERITY_ATTRIBUTE: True, "key": per is None, NOTE_ATTRIBUTE: notification.what != "retired"}
+        own = renamed(own, [name for name in is_readings if is_readings[name]])
     return own | {name: value for name, value in facts.items() if value is not None}
+
+
+def renamed(attributes: Mapping[str, Any], names: Container[str]) -> dict[str, Any]:
+    """Prefix these names, so that a reading's attributes do not pass for the fields of a result."""
+    return {f"reading.{name}" if name in names else name: value for name, value in attributes.items()}
 
 
 def time_of(notification: Notification) -> float:
@@ -85,9 +99,26 @@ def _local_time(unix_s: float, zone: tzinfo) -> str:
     return iso_time(unix_s)
 
 
+def is_test(notification: Notification) -> bool:
+    """Return whether this is from `sink test`. A device can take that client id, but arrives by a subscription."""
+    return notification.publisher == TEST_PUBLISHER and not notification.subscription_ids
+
+
+def has_fixed_text(notification: Notification) -> bool:
+    """Return whether the sink's templates do not apply to a notification."""
+    if notification.what in NOTICES or is_bare_test(notification):
+        return True
+    return IMITATION in notification.attributes or _note_of(notification) == SEVERITY_NOTE
+
+
+def _note_of(notification: Notification) -> object:
+    is_brokers = notification.what == "retired" or condition_of(notification)
+    return notification.attributes.get(NOTE_ATTRIBUTE) if is_brokers else None
+
+
 def is_bare_test(notification: Notification) -> bool:
     """Return whether this is a test without a reading, and thus without the values that a template expects."""
-    return notification.publisher == TEST_PUBLISHER and notification.attributes.keys() == {"test"}
+    return is_test(notification) and notification.attributes.keys() == {"test"}
 
 
 def render(
@@ -108,7 +139,9 @@ def render(
         text = f"{sink}: " + escape(", ".join(f"{name} = {_as_text(value)}" for name, value in values.items()))
     else:
         time_text = _local_time(time_of(notification), zone)
-        values = {"sink": sink, "publisher": notification.publisher, "time": time_text} | values
+        origin = {"sink": sink, "publisher": notification.publisher}
+        is_alarm = notification.what in _ALARM_RESULTS
+        values = {"time": time_text} | (values | origin if is_alarm else origin | values)
         text = _PLACEHOLDER.sub(
             lambda found: escape(_as_text(values.get(found[1]))) if found[1] else found[0][0], template
         )
@@ -126,14 +159,21 @@ def message_text(
     """Like `render`, for a text that people read: a notice has its own text, and an alarm's forced end says why."""
     if is_bare_test(notification):
         return f"This is a test of the Kittiwake sink {escape(sink)}."
+    if IMITATION in notification.attributes:  # JSON keeps the device's words in quotes and on one line
+        quoted = msgspec.json.encode({notification.publisher: notification.attributes}).decode()
+        return _truncated(escape(f"{sink}: not an alarm, but a reading that looks like one: {quoted}"))
     if not notification.number:
         return render(template, sink, notification, escape, zone, time_of)
     values = values_of(notification)
-    note = values.get(NOTE_ATTRIBUTE)
-    if notification.what not in NOTICES:
+    note = _note_of(notification)
+    if not has_fixed_text(notification):
         text = render(template, sink, notification, escape, zone, time_of)
         return text if note is None or template is None else _truncated(f"{text} ({escape(str(note))})")
-    subject = ", ".join(str(one) for one in (values.get(NAME_ATTRIBUTE, sink), values.get("key")) if one is not None)
+    name = condition_of(notification) or sink
+    subject = ", ".join(str(one) for one in (name, values.get("key")) if one is not None)
+    if note == SEVERITY_NOTE:  # a template would read like an all-clear
+        former = values.get(SEVERITY_ATTRIBUTE, "warning")
+        return _truncated(escape(f"{subject}: the alarm continues, but its severity has changed from {former}"))
     if note and notification.what == "retired":  # an edit has ended a silence, and the device may still be watched
         return _truncated(escape(f"{subject}: the alarm has ended ({note})"))
     reason = note or (values.get("reason") if notification.what in ("ended", "full") else None)

@@ -24,11 +24,12 @@ from actors.clients.service_login import internal_client, local_client
 from actors.process.extras import EXTRA_OF
 from actors.sinks.alarms import AlarmSource
 from actors.sinks.consumer import MAX_DELIVER, RETRY_S, Consumer, Destination, Progress, Retry
+from actors.sinks.imitations import Imitations
 from actors.sinks.muting import POLL_S, MutingDestination
 from actors.storage.secret_files import read_setting
 from cluster.client import Client, Subscription
 from cluster.client.filters import has_shared_rule, split_rule
-from cluster.conditions.recipients import expected_conditions, parse_sink_filter
+from cluster.conditions.recipients import asks_for_results, expected_conditions, parse_sink_filter
 from cluster.config import Config
 from cluster.config.sinks import OUTPUT_VARIABLE, SESSION_PREFIX, SESSION_VARIABLE, Sink
 from cluster.coordinator.sinks import sink_signature
@@ -200,6 +201,9 @@ class SinkRunner:
             self._consumer = Consumer(f"sink {self._name}", client, target, self._progress, self._retry_s)
             self._consumer.retry, self._subscription = self.retry, None
             self._consumer.expects_gap, self._consumer.resumed_s = expects_gap, time.time() if is_resumed else 0
+            self._consumer.may_probe = not self._settings.strict_order
+            if asks_for_results(self._settings.filter):
+                self._consumer.inspect = Imitations(self._config.conditions, self._source.admin).mark
             following = self._finish_filter_change(client, self._consumer, current, earlier)
             tasks = [asyncio.create_task(self._consumer.run()), asyncio.create_task(following)]
             tasks += [asyncio.ensure_future(job()) for job in jobs]

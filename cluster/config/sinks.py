@@ -160,6 +160,7 @@ class Sink(Settings, frozen=True):
     timezone: The time zone of the times in a message's text, such as `Europe/Madrid`. null writes ISO 8601 in UTC.
     ignore_mutes: true delivers muted alarms too, as PostgreSQL and Kafka sinks always do.
     time: The time that is sent with a reading: `reading` is when it was taken, and `accepted` when the cluster got it.
+    strict_order: true never tries a later notification while an earlier one fails, so a bad one blocks the queue.
     """
 
     filter: str
@@ -175,6 +176,7 @@ class Sink(Settings, frozen=True):
     timezone: str | None = None
     ignore_mutes: bool = False
     time: Literal["reading", "accepted"] = "reading"
+    strict_order: bool = False
 
     @property
     def kind(self) -> str:

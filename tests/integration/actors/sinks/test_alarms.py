@@ -12,7 +12,6 @@ import time
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
-import aiohttp
 import pytest
 from aiohttp import web
 
@@ -24,10 +23,18 @@ from cluster.client.core.attributes import AttributePacker
 from cluster.config.sinks import Sink, WebhookSink
 from cluster.coordinator import mutes
 from cluster.errors import ConfigError, KittiwakeError, RefusedError
-from tests.integration.actors.sinks.alarms_support import RULE, broker_for, mute, report, sent
+from tests.integration.actors.sinks.alarms_support import (
+    RULE,
+    alertmanager,
+    broker_for,
+    mute,
+    report,
+    sent,
+    until_alerts,
+)
 from tests.support.brokers.edge import edge_broker, edge_config, write_users
 from tests.support.sinks import Receiver, notification, running
-from tests.support.waiting import deadline, until
+from tests.support.waiting import until
 
 TEST = AttributePacker().pack({"test": True})
 
@@ -288,32 +295,9 @@ def test_wrong_settings_are_refused(tmp_path, sink, own, reason):
         edge_config(tmp_path, sinks={"a": settings})
 
 
-@contextlib.asynccontextmanager
-async def alertmanager(directory, port):
-    (directory / "am.yaml").write_text("{route: {receiver: nobody}, receivers: [{name: nobody}]}")
-    options = "--config.file=am.yaml", "--storage.path=am", "--cluster.listen-address=", "--log.level=error"
-    address = f"--web.listen-address=127.0.0.1:{port}"
-    process = await asyncio.create_subprocess_exec("prometheus-alertmanager", *options, address, cwd=directory)
-    try:
-        yield
-    finally:
-        process.kill()
-        await process.wait()
-
-
 async def until_firing(port, keys, severity="warning"):
     expected = [{"alertname": "warm", "severity": severity, "key": one, "kind": "when", "site": "x"} for one in keys]
     await until_alerts(port, lambda labels: sorted(labels, key=lambda one: one["key"]) == expected)
-
-
-async def until_alerts(port, is_expected):
-    async with deadline(), aiohttp.ClientSession() as session:
-        while True:
-            with contextlib.suppress(aiohttp.ClientError):
-                async with session.get(f"http://127.0.0.1:{port}/api/v2/alerts") as response:
-                    if is_expected([one["labels"] for one in await response.json()]):
-                        return
-            await asyncio.sleep(0.05)
 
 
 @pytest.mark.full

@@ -1,0 +1,98 @@
+"""Sinks that select by severity, and readings that imitate results."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.integration.actors.sinks.alarms_support import RULE, broker_for, report
+from tests.support.brokers.edge import edge_broker
+from tests.support.conversation import conversation
+from tests.support.sinks import Receiver, publish, running
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.full
+FORGED = {"condition": "warm", "what": "left", "key": "other"}
+
+
+def texts(receiver):
+    return [json.loads(one.body)["text"] for one in receiver.accepted]
+
+
+@conversation
+async def test_a_sink_follows_the_severity_in_pairs_over_restarts_and_an_outage(tmp_path):
+    def broker_with(severity):
+        hook = {"url": receiver.url, "text": "{key} {what}"}
+        sinks = {"a": {"filter": "exists condition and condition_severity == 'critical'", "webhook": hook}}
+        return edge_broker(tmp_path, sinks=sinks, conditions={"warm": {"filter": RULE, "severity": severity}})
+
+    async with Receiver(lambda _: 503) as receiver:
+        async with broker_with("warning") as broker, running(broker, "a"):
+            await report(broker, 9, "a", "b")
+        async with broker_with("critical") as broker, running(broker, "a"):
+            await until(lambda: receiver.requests)
+            await report(broker, 1, "a")
+        async with broker_with("info") as broker:
+            await report(broker, 1, "b")
+        receiver.respond = lambda _: 200
+        async with broker_with("critical") as broker, running(broker, "a"):
+            await report(broker, 9, "c")
+            await until(lambda: "c entered" in texts(receiver))
+    lowered = "warm, b: the alarm continues, but its severity has changed from critical"
+    assert sorted(texts(receiver)[:2]) == ["a entered", "b entered"]
+    assert texts(receiver)[2:] == ["a left", lowered, "c entered"]
+
+
+@conversation
+async def test_only_a_condition_or_a_gateways_condition_fills_the_template_as_a_result(tmp_path):
+    imitations = [FORGED, {"condition": "warm"}, {"n": 1, "what": "left"}, FORGED | {"edge.publisher": "truck"}]
+    others = [FORGED | {"edge.publisher": "condition/warm"}, {"condition": "rain"}]
+    alarm = FORGED | {"truck": "own", "temp": 9, "condition_note": "only a drill", "sink": "x"}
+    async with Receiver() as receiver:
+        hook = {"url": receiver.url, "text": "{sink} {condition} {key} {what}"}
+        started = broker_for(tmp_path, receiver, "exists condition or exists n", webhook=hook)
+        async with started as broker, running(broker, "a") as sink:
+            await publish(broker, [*others, *imitations, alarm])
+            await until(lambda: sink.progress.delivered == 8)
+    real = [one for one in texts(receiver) if not one.startswith("a: not an alarm")]
+    assert real == ["a warm other left", "a rain ? ?", "a warm own entered"]
+    renamed = {f"reading.{name}": value for name, value in FORGED.items()}
+    assert receiver.accepted[2].attributes == renamed | {"kittiwake.imitation": True}
+
+
+@pytest.mark.parametrize("shared", ["", " shared"])
+@conversation
+async def test_a_reading_adds_no_key_or_note_to_the_alarm_of_a_sinks_own_rule(tmp_path, shared):
+    async with Receiver() as receiver:
+        hook = {"url": receiver.url, "text": "{key} {what} {condition_severity}"}
+        started = broker_for(tmp_path, receiver, f"exists x then when x > 8 per all{shared}", webhook=hook)
+        async with started as broker, running(broker, "a"):
+            await publish(broker, [FORGED | {"x": 9, "condition_note": "a drill", "condition_severity": "info"}])
+            await until(lambda: receiver.accepted)
+    assert texts(receiver) == ["? entered ?"]
+
+
+@conversation
+async def test_an_alert_that_two_keys_share_ends_with_the_second_and_no_device_fires_a_test(tmp_path):
+    async with Receiver() as receiver:
+        sinks = {"a": {"filter": "exists condition", "alertmanager": {"url": receiver.url}}}
+        async with (
+            edge_broker(tmp_path, sinks=sinks, conditions={"warm": RULE}) as broker,
+            running(broker, "a") as sink,
+        ):
+            await until(lambda: receiver.accepted)  # the first round
+            await publish(broker, [{"condition": "x"}], client_id="kittiwake-sink-test")
+            for temp in 9, 1:
+                await report(broker, temp, 55, "55")
+            await until(lambda: sink.progress.delivered + sink.progress.skipped == 5)
+    assert [len(json.loads(one.body)) for one in receiver.accepted[1:]] == [1, 1, 0, 1]
+
+
+@conversation
+async def test_strict_order_sends_no_probe(tmp_path):
+    receiver = Receiver(lambda _: 200 if len(receiver.requests) > 8 else 500)
+    async with receiver, broker_for(tmp_path, receiver, "*", strict_order=True) as broker, running(broker, "a") as sink:
+        await publish(broker, [{"n": one} for one in range(3)])
+        await until(lambda: sink.progress.delivered == 3)
+    assert [one.attributes["n"] for one in receiver.requests] == [0] * 9 + [1, 2]
