@@ -1,7 +1,7 @@
 """`GET /conditions`: the active and the recent alarms of the cluster's conditions, with the cluster's own times.
 
 The results come from a subscription of the visitor's user, so the cluster applies the rules for access to conditions.
-The subscription is open only while somebody looks at the alarms. It is renewed periodically, because the removal of a
+The subscription is open only while somebody has a page open. It is renewed periodically, because the removal of a
 condition deletes its retained results without notifying subscribers.
 """
 
@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import heapq
 import logging
 import math
 import time
+from collections import Counter
 from collections.abc import Collection
 from datetime import UTC, datetime
 from typing import Final
@@ -25,13 +27,13 @@ from actors.web.portal.alarm_log import DISCARDS, PERIOD_S, ActiveAlarms, AlarmL
 from actors.web.site import Site
 from actors.web.users import Visitor
 from cluster.client import Client, Notification, Subscription
-from cluster.conditions.alarms import ENDS, STARTS, typed_key
+from cluster.conditions.alarms import ENDS, STARTS, severity_rank, typed_key
 from cluster.config import WebSettings
 from cluster.errors import FilterError, KittiwakeError, RefusedError
 from cluster.helpers.turns import in_turns
 from cluster.language import F
 from cluster.readings.reading import ReadingColumns, readings_of, station_name
-from cluster.wire.results import NAME_ATTRIBUTE, SEVERITY_ATTRIBUTE
+from cluster.wire.results import NAME_ATTRIBUTE, SEVERITIES, SEVERITY_ATTRIBUTE
 
 log = logging.getLogger("kittiwake.web")
 
@@ -65,6 +67,7 @@ class ConditionAlarms:
         self._wanted = asyncio.Event()  # set by each request, to wake `_follow`
         self._wanted_s = -math.inf  # the time of the last request
         self._answered = asyncio.Event()  # set once the active alarms are loaded, or loading has failed
+        self._past_wanted = asyncio.Event()  # the markers alone do not justify reading a day of the output
         self._warning = ""
         self._opened_s = time.monotonic()
         self._clear()
@@ -72,7 +75,7 @@ class ConditionAlarms:
     def _clear(self) -> None:
         self._active, self._log = ActiveAlarms(), AlarmLog()
         self._state, self._past = "loading", "loading"  # see `active`; the past becomes "partial" or "complete"
-        self._body, self._body_s = b"", -math.inf
+        self._bodies: dict[bool, tuple[float, bytes]] = {}  # when each was made, by whether it is the brief one
         self._answered.clear()
 
     async def active(self) -> tuple[str, Collection[AlarmResult]]:
@@ -84,22 +87,34 @@ class ConditionAlarms:
                 await self._answered.wait()
         return self._state, self._active.starts.values()
 
-    async def serve(self, _: web.Request) -> web.Response:
+    async def serve(self, request: web.Request) -> web.Response:
+        if not (is_brief := "brief" in request.query):
+            self._past_wanted.set()
         await self.active()
-        if time.monotonic() - self._body_s > FRESH_S:
-            self._body, self._body_s = self._document(), time.monotonic()
-        response = web.Response(body=self._body, content_type="application/json", headers={"Cache-Control": "no-store"})
+        made_s, body = self._bodies.get(is_brief, (-math.inf, b""))
+        if time.monotonic() - made_s > FRESH_S:
+            body = self._brief() if is_brief else self._document()
+            self._bodies[is_brief] = time.monotonic(), body
+        response = web.Response(body=body, content_type="application/json", headers={"Cache-Control": "no-store"})
         response.enable_compression()
         return response
 
+    def _brief(self) -> bytes:
+        ranked = [(severity_rank(one.severity), one.station or "") for one in self._active.starts.values()]
+        worst = {station: SEVERITIES[rank] for rank, station in sorted(ranked) if station}
+        counts = {"active_count": len(ranked), "severities": Counter(SEVERITIES[rank] for rank, _ in ranked)}
+        return msgspec.json.encode({"state": self._state, **counts, "stations": list(worst.items())})
+
     def _document(self) -> bytes:
-        active, ended = alarms_of(self._active.starts.values()), self._log.ended(self._active, time.time())
+        starts = self._active.starts.values()
+        listed = heapq.nlargest(ACTIVE_MAX, starts, key=lambda one: (severity_rank(one.severity), one.since_s))
+        active, ended = alarms_of(listed), self._log.ended(self._active, time.time())
         document = {
             "state": self._state,
             "past": "partial" if self._log.overflowed else self._past,
-            "active_count": len(active),
+            "active_count": len(starts),
             "ended_count": len(ended),
-            "active": active[:ACTIVE_MAX],
+            "active": active,
             "ended": ended[:ENDED_MAX],
         }
         if not shows_keys(self._site.config.web, self._visitor.is_logged_in):
@@ -125,6 +140,7 @@ class ConditionAlarms:
             if self._is_idle():
                 self._clear()
                 self._wanted.clear()
+                self._past_wanted.clear()
                 await self._wanted.wait()
             try:
                 await self._connect()
@@ -191,6 +207,7 @@ class ConditionAlarms:
 
     async def _load_past(self, client: Client, text: str) -> None:
         """Add the stored results of the last PERIOD_S, as far as the role may read them and the cluster has them."""
+        await self._past_wanted.wait()
         permission = await self._visitor.permission() if self._site.local else None
         period_s = PERIOD_S if permission is None else min(PERIOD_S, permission.past_us / 1e6 - MARGIN_S)
         self._past = "partial"

@@ -21,6 +21,13 @@ async def console_as(fleet, user=None):
     return ask
 
 
+async def until(ask, request, holds, **body):
+    async with deadline():
+        while not holds(answer := await ask(request, **body)):
+            await asyncio.sleep(0.02)
+    return answer
+
+
 async def alarms_become(ask, expected):
     """Wait until the alarms are `expected`, a map from "condition key" to who has acknowledged, and return them."""
     seen = None

@@ -19,7 +19,7 @@ from cluster.users.permission import Permission
 from tests.support.brokers.edge import edge_broker
 from tests.support.waiting import deadline
 from tests.web import fleet_site
-from tests.web.alarm_support import alarms_become, console_as
+from tests.web.alarm_support import alarms_become, console_as, until
 from tests.web.fleet_site import WARM, fleet_of, truck
 
 OWN = 'customer == "{user}"'
@@ -35,13 +35,6 @@ def quick(monkeypatch):
     monkeypatch.setitem(
         fleet_site.ROLES, "customer", {"receive": f"{OWN} or {PUBLIC}", "acknowledge": True, "past": "1d"}
     )
-
-
-async def until(ask, request, holds, **body):
-    async with deadline():
-        while not holds(answer := await ask(request, **body)):
-            await asyncio.sleep(0.02)
-    return answer
 
 
 async def past_alarms(ask, count, **body):

@@ -112,8 +112,8 @@ class _Console:
         watch = self._watch = ClusterWatch(site)
         self._listeners = asyncio.Semaphore(LISTENERS_MAX)
         self._pending: Counter[str] = Counter()
-        self._devices = DevicesScreen(site, watch)
-        self._alarms = AlarmsScreen(site, watch, self._devices)
+        self._devices = DevicesScreen(site, watch, lambda caller: self._alarms.by_device(caller))
+        self._alarms: AlarmsScreen = AlarmsScreen(site, watch, self._devices)
         self._routes = {
             "about": Route(self._about, for_all=True),
             "overview": Route(lambda *_: watch.cluster()),

@@ -20,6 +20,22 @@ NAME_CHARACTERS = 24
 """Maximum characters of the station and of the quantity in a file name, which keeps it under 255 bytes."""
 
 
+def csv_line(*cells: str | float | None) -> str:
+    """Return one line of CSV, in which no text can become a formula."""
+    text = io.StringIO()
+    escaped = (text_cell(label_of(one) or "") if isinstance(one, bool | str) else one for one in cells)
+    csv.writer(text, quoting=csv.QUOTE_NONNUMERIC).writerow(escaped)
+    return text.getvalue()
+
+
+def time_cell(time_s: float | None, zone: tzinfo) -> str | float | None:
+    """Return a time in ISO 8601, or unchanged if it is unknown or beyond the calendar."""
+    try:
+        return None if time_s is None else datetime.fromtimestamp(time_s, zone).isoformat(timespec="milliseconds")
+    except (ValueError, OverflowError, OSError):
+        return time_s
+
+
 def csv_of(chart: Chart, station: str, quantity: str, zone: tzinfo, changes: Sequence[Report] = ()) -> bytes:
     """Return the chart and a state's changes as UTF-8 CSV, with the byte order mark that Excel needs."""
     text = io.StringIO()

@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from cluster.conditions.alarms import ENDS, STARTS, AlarmId, Occurrence, alarm_kind, typed_key
+from cluster.conditions.alarms import ENDS, STARTS, AlarmId, Occurrence, alarm_kind, severity_rank, typed_key
 from cluster.conditions.definition import digest
-from cluster.wire.results import key_in
+from cluster.wire.results import SEVERITIES, key_in
 
 DISCARDS: Final = ("retired", "full", "forgotten", "restarted", "ended")
 """The types of result after which an active alarm may be gone without an end."""
@@ -97,6 +97,7 @@ class Alarm(msgspec.Struct):
     until: float | None
     values: dict[str, float]
     """The values of the reading that raised the alarm."""
+    severity: str = "warning"
 
 
 class ActiveAlarms:
@@ -150,6 +151,7 @@ def alarms_of(starts: Iterable[AlarmResult]) -> list[Alarm]:
 
 def _alarm(start: AlarmResult | None, last: AlarmResult) -> Alarm:
     alarm = Alarm(last.condition, last.kind, last.station, last.key, since=None, raised=None, until=None, values={})
+    alarm.severity = SEVERITIES[severity_rank((start or last).severity)]
     if last.what == "back":
         alarm.since, alarm.until = last.since_s, last.at_s
     elif last.what == "left":

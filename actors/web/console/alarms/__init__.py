@@ -6,6 +6,8 @@ rules             the values, thresholds and rule that are shown with an alarm
 muting            decides what a user may mute
 acknowledgements  who has acknowledged an alarm, and when
 history           records each alarm's start and end
+past              decides who sees a past alarm, and exports them
+selections        the alarms that a dialog has counted
 records           stores the acknowledgements and the history
 """
 

@@ -46,7 +46,7 @@ def rule_text(one: Definition | None, permission: Permission) -> str:
     if permission.unrestricted_receive or permission.may_define(one.name):
         return one.rule
     is_granted = one.receives in (UNRESTRICTED, permission.receives) and permission.results.covers(one)
-    has_names = '"' in one.rule or _query(one.rule).expect or per_attributes(one).intersection(_tested(one))
+    has_names = '"' in one.rule or _query(one.rule).expect or per_attributes(one).intersection(tested_by(one))
     return one.rule if is_granted and not has_names else ""
 
 
@@ -54,7 +54,7 @@ def values_of(attributes: Mapping[str, Any], one: Definition | None, omitted: Co
     """Return the attributes that a rule tests, followed by other numbers."""
     hidden = reserved_names("").union(omitted)
     numbers = [name for name, value in attributes.items() if type(value) in (int, float) and name not in hidden]
-    tested = [name for name in (_tested(one) if one else ()) if attributes.get(name) is not None]
+    tested = [name for name in (tested_by(one) if one else ()) if attributes.get(name) is not None]
     return [(name, _exact(attributes[name])) for name in list(dict.fromkeys(tested + numbers))[:VALUES_SHOWN]]
 
 
@@ -77,7 +77,7 @@ def _query(rule: str) -> ParsedRule:
     return parse_rule(rule, WIDEST_LIMITS)
 
 
-def _tested(one: Definition) -> list[str]:
+def tested_by(one: Definition) -> list[str]:
     query = _query(one.rule)
     return [node.name for node in walk(query.when, query.until) if isinstance(node, PresentValue | LastValue)]
 

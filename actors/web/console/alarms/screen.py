@@ -7,6 +7,7 @@ role. Acknowledging, muting and the history are authorised here. `kittiwake alar
 from __future__ import annotations
 
 import asyncio
+import bisect
 import contextlib
 import heapq
 import math
@@ -14,19 +15,21 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from typing import Annotated, Any, Final, TypeVar
+from zoneinfo import ZoneInfo
 
 import msgspec
 import yaml
 
-from actors.web.conditions import ConditionAlarms, results_filter
+from actors.web.conditions import ConditionAlarms
 from actors.web.console.access import Caller, Forbidden, Unavailable
-from actors.web.console.alarms import history
+from actors.web.console.alarms import history, past
 from actors.web.console.alarms.acknowledgements import Acknowledgements, Records, visible
 from actors.web.console.alarms.muting import MuteRights, device_in
 from actors.web.console.alarms.records import RecordStore
-from actors.web.console.alarms.rules import key_of, parsed, rule_text, thresholds_of, values_of
+from actors.web.console.alarms.rules import key_of, parsed, rule_text, tested_by, thresholds_of, values_of
+from actors.web.console.alarms.selections import Selections
 from actors.web.console.alarms.trial import KEY_CHARACTERS, Trial
-from actors.web.console.devices import DevicesScreen
+from actors.web.console.devices.screen import DeviceAlarm, DeviceAlarms, DevicesScreen
 from actors.web.console.requests import Body, Name, Route
 from actors.web.console.sharing import UserViews
 from actors.web.console.watch import ClusterWatch
@@ -41,9 +44,6 @@ from cluster.conditions.placement import check_place
 from cluster.conditions.recipients import sinks_of
 from cluster.errors import FilterError, KittiwakeError, RefusedError, RejectedError
 from cluster.helpers.turns import in_turns
-from cluster.language.holds import normal_matches
-from cluster.language.limits import WIDEST_LIMITS
-from cluster.language.text import tree_of_text
 from cluster.messages import Definition
 from cluster.messages.documents import Document
 from cluster.readings.reading import ReadingColumns
@@ -80,7 +80,20 @@ class _Search(Body):
     device: str = ""
 
 
-class _Past(_Search):
+class _Selected(_Search):
+    ids: frozenset[Name] | None = None
+
+
+class _PastSearch(_Search):
+    from_s: float = -math.inf
+    to_s: float = math.inf
+    like: Name = ""
+    """The id of a past alarm, to find only that and its repeats."""
+
+
+class _Past(_PastSearch):
+    grouped: bool = False
+    """Whether the newest of an alarm's repeats stands for all."""
     before_s: float | None = None
 
 
@@ -106,6 +119,8 @@ class _Saved(_Draft):
 
 
 class _Acknowledged(Body):
+    selection: Name = ""
+    id: Name | None = None
     ids: tuple[Name, ...] = ()  # see `AlarmResult.id`
     activation: Activation | None = None
     activations: tuple[Activation, ...] = ()
@@ -137,6 +152,7 @@ class AlarmsScreen:
         store = RecordStore(site.config, site.writing_records)
         self._acknowledgements = Acknowledgements(store, watch.answers)
         self._history = history.AlarmHistory(site.config, watch, store)
+        self._selections = Selections()
         self._trial_users: dict[Trial, str] = {}
         """The user of each running trial."""
         self._hinting = asyncio.Lock()
@@ -145,6 +161,8 @@ class AlarmsScreen:
         self.routes = {
             "alarms": Route(self._cached(self._alarms), _Search, for_all=True),
             "alarm-history": Route(self._cached(self._ended_alarms), _Past, for_all=True),
+            "alarm-history-csv": Route(self._cached(self._ended_csv), _PastSearch, for_all=True),
+            "alarm-selection": Route(self._select, _Selected, for_all=True),
             "alarm-mute": Route(self._mute, _Muted, for_all=True, changes=True),
             "alarm-unmute": Route(self._unmute, _Unmuted, for_all=True, changes=True),
             "alarm-acknowledge": Route(self._acknowledge, _Acknowledged, for_all=True, changes=True),
@@ -174,6 +192,10 @@ class AlarmsScreen:
         found = await self.routes["alarms"].answer(caller, _Search())
         newest = [one | {"acknowledged": bool(one["acknowledged"])} for one in found["alarms"][:SUMMARISED]]
         return {"newest": newest} | {name: found[name] for name in ("active", "unacknowledged", "critical", "note")}
+
+    async def by_device(self, caller: Caller) -> DeviceAlarms:
+        """Return what the Devices screen shows of the caller's alarms."""
+        return await self._cached(self._by_device)(caller, "by device")
 
     # Alarms ------------------------------------------------------------------------------------------------------
 
@@ -236,40 +258,66 @@ class AlarmsScreen:
             "thresholds": [each for one in readable for each in thresholds_of(one, last_values)],
         }
 
-    async def _ended_alarms(self, caller: Caller, body: _Past) -> Document:
-        """List the alarms that have ended, newest first, as far as the user could have received them."""
-        permission, device = caller.permission, await self._device_selector(caller, body.device)
+    async def _by_device(self, caller: Caller, _: object) -> DeviceAlarms:
+        state, active = await self._views.of(caller).active()
+        found: dict[str, list[DeviceAlarm]] = {}
+        if self._devices and (starts := list(active)):
+            keys = [self._device_key(one.attributes()) async for one in in_turns(starts)]
+            names, definitions = await asyncio.gather(
+                self._devices.names_of(caller, keys), self._definitions_if_known()
+            )
+            tested = {name: tested_by(one) for name, one in definitions.items()}
+            async for one, name in in_turns(zip(starts, names, strict=True)):
+                if name is not None:
+                    alarm = DeviceAlarm(_severity(one, definitions), one.condition, tested.get(one.condition, ()))
+                    bisect.insort(found.setdefault(name, []), alarm, key=lambda each: -severity_rank(each.severity))
+        return found, STATE_NOTES[state]
+
+    async def _find_ended(self, caller: Caller, body: _PastSearch) -> list[history.RecordedAlarm]:
+        """Find the alarms that have ended, newest first, as far as the user could have received them."""
         try:
-            permission.check_past(0)
-            form = permission.joined(tree_of_text(results_filter()), WIDEST_LIMITS)
+            is_visible = past.visibility(caller.permission)
         except (FilterError, RefusedError) as error:
-            return {"alarms": [], "more": False, "note": f"Past alarms are not shown ({error})."}
+            raise Forbidden(f"Past alarms are not shown ({error}).") from error
+        device = await self._device_selector(caller, body.device)
+        found = [
+            one
+            async for one in in_turns(await self._history.alarms())
+            if one.ended_s is not None and _matches_search(one.first, body.search, device, {}) and is_visible(one)
+        ]
+        if body.like:
+            wanted = {one.first.alarm async for one in in_turns(found) if one.first.id == body.like}
+            found = [one async for one in in_turns(found) if one.first.alarm in wanted]
+        in_period = (one for one in found if (one.ended_s or 0) >= body.from_s and one.first.since_s < body.to_s)
+        return sorted(in_period, key=lambda one: -(one.ended_s or 0))
 
-        def is_permitted(one: history.RecordedAlarm) -> bool:
-            # A role that names conditions may test an attribute that a shortened record lacks.
-            can_tell = one.is_whole or not permission.names_conditions
-            return can_tell and permission.admits(one.first.payload) and normal_matches(form, one.first.attributes())
-
-        ended = [(one.ended_s, one) for one in await self._history.alarms() if one.ended_s is not None]
+    async def _ended_rows(self, caller: Caller, ended: list[history.RecordedAlarm]) -> list[Document]:
         records, definitions = await self._acknowledgements.records(), await self._definitions()
-        oldest_s, before_s = time.time() - permission.past_us / 1e6, body.before_s or math.inf
-        page: list[history.RecordedAlarm] = []
-        async for ended_s, one in in_turns(sorted(ended, key=lambda pair: -pair[0])):
-            accepted_s, _ = one.latest
-            is_in_period = ended_s < before_s and accepted_s >= oldest_s
-            is_wanted = is_in_period and _matches_search(one.first, body.search, device, {})
-            if is_wanted and (permission.unrestricted_receive or is_permitted(one)):
-                page.append(one)
-                if len(page) > self._rows_max:
-                    break
-        rows = await self._rows(caller, [one.first for one in page], definitions, records)
-        rows = [row | {"ended_s": one.ended_s, "note": one.note} for one, row in zip(page, rows, strict=True)]
+        rows = await self._rows(caller, [one.first for one in ended], definitions, records)
+        return [row | {"ended_s": one.ended_s, "note": one.note} for one, row in zip(ended, rows, strict=True)]
+
+    async def _ended_csv(self, caller: Caller, body: _PastSearch) -> Document:
+        rows = await self._ended_rows(caller, await self._find_ended(caller, body))
+        return {"csv": await past.csv_of(rows, ZoneInfo(self._config.web.readings.timezone))}
+
+    async def _ended_alarms(self, caller: Caller, body: _Past) -> Document:
+        try:
+            found = await self._find_ended(caller, body)
+        except Forbidden as error:
+            return {"alarms": [], "found": 0, "more": False, "note": str(error)}
+        groups: dict[object, list[history.RecordedAlarm]] = {}
+        async for number, one in in_turns(enumerate(found)):
+            groups.setdefault(one.first.alarm if body.grouped else number, []).append(one)
+        older = [group for group in groups.values() if (group[0].ended_s or 0) < (body.before_s or math.inf)]
+        rows = await self._ended_rows(caller, [group[0] for group in older[: self._rows_max]])
+        rows = [row | {"repeats": len(group)} for row, group in zip(rows, older, strict=False)]
+        recorded = sum(one.ended_s is not None for one in await self._history.alarms())
         note = ""
         if self._history.failure:
             note = "The newest alarms are missing, because they cannot be recorded. The broker's log has the reason."
-        elif len(ended) >= (capacity := self._history.capacity) and permission.unrestricted_receive:
+        elif recorded >= (capacity := self._history.capacity) and caller.permission.unrestricted_receive:
             note = f"The history keeps {capacity:,} alarms, so the busiest conditions lack their oldest."
-        return {"alarms": rows[: self._rows_max], "more": len(rows) > self._rows_max, "note": note}
+        return {"alarms": rows, "found": len(found), "more": len(older) > len(rows), "note": note}
 
     async def _rows(
         self,
@@ -280,12 +328,7 @@ class AlarmsScreen:
         are_active: bool = False,
     ) -> list[Document]:
         results, scope, rows = [one.attributes() for one in starts], scope_of(caller.permission.receives), []
-        # A chained condition does not name the attributes of its key, so they are recognised by their value.
-        names = self._config.device_keys
-        keys = [
-            key_of(one) or {name: one[name] for name in names if name in one and one[name] == one.get("key")}
-            for one in results
-        ]
+        keys = list(map(self._device_key, results))
         devices = await self._devices.devices_of(caller, keys) if self._devices else [None for _ in keys]
         async for start, attributes, key, device in in_turns(zip(starts, results, keys, devices, strict=True)):
             condition, severity = definitions.get(start.condition), _severity(start, definitions if are_active else {})
@@ -310,28 +353,47 @@ class AlarmsScreen:
             rows.append(row)
         return rows
 
+    def _device_key(self, result: dict[str, Any]) -> dict[str, Any]:
+        # A chained condition does not name the attributes of its key, so they are recognised by their value.
+        names = (name for name in self._config.device_keys if name in result)
+        return key_of(result) or {name: result[name] for name in names if result[name] == result.get("key")}
+
     async def _device_selector(self, caller: Caller, name: str) -> dict[str, Any] | None:
         """Return the values that select a device's alarms. {} (no name) selects all, and None (unknown name) none."""
         return await self._devices.identity(caller, name) if name and self._devices else {}
 
+    async def _select(self, caller: Caller, body: _Selected) -> Document:
+        """Count the unacknowledged alarms that a search finds, and remember them for `_acknowledge`."""
+        _check_right(caller)
+        device, scope = await self._device_selector(caller, body.device), scope_of(caller.permission.receives)
+        records, definitions, found = await self._acknowledgements.records(), await self._definitions_if_known(), {}
+        async for one in in_turns(await self._active(caller)):
+            if (body.ids is None or one.id in body.ids) and _matches_search(one, body.search, device, definitions):
+                severity = _severity(one, definitions)
+                if visible(records, one, scope, severity) is None:
+                    found[one.id] = severity_rank(severity)
+        return {"selection": self._selections.add(caller.name, found), "count": len(found)}
+
     async def _acknowledge(self, caller: Caller, body: _Acknowledged) -> Document:
         _check_right(caller)
-        active, requested = await self._active(caller), {body.activation, *body.activations, *body.ids} - {None}
+        active, requested = await self._active(caller), {body.activation, body.id, *body.activations, *body.ids}
+        requested.discard(None)
         chosen = [one async for one in in_turns(active) if one.activation in requested or one.id in requested]
-        definitions = await self._definitions() if body.search is not None else {}
-        ended = max(0, len(requested) - len(chosen))  # another tenant's alarm gets the same answer
+        definitions = await (self._definitions_if_known() if body.search is None else self._definitions())
+        counted = self._selections.get(caller.name, body.selection) if body.selection else {}
+        async for one in in_turns(active if counted else ()):
+            if severity_rank(_severity(one, definitions)) <= counted.get(one.id, -1):
+                chosen.append(one)
+        ended = max(0, len(requested) + len(counted) - len(chosen))  # another tenant's alarm gets the same answer
         if body.search is not None:
             chosen += [one async for one in in_turns(active) if _matches_search(one, body.search, {}, definitions)]
-        elif not (chosen or body.activations or body.ids):
+        elif not (chosen or body.activations or body.ids or body.selection):
             raise RejectedError("this alarm is no longer active" if requested else "the request names no alarm")
         known = None
         with contextlib.suppress(KittiwakeError):  # the next request deletes the outdated acknowledgements
-            past = await self._history.alarms()
-            known = await self._active(replace(caller, session=None)) + [one.first for one in past]  # of all users
+            recorded = await self._history.alarms()
+            known = await self._active(replace(caller, session=None)) + [one.first for one in recorded]  # all users
         scope = scope_of(caller.permission.receives)
-        with contextlib.suppress(KittiwakeError, TimeoutError):  # the severities of the starts will do
-            async with asyncio.timeout(DETAILS_S):
-                definitions = await self._definitions()
         severities = {one: _severity(one, definitions) async for one in in_turns(chosen)}
         async with self._changing():
             count = await self._acknowledgements.add(severities, caller.name, scope, body.note, known)
@@ -418,6 +480,12 @@ class AlarmsScreen:
             }
 
         return await self._watch.answers.get(("definitions", self._change_count), load, ALARMS_FRESH_S)
+
+    async def _definitions_if_known(self) -> dict[str, Definition]:
+        with contextlib.suppress(KittiwakeError, TimeoutError):  # the severities of the starts will do
+            async with asyncio.timeout(DETAILS_S):
+                return await self._definitions()
+        return {}
 
     async def _conditions(self, caller: Caller, _: Body) -> Document:
         key, permission = ("conditions", caller.scope, self._change_count), caller.permission

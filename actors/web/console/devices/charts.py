@@ -6,26 +6,26 @@ output is scanned instead, newest rows first and for SCAN_S per request, so a lo
 
 from __future__ import annotations
 
-import csv
-import io
 import re
 import time
+from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime, tzinfo
+from datetime import tzinfo
 from typing import Final, NamedTuple
+from zoneinfo import ZoneInfo
 
 from actors.web.console.devices.index import NAME_CHARACTERS, VALUES_MAX
 from actors.web.history.follower import VALUE_MAX
 from actors.web.history.index import OutputPosition
+from actors.web.history.sheet import csv_line, time_cell
 from actors.web.output import open_output
 from cluster.config import Config
 from cluster.language.normal import NormalForm, Value
 from cluster.messages.documents import Document
 from cluster.payloads.presets import CLOCKS
 from cluster.payloads.reading_time import STAMPS, reading_time_s
-from cluster.readings.formulas import text_cell
 from cluster.readings.limits import label_of
 from cluster.wire.reserved import INTERNAL
 from cluster.wire.results import HIDDEN
@@ -94,16 +94,12 @@ _Points = dict[tuple[int, str | None], _Point]
 """Points by the number of their step, and their state. Numbers have the state None."""
 
 
-class DeviceChart:
-    """A device's values under one permission. It remembers which rows it has read. Use it in one thread at a time."""
+class DeviceScan(ABC):
+    """Reads a device's readings under one permission, each of them once. Use it in one thread at a time."""
 
     def __init__(self, config: Config, permitted: NormalForm, device: str) -> None:
         self._config, self._permitted, self._device = config, permitted, device
-        self._read_offsets: dict[int, range] = {}  # the offsets that have been read, by slot
-        self._step_ms = 1
-        self._series: defaultdict[str, _Points] = defaultdict(dict)
-        self._states: defaultdict[str, set[str]] = defaultdict(set)
-        self._skipped = not_charted(config)
+        self.read_offsets: dict[int, range] = {}  # the offsets that have been read, by slot
 
     def advance(
         self, since_s: float, seen_s: float, ends: Mapping[int, OutputPosition], period: tuple[float, float]
@@ -133,7 +129,7 @@ class DeviceChart:
             first = max(segments[0].first, output.slots()[slot].first)
             stop = min(max(one.last for one in segments) + 1, ends[slot].next)
             step = scanning.step_rows(output, slot, first, stop)
-            read = self._read_offsets.get(slot, range(0))
+            read = self.read_offsets.get(slot, range(0))
             if read.stop <= first:
                 read = range(stop, stop)
             # Extend the range that has been read: first forwards over new rows, and then backwards over older ones.
@@ -146,11 +142,47 @@ class DeviceChart:
                 for rows in list(scanning.readings_in(output, slot, offsets, self._permitted, keys, self._device)):
                     for attributes, accepted_s in scanning.timed_attributes(rows):
                         if accepted_s >= since_s:
-                            self._add(attributes, accepted_s, *period)
-                read = self._read_offsets[slot] = range(min(read.start, offsets.start), max(read.stop, offsets.stop))
+                            self._add_if_in(attributes, accepted_s, *period)
+                read = self.read_offsets[slot] = range(min(read.start, offsets.start), max(read.stop, offsets.stop))
                 if time.monotonic() > deadline_s:
                     return False
         return True
+
+    def _add_if_in(self, attributes: Mapping[str, Value], accepted_s: float, from_s: float, to_s: float) -> None:
+        time_s = reading_time_s(attributes, accepted_s, name=self._config.web.readings.time)
+        is_misdated = not from_s <= time_s <= to_s and abs(time_s - accepted_s) > SKEW_S
+        if from_s <= (accepted_s if is_misdated else time_s) <= to_s:
+            self._add(attributes, accepted_s, time_s, is_misdated)
+
+    @abstractmethod
+    def _add(self, attributes: Mapping[str, Value], accepted_s: float, time_s: float, is_misdated: bool) -> None: ...
+
+
+class DeviceReadings(DeviceScan):
+    """Collects the single readings that have any of some attributes, as lines of CSV with their times."""
+
+    def __init__(self, config: Config, permitted: NormalForm, device: str, names: Sequence[str]) -> None:
+        super().__init__(config, permitted, device)
+        self._names = [name for name in names if name not in INTERNAL and not name.startswith(HIDDEN)]
+        self._zone = ZoneInfo(config.web.readings.timezone)
+        self.header = csv_line("device", "time", "received", *self._names)
+        self.rows: list[tuple[float, str]] = []
+
+    def _add(self, attributes: Mapping[str, Value], accepted_s: float, time_s: float, is_misdated: bool) -> None:
+        if any(name in attributes for name in self._names):
+            times = time_cell(time_s, self._zone), time_cell(accepted_s, self._zone)
+            self.rows.append((time_s, csv_line(self._device, *times, *map(attributes.get, self._names))))
+
+
+class DeviceChart(DeviceScan):
+    """Merges a device's values into a bounded number of points."""
+
+    def __init__(self, config: Config, permitted: NormalForm, device: str) -> None:
+        super().__init__(config, permitted, device)
+        self._step_ms = 1
+        self._series: defaultdict[str, _Points] = defaultdict(dict)
+        self._states: defaultdict[str, set[str]] = defaultdict(set)
+        self._skipped = not_charted(config)
 
     def document(self, names: Sequence[str], since_s: float) -> Document:
         """Return the times, means, minima and maxima of some attributes. `step_s` is 0 if no readings were merged."""
@@ -181,12 +213,8 @@ class DeviceChart:
             times, values = [at_s for at_s, _ in reports], [states.index(state) for _, state in reports]
             yield {"name": name, "times": times, "values": values, "lows": values, "highs": values, "states": states}
 
-    def _add(self, attributes: Mapping[str, Value], accepted_s: float, from_s: float, to_s: float) -> None:
-        time_s = reading_time_s(attributes, accepted_s, name=self._config.web.readings.time)
-        is_misdated = not from_s <= time_s <= to_s and abs(time_s - accepted_s) > SKEW_S
+    def _add(self, attributes: Mapping[str, Value], accepted_s: float, time_s: float, is_misdated: bool) -> None:
         time_s = accepted_s if is_misdated else time_s
-        if not from_s <= time_s <= to_s:
-            return
         for name, value in attributes.items():
             is_full = name not in self._series and len(self._series) >= VALUES_MAX
             if is_full or name in self._skipped or name.startswith(HIDDEN) or value is None or not is_drawable(value):
@@ -220,12 +248,9 @@ def _merge_into(points: _Points, key: tuple[int, str | None], point: _Point) -> 
 
 def csv_of(device: str, chart: Document, zone: tzinfo) -> str:
     """Return the points of a chart as CSV, in which no text can become a spreadsheet formula."""
-    text = io.StringIO()
-    writer = csv.writer(text, quoting=csv.QUOTE_NONNUMERIC)
-    writer.writerow(["device", "attribute", "time", "step_s", "value", "low", "high"])
+    rows = [csv_line("device", "attribute", "time", "step_s", "value", "low", "high")]
     for line in chart["lines"]:
         for time_s, *values in zip(line["times"], line["values"], line["lows"], line["highs"], strict=True):
-            cells = [text_cell(line["states"][values[0]]), "", ""] if "states" in line else values
-            at = datetime.fromtimestamp(time_s, zone).isoformat(timespec="milliseconds")
-            writer.writerow([text_cell(device), text_cell(line["name"]), at, chart["step_s"], *cells])
-    return text.getvalue()
+            cells = [line["states"][values[0]], "", ""] if "states" in line else values
+            rows.append(csv_line(device, line["name"], time_cell(time_s, zone), chart["step_s"], *cells))
+    return "".join(rows)

@@ -181,6 +181,8 @@ class Search(NamedTuple):
     silent: bool = False
     topic: str = ""
     """A level of the topic tree with a slash at its end, or "" for the root."""
+    ranks: str | None = None
+    """A JSON object with a number for each of the only devices to list. The highest come first."""
 
 
 class TopicLevel(NamedTuple):
@@ -194,6 +196,10 @@ _DIGITS: Final = re.compile(r"[0-9]+")
 _creating = threading.Lock()
 """SQLite does not wait for its own lock while it switches a new file to write-ahead logging."""
 _encode, _decode = msgspec.msgpack.encode, msgspec.msgpack.Decoder(Device).decode
+
+
+def _match(search: Search) -> str:
+    return f"{_MATCH} and device.name in (select key from json_each(:ranks))" if search.ranks else _MATCH
 
 
 def _row_of(device: Device, is_new: bool) -> tuple[object, ...]:
@@ -310,9 +316,17 @@ class DeviceIndex:
         ((total, silent),) = self._select_matching("count(*), total(due < :clock)", search)
         return total, int(silent)
 
+    def names(self, search: Search) -> set[str]:
+        return {name for (name,) in self._select_matching("name", search)}
+
     def page(self, search: Search, order: Order, number: int) -> list[Device]:
-        rest = f"order by {_ORDERS[order]} limit {PAGE_ROWS} offset {number * PAGE_ROWS}"
-        return [one for (name,) in self._select_matching("name", search, rest) if (one := self.device(name))]
+        rest, first = f"order by {_ORDERS[order]}", number * PAGE_ROWS
+        if search.ranks is None:
+            rows = self._select_matching("name", search, f"{rest} limit {PAGE_ROWS} offset {first}")
+        else:
+            ranks, rows = msgspec.json.decode(search.ranks), self._select_matching("name", search, rest)
+            rows = sorted(rows, key=lambda row: -ranks.get(row[0], 0))[first : first + PAGE_ROWS]
+        return [one for (name,) in rows if (one := self.device(name))]
 
     def levels(self, search: Search) -> tuple[list[TopicLevel], int]:
         """Return a page of the levels directly below `search.topic`, and the number of further ones.
@@ -325,7 +339,7 @@ class DeviceIndex:
             select substr(rest, 1, instr(rest, '/') - 1) as level, count(distinct device),
                 count(distinct iif(due < :clock, device, null)) as silent, max(seen), count(*) over ()
             from (select substr(topic.name, length(:topic) + 1) as rest, device, due, topic.seen
-                from topic join device on device.name = device where {below} and {_MATCH})
+                from topic join device on device.name = device where {below} and {_match(search)})
             where rest != '' group by level
             order by silent = 0, rtrim(level, '0123456789'), length(level), level limit {PAGE_ROWS}"""
         rows = self._execute(statement, search._asdict()).fetchall()
@@ -334,7 +348,8 @@ class DeviceIndex:
 
     def _select_matching(self, columns: str, search: Search, rest: str = "") -> list[Any]:
         below = f"and name in (select device from topic where {_BELOW})" if search.topic else ""
-        return self._execute(f"select {columns} from device where {_MATCH} {below} {rest}", search._asdict()).fetchall()
+        statement = f"select {columns} from device where {_match(search)} {below} {rest}"
+        return self._execute(statement, search._asdict()).fetchall()
 
     def _count(self, table: str) -> int:
         return int(self._execute(f"select count(*) from {table}").fetchone()[0])

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import math
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Annotated, Final, Literal, NamedTuple
 from zoneinfo import ZoneInfo
@@ -16,7 +17,14 @@ from msgspec import Meta
 
 from actors.process.priority import give_way
 from actors.web.console.access import Caller, Forbidden, Unavailable
-from actors.web.console.devices.charts import DeviceChart, csv_of, display_rank, is_drawable, not_charted
+from actors.web.console.devices.charts import (
+    DeviceChart,
+    DeviceReadings,
+    csv_of,
+    display_rank,
+    is_drawable,
+    not_charted,
+)
 from actors.web.console.devices.directory import WAIT_LIMIT_S, Directory, folder_of, kept_since_s
 from actors.web.console.devices.gateways import Gateways
 from actors.web.console.devices.index import PAGE_ROWS, ROWS_MAX, VALUES_MAX, Device, DeviceIndex, Order, Search
@@ -36,6 +44,7 @@ from cluster.payloads.reading_time import AHEAD_S
 from cluster.payloads.unread import KEPT_BYTES, format_that_reads
 from cluster.rules.subscription import read_subscription
 from cluster.users.permission import EVERYTHING_ALLOWED
+from cluster.wire.results import SEVERITIES
 
 KEPT_S = 0.9
 """How long an answer is shared among the pages that ask the same."""
@@ -43,9 +52,11 @@ UNCHANGED_TIMES: Final = 6
 """Answers from an unchanged index are kept this many times as long. They still expire, because devices fall silent."""
 IDLE_S = 60.0
 """Interval for updating the operators' index while nobody looks, and for closing what is no longer used."""
+ALARMS_WAIT_S = 1.5
 DIRECTORIES_MAX = 200
 CHARTS_MAX = 40
 VALUES_LISTED: Final = 4
+ALARMS_LISTED: Final = 2
 LINES_AT_FIRST: Final = 2
 LINES_MAX: Final = 6
 SAMPLED_DEVICES: Final = 1_000
@@ -55,11 +66,12 @@ LISTENERS_PER_USER: Final = 4
 
 
 _Time = Annotated[float, Meta(ge=0, le=1e11)]
+_Offset = Annotated[int, Meta(ge=0, le=1 << 53)]
 
 
 class _List(Body):
     search: Name = ""
-    state: Literal["", "silent"] = ""
+    state: Literal["", "silent", "alarm"] = ""
     topic: Annotated[str, Meta(max_length=257, pattern=r"^\Z|/\Z")] = ""
     order: Order = "silent"
     page: Annotated[int, Meta(ge=0, le=1 << 20)] = 0
@@ -71,10 +83,25 @@ class _One(Body):
 
 class _Chart(_One):
     names: Annotated[tuple[str, ...], Meta(max_length=LINES_MAX)] | None = ()
-    """None chooses the device's first LINES_AT_FIRST values, so that a page need not wait to learn their names."""
+    """None chooses what the device's alarms test, or else its first values, so that a page need not wait for them."""
     hours: Literal[1, 24, 168, 744] = 24
     period: tuple[_Time, _Time] | None = None
     """The start and end in Unix seconds, instead of `hours`."""
+
+
+class _Readings(_Chart):
+    cursor: tuple[_Time, dict[int, tuple[_Offset, _Offset]]] | None = None
+    """From the previous answer: when the device had last been seen at the start, and the offsets read since."""
+
+
+class DeviceAlarm(NamedTuple):
+    severity: str
+    condition: str
+    tested: Sequence[str]  # the attributes that its rule tests
+
+
+DeviceAlarms = tuple[dict[str, list[DeviceAlarm]], str]
+"""Each device's active alarms, most severe first, and a note if they are not up to date."""
 
 
 class DeviceValues(NamedTuple):
@@ -90,12 +117,14 @@ class _ChartKey(NamedTuple):
 
 
 class DevicesScreen:
-    def __init__(self, site: Site, watch: ClusterWatch) -> None:
+    def __init__(self, site: Site, watch: ClusterWatch, alarms: Callable[[Caller], Awaitable[DeviceAlarms]]) -> None:
+        self._alarms = alarms
         self.routes = {
             "devices": Route(self._list, _List, for_all=True),
             "device": Route(self._device, _One, for_all=True),
             "device-chart": Route(self._chart, _Chart, for_all=True),
             "device-csv": Route(self._csv, _Chart, for_all=True),
+            "device-readings": Route(self._readings, _Readings, for_all=True),
             "device-attributes": Route(self._attributes, for_all=True),
             "device-retire": Route(self._retire, _One, changes=True),
             "device-message": Route(self._next_message, _One, for_all=True),
@@ -186,6 +215,13 @@ class DevicesScreen:
             return "The stored publications are still being read, so the list is incomplete."
         return "" if self._config.output.all else "Without output.all, only readings that matched a subscription count."
 
+    async def _alarms_of(self, caller: Caller) -> DeviceAlarms:
+        try:  # the devices must appear while the cluster does not answer
+            async with asyncio.timeout(ALARMS_WAIT_S):
+                return await self._alarms(caller)
+        except (KittiwakeError, OSError):  # which includes TimeoutError
+            return {}, "The alarms are not known at the moment."
+
     async def _gateway_rows(self, caller: Caller) -> list[Document]:
         """Return the gateways, cut off ones first. Their state is None if the cluster does not answer."""
 
@@ -227,6 +263,18 @@ class DevicesScreen:
                 directory = await self._directory(caller, waits=False)
                 return list(map(describe, await directory.read(find)))
         return [None] * len(keys)
+
+    async def names_of(self, caller: Caller, keys: Sequence[Mapping[str, Value]]) -> list[str | None]:
+        """Return only the names of `devices_of`, which is fast enough for the alarms of a whole fleet."""
+
+        def find(index: DeviceIndex) -> list[str | None]:
+            names = list(map(DeviceLookup(index, self._config.device_keys, directory.groupings).name_of, keys))
+            ranks = json.dumps(dict.fromkeys(filter(None, names), 0))
+            listed = index.names(Search(time.time() - _past_s(caller), 0, ranks=ranks))
+            return [name if name in listed else None for name in names]
+
+        directory = await self._directory(caller)
+        return await directory.read(find)
 
     async def identity(self, caller: Caller, name: str) -> Identity | None:
         """Return the attribute values that select only this one of the caller's devices, if there are any."""
@@ -277,9 +325,13 @@ class DevicesScreen:
 
     async def _list(self, caller: Caller, asked: _List) -> Document:
         words = asked.search.strip().casefold()
+        ranks = None
+        if asked.state == "alarm":
+            alarms, _ = await self._alarms_of(caller)
+            ranks = json.dumps({name: SEVERITIES.index(own[0].severity) for name, own in alarms.items()})
 
         def query(index: DeviceIndex, everything: Search) -> Document:
-            search = everything._replace(search=words, silent=bool(asked.state), topic=asked.topic)
+            search = everything._replace(search=words, silent=asked.state == "silent", topic=asked.topic, ranks=ranks)
             found, _ = index.counts(search)
             levels, more_levels = index.levels(search)
             pages = -(-found // PAGE_ROWS)
@@ -293,11 +345,21 @@ class DevicesScreen:
                 "more_levels": more_levels,
             }
 
-        summary, listed = await asyncio.gather(self.summary(caller), self._cached(caller, repr(asked), query))
+        def with_alarms(row: Document) -> Document:  # apart from the query, whose answer other users share
+            own = alarms.get(row["name"], [])
+            first = [{"severity": one.severity, "condition": one.condition} for one in own[:ALARMS_LISTED]]
+            return row | {"alarms": first, "alarm_count": len(own)}
+
+        summary, listed, (alarms, alarms_note) = await asyncio.gather(
+            self.summary(caller), self._cached(caller, (repr(asked), ranks), query), self._alarms_of(caller)
+        )
+        critical = sum(own[0].severity == "critical" for own in alarms.values())
         gateways = summary["gateways"]
         matching = [one for one in gateways if words in one["name"].casefold()]
         used = {one["gateway"] for one in listed["devices"]}
         return (summary | listed) | {
+            "devices": list(map(with_alarms, listed["devices"])),
+            "alarms": {"devices": len(alarms), "critical": critical, "note": alarms_note},
             "gateways": matching[:PAGE_ROWS],
             "more_gateways": len(matching[PAGE_ROWS:]),
             "cut_off": [one["name"] for one in gateways if one["connected"] is False and one["name"] in used],
@@ -351,8 +413,8 @@ class DevicesScreen:
 
     async def _chart(self, caller: Caller, asked: _Chart) -> Document:
         """Return a chart. By default it ends when the device was last seen, so that a silent device has one too."""
-        if asked.period and asked.period[0] >= asked.period[1]:
-            raise RejectedError("the chart's period must end after it starts")
+        alarms, _ = await self._alarms_of(caller) if asked.names is None else ({}, "")
+        tested = tuple(name for one in alarms.get(asked.device, ()) for name in one.tested)
         directory, past_s = await self._directory(caller), _past_s(caller)
         key = _ChartKey(directory, past_s, asked.device, asked.period or asked.hours)
 
@@ -360,10 +422,9 @@ class DevicesScreen:
             since_s = time.time() - past_s
             device, ends = await directory.read(lambda one: (_visible(one, asked.device, since_s), one.positions()))
             values = self._row(device, Search(since_s, directory.clock_s))["values"]
-            first = self._first_lines(device, [one["name"] for one in values if one["charted"]])
+            first = self._first_lines(device, [one["name"] for one in values if one["charted"]], tested)
             names = first if asked.names is None else asked.names
-            period = asked.period or (device.seen_s - asked.hours * 3600, math.inf)
-            since_s = max(since_s, period[0] - (AHEAD_S if asked.period else 0))
+            period, since_s = _period_of(asked, device.seen_s, since_s)
             chart = self._charts.pop(key, None) or DeviceChart(self._config, directory.permitted, asked.device)
             self._charts[key] = chart
             if len(self._charts) > CHARTS_MAX:  # the permission with the most charts has to read one again
@@ -377,10 +438,14 @@ class DevicesScreen:
             async with directory.scanning:
                 return await asyncio.get_running_loop().run_in_executor(self._scanner, scan)
 
-        return await self._watch.answers.get((key, asked.names), ask, KEPT_S)
+        return await self._watch.answers.get((key, asked.names, tested), ask, KEPT_S)
 
-    def _first_lines(self, device: Device, names: list[str]) -> list[str]:
+    def _first_lines(self, device: Device, names: list[str], tested: Sequence[str]) -> list[str]:
         """Choose the attributes that a chart opens on. Text and minor attributes are a last resort."""
+        if in_alarm := [name for name in dict.fromkeys(tested) if name in names]:
+            # A second number could flatten the first. States have plots of their own.
+            others = [name for name in in_alarm if type(device.values[name][0]) in (int, float)][1:]
+            return [name for name in in_alarm if name not in others][:LINES_MAX]
         ranks = (display_rank(name, device.values[name][0], names, self._config) for name in names)
         useful = [rank.name for rank in ranks if not (rank.is_minor or rank.is_text)]
         return useful[:LINES_AT_FIRST] or names[:1]
@@ -389,6 +454,24 @@ class DevicesScreen:
         if not (chart := await self._chart(caller, asked))["complete"]:
             raise Unavailable("the chart is still being read; try again in a few seconds")
         return {"csv": csv_of(asked.device, chart, ZoneInfo(self._config.web.readings.timezone))}
+
+    async def _readings(self, caller: Caller, asked: _Readings) -> Document:
+        """Return some of the readings behind a chart, in any order, and a cursor if there may be more."""
+        if not asked.names:
+            raise RejectedError("`names` must list the attributes to download")
+        directory, since_s = await self._directory(caller), time.time() - _past_s(caller)
+        device, ends = await directory.read(lambda one: (_visible(one, asked.device, since_s), one.positions()))
+        if asked.cursor is None and (directory.is_filling or directory.failure):
+            raise Unavailable("the list of devices is not up to date, so the newest readings could be missing")
+        seen_s, read = asked.cursor or (device.seen_s, {})
+        period, since_s = _period_of(asked, seen_s, since_s)
+        scan = DeviceReadings(self._config, directory.permitted, asked.device, asked.names)
+        scan.read_offsets = {slot: range(*bounds) for slot, bounds in read.items()}
+        async with directory.scanning:
+            loop = asyncio.get_running_loop()
+            is_complete = await loop.run_in_executor(self._scanner, scan.advance, since_s, seen_s, ends, period)
+        read = {slot: (one.start, one.stop) for slot, one in scan.read_offsets.items()}
+        return {"header": scan.header, "rows": scan.rows, "cursor": None if is_complete else (seen_s, read)}
 
     async def _next_message(self, caller: Caller, asked: _One) -> Document:
         """Return the retained or next message on the device's topic, for clusters that store no payloads."""
@@ -417,6 +500,14 @@ class DevicesScreen:
 def _past_s(caller: Caller) -> float:
     """Return the maximum age of the readings that the caller may see. Operators see all, as on the other screens."""
     return float("inf") if caller.is_operator else caller.permission.past_us / 1e6
+
+
+def _period_of(asked: _Chart, seen_s: float, since_s: float) -> tuple[tuple[float, float], float]:
+    """Return a chart's period, and from when on its readings were accepted. The caller may read from `since_s` on."""
+    if asked.period and asked.period[0] >= asked.period[1]:
+        raise RejectedError("the chart's period must end after it starts")
+    period = asked.period or (seen_s - asked.hours * 3600, math.inf)
+    return period, max(since_s, period[0] - (AHEAD_S if asked.period else 0))
 
 
 def _may_retire(caller: Caller) -> bool:

@@ -2,6 +2,7 @@
 import { html } from "../vendor/lit-html.js";
 import { classOf, excess, isBeyond, isProportional } from "./levels.js";
 import { matching, searchField } from "./search.js";
+import { flag, severeFirst, severityOf } from "./severity.js";
 import { isCeiling } from "./summary.js";
 import { ageText, markText, say } from "./words.js";
 /** @import { Choose, Mark, Scene } from "./types" */
@@ -20,7 +21,7 @@ let places = new Map();
  */
 export function stationList(scene, find, choose) {
   const found = matching(scene.marks, find);
-  const marks = [...found];
+  const marks = severeFirst(found);
   // Freeze the order while the list is hovered or focused, so that a click opens the intended station.
   const pointed = matchMedia("(hover: hover)").matches && document.querySelector(".stations:hover");
   if (pointed || document.querySelector(".stations :focus-visible")) {
@@ -66,7 +67,7 @@ function row(mark, { quantity, now, marks }) {
   </span>`;
   const remark = mark.old ? ageText(now - mark.time) : (value ?? state) === null ? say("no-mean") : "";
   const side = (value ?? 0) < (limit?.low ?? -Infinity) ? "below" : "above";
-  return html`<bdi class="cut">${mark.name}</bdi>
+  return html`<bdi class="cut">${flag(severityOf([mark]))}${mark.name}</bdi>
     ${remark || state !== null ? html`<span class="muted cut">${remark}</span>` : bar}
     <span class="pill ${classOf(mark)}">${markText(mark)}</span>
     <span class="spoken">${quantity.unit} ${isBeyond(mark) ? say(side) : ""}</span>`;

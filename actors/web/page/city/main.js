@@ -8,6 +8,7 @@ import { chosenLimit, sceneOf } from "./levels.js";
 import { stationList, worstStations } from "./list.js";
 import { Live } from "./live.js";
 import { CityMap } from "./map.js";
+import { alarmCounts, followAlarms } from "./severity.js";
 import { legend, sentence, summary } from "./summary.js";
 import { isAir, loadWords, nameOf, say } from "./words.js";
 /** @import { About, Choose, Limit, Picture, Quantity, Scene } from "./types" */
@@ -54,6 +55,8 @@ function choose(changes) {
   }
   if (changes.area === null) map.frame(null);
   applyChoices();
+  // On a phone, the alarms are above the map and the stations below it.
+  if ("alarms" in changes) document.querySelector(".details > .tabs")?.scrollIntoView({ block: "nearest" });
 }
 
 function applyChoices() {
@@ -128,6 +131,7 @@ function draw() {
   const city = map.outline.name;
   const title = about.title ?? (city && isAir(about) ? say("title.of", { city }) : say("title"));
   document.title = `${nameOf(quantity.name)} · ${title}`;
+  if (!paused) followAlarms(draw);
   map.draw(scene, choices);
   const layer = choices.sources ? screens.coverage : undefined;
   const coverage = layer && picture ? layer.followCoverage(picture.question, draw) : null;
@@ -136,9 +140,9 @@ function draw() {
   const credit = credits.filter(Boolean).join(" · ");
   render(
     html`${header(title, scene, live, choices, { paused: paused !== null, toggle: togglePause })}
-      <main data-quantity=${quantity.name} data-area=${picture?.question.area?.join() ?? ""}>
+      <main class=${choices.alarms && choices.station === null ? "alarms-first" : ""} data-quantity=${quantity.name} data-area=${picture?.question.area?.join() ?? ""}>
         ${choices.wall ? "" : controls(about.quantities, chosen, choices, choose, () => map.area, scene.states)}
-        ${summary(scene)}
+        ${summary(scene, alarmCounts(() => choose({ alarms: true, station: null })))}
         <section class="map card" aria-label=${say("map")}>
           ${mapElement}
           <div class="tabs layers" ?hidden=${choices.wall || (Object.keys(about.noun).length > 0 && !choices.sources)}>

@@ -1,5 +1,6 @@
 // The stations' markers and names. The worst are on top, and a crowd is one marker that shows its worst member.
 import { classOf, isBeyond } from "./levels.js";
+import { severeFirst, severityOf } from "./severity.js";
 import { exact, markText, say, timeText } from "./words.js";
 /** @import { Mark, Place } from "./types" */
 
@@ -56,7 +57,9 @@ export class Markers {
     const isNear = ({ place }) => stations.length <= SPREAD_MAX || view.contains(place);
     /** @param {Station} station */
     const layerOf = ({ name, mark }) => (name === selected ? 0 : !mark ? 3 : found && !found.has(name) ? 2 : 1);
-    const layers = [0, 1, 2, 3].map((layer) => stations.filter((station) => layerOf(station) === layer));
+    // A group has the flag of any member, so an alarm need not displace a value that is out of range.
+    const ranked = [...new Set([...stations.filter(({ mark }) => mark && isBeyond(mark)), ...severeFirst(stations)])];
+    const layers = [0, 1, 2, 3].map((layer) => ranked.filter((station) => layerOf(station) === layer));
     /** @param {Group[]} groups */
     const spreadOut = (groups) => {
       const front = groups.map(({ centre }) => centre).filter((one) => layerOf(one) < 2).sort((a, b) => (a.name < b.name ? -1 : 1));
@@ -96,11 +99,13 @@ export class Markers {
       disc.textContent = text.length > TEXT_MAX && mark?.state ? `${text.slice(0, TEXT_MAX - 1)}…` : text;
       disc.title = mark ? timeText(mark.time, "short") : say("not-measured");
       const more = mark && members.length > 1 ? `+${exact(members.length - 1)}` : "";
-      Object.assign(disc.dataset, { station: name, time: mark?.time ?? "", more });
+      const severity = severityOf(members);
+      Object.assign(disc.dataset, { station: name, time: mark?.time ?? "", more, severity });
+      if (severity) disc.append(Object.assign(document.createElement("i"), { className: "flag", title: say(`severity.${severity}`) }));
       label.dataset.name = name;
       const shift = shifts.get(centre) ?? L.point(0, 0);
       disc.style.translate = `${shift.x}px ${shift.y}px`;
-      const isNotable = mark && (isBeyond(mark) || (members.length === 1 && groups.length <= NAMED_MAX));
+      const isNotable = mark && (isBeyond(mark) || severityOf([mark]) || (members.length === 1 && groups.length <= NAMED_MAX));
       const wantsName = name === selected || (layerOf(centre) === 1 && Boolean(found || (named && isNotable)));
       return { disc, label, shift, wantsName, home: map.latLngToContainerPoint(centre.place), isFront: layerOf(centre) < 2 };
     });

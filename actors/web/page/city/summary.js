@@ -64,8 +64,8 @@ function boundsInUse({ marks, limit, quantity }) {
  */
 export const limitText = ({ source, hours }) => `${source ?? say("limit.own")}, ${say("mean", { count: hours })}`;
 
-/** @param {Scene} scene */
-export function summary(scene) {
+/** @param {Scene} scene @param {unknown} alarms */
+export function summary(scene, alarms) {
   const { picture, marks, limit, quantity } = scene;
   const left = marks.filter((mark) => !isCurrent(mark)).length;
   const note = picture?.note ?? (picture && !picture.question.area && !marks.length ? "empty" : null);
@@ -75,6 +75,7 @@ export function summary(scene) {
     ${boundsInUse(scene)}
     <p class="muted">${limit ? `${limitText(limit)}.` : ""} ${left ? say("not-counted", { count: left }) : ""}</p>
     ${note ? html`<p class="muted">${say(`note.${note}`)}</p>` : ""}
+    ${alarms}
   </section>`;
 }
 

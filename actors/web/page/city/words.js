@@ -21,6 +21,7 @@ const TIME_FORMS = {
   day: { day: "numeric", month: "short" },
   month: { month: "short" },
   short: { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" },
+  zoned: { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit", timeZoneName: "short" },
   second: { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit", second: "2-digit" },
   full: { day: "numeric", month: "short", year: "numeric", hour: "2-digit", minute: "2-digit", timeZoneName: "short" },
 };

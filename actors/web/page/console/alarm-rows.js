@@ -4,28 +4,29 @@ import { html, nothing } from "../vendor/lit-html.js";
 import { link } from "./address.js";
 import { noteField, openDialog } from "./dialog.js";
 import { muteButton } from "./mutes.js";
-import { ago, between, clock, count, period, plural, severityView } from "./parts.js";
+import { ago, between, capital, clock, count, failureView, period, plural, severityView } from "./parts.js";
 import { Change, session } from "./session.js";
 
 /** A list that is held in place only grows, so it is sorted again at this length. */
 const HELD_MAX = 200;
 const OUTCOME_MS = 8000;
 
-/** @type {Map<string, Change>} one for each activation, so that a slow one does not swallow the next click */
+/** @type {Map<string, Change & {condition: string}>} one for each alarm, so that a slow one does not swallow the next click */
 const acknowledging = new Map();
 /** @type {Set<string>} */
 const selected = new Set();
 /** @type {{request: string, rows: any[]}} the active alarms, as they were last drawn */
 let drawn = { request: "", rows: [] };
 let outcome = "";
+const selection = new Change("alarm-selection");
 
-const idOf = (/** @type {any} */ alarm) => String(alarm.activation);
+const idOf = (/** @type {any} */ alarm) => String(alarm.id);
 const isNew = (/** @type {any} */ alarm) => !alarm.acknowledged && !alarm.gone && !alarm.ended_s;
 
 // The selection and the outcomes would be out of date on the next visit.
 addEventListener("hashchange", () => {
   selected.clear();
-  outcome = "";
+  [outcome, selection.failure] = ["", null];
   for (const [id, { busy }] of acknowledging) if (!busy) acknowledging.delete(id);
 });
 
@@ -44,12 +45,12 @@ function steady(listed, request) {
 
 /** Draw the active alarms. @param {import("./session.js").Query} query of `alarms` */
 export function activeRows({ data, answered }) {
-  const refusalView = (/** @type {Change} */ { failure, answered }) =>
-    failure ? html`<p class="failure" role="alert">An alarm of <bdi>${answered.activation[0]}</bdi> was not acknowledged: ${failure.error}</p>` : nothing;
+  const refusalView = (/** @type {any} */ { failure, condition }) =>
+    failure ? html`<p class="failure" role="alert">An alarm of <bdi>${condition}</bdi> was not acknowledged: ${failure.error}</p>` : nothing;
   return html`
     <ul class="rows alarm-rows">${steady(data.alarms, JSON.stringify(answered)).map((one) => alarmView(one, data.may_acknowledge))}</ul>
     <div class="stack outcomes">
-      ${[...acknowledging.values()].map(refusalView)}${outcome ? html`<p class="answer good" role="status">${outcome}</p>` : nothing}
+      ${failureView(selection)}${[...acknowledging.values()].map(refusalView)}${outcome ? html`<p class="answer good" role="status">${outcome}</p>` : nothing}
     </div>`;
 }
 
@@ -58,22 +59,24 @@ export function acknowledgeManyButton({ data, answered }) {
   const waiting = data.alarms.filter(isNew);
   const picked = selected.size ? waiting.filter((/** @type {any} */ one) => selected.has(idOf(one))) : waiting;
   if (!picked.length) selected.clear();
-  // Name the alarms where possible, so that one which starts while the form is open is not acknowledged unseen.
-  const hasUnlisted = !selected.size && !answered.device && data.found > waiting.length && waiting.length === data.alarms.length;
-  const target = hasUnlisted ? { search: answered.search } : { activations: picked.map((/** @type {any} */ one) => one.activation) };
-  const open = () => openDialog({
-    title: `Acknowledge ${plural(hasUnlisted ? data.found : picked.length, "alarm")}`,
+  // The alarms are fixed before the form opens, so that one which starts meanwhile is not acknowledged unseen.
+  async function begin() {
+    const hasUnlisted = !selected.size && data.found > waiting.length && waiting.length === data.alarms.length;
+    if (await selection.send(hasUnlisted ? answered : { ids: picked.map(idOf) })) open(selection.data);
+  }
+  const open = (/** @type {any} */ counted) => openDialog({
+    title: `Acknowledge ${plural(counted.count, "alarm")}`,
     fields: noteField,
     action: "Acknowledge",
     route: "alarm-acknowledge",
-    request: ({ note }) => ({ ...target, note }),
+    request: ({ note }) => ({ selection: counted.selection, note }),
     done({ acknowledged, ended }) {
       selected.clear();
-      outcome = `Acknowledged ${plural(acknowledged, "alarm")}.${ended ? ` ${count(ended)} had already ended.` : ""}`;
+      outcome = `Acknowledged ${plural(acknowledged, "alarm")}.${ended ? ` ${count(ended)} had already ended, or become more severe.` : ""}`;
       setTimeout(() => (outcome = ""), OUTCOME_MS);
     },
   });
-  return html`<button ?hidden=${!data.may_acknowledge} ?disabled=${!picked.length} @click=${open}>
+  return html`<button ?hidden=${!data.may_acknowledge} ?disabled=${!picked.length} @click=${begin}>
     Acknowledge ${selected.size ? `${picked.length} selected` : "all"}
   </button>`;
 }
@@ -87,20 +90,21 @@ function valuesView(label, values) {
 }
 
 /** @param {any} alarm the start of a past one can be unknown */
-function timeText({ silent, since_s, ended_s }) {
+function timeText({ silent, since_s, ended_s, repeats }) {
   if (!ended_s) return `${silent ? "Silent since" : "Since"} ${clock(since_s)}, ${ago(since_s)}`;
   if (since_s === null) return `Until ${clock(ended_s)}`;
-  return `${silent ? "Silent from" : "From"} ${between(since_s, ended_s)}, ${period(ended_s - since_s)}`;
+  const from = `${repeats > 1 ? "last " : ""}${silent ? "silent " : ""}from`;
+  return `${capital(from)} ${between(since_s, ended_s)}, ${period(ended_s - since_s)}`;
 }
 
-/** @param {any} alarm an active or a past one @param {boolean} mayAcknowledge */
-export function alarmView(alarm, mayAcknowledge) {
-  const { activation, condition, key, device, ended_s, acknowledged, muted_until_s, gone } = alarm;
+/** @param {any} alarm an active or a past one @param {boolean} mayAcknowledge @param {unknown} [repeats] */
+export function alarmView(alarm, mayAcknowledge, repeats) {
+  const { condition, key, device, ended_s, acknowledged, muted_until_s, gone } = alarm;
   const [id, subject, isOffered] = [idOf(alarm), `${condition} ${key}`, mayAcknowledge && isNew(alarm)];
   function acknowledge() {
-    const change = acknowledging.get(id) ?? new Change("alarm-acknowledge");
+    const change = acknowledging.get(id) ?? Object.assign(new Change("alarm-acknowledge"), { condition });
     acknowledging.set(id, change);
-    change.send({ activation });
+    change.send({ id });
   }
   function select() {
     if (!selected.delete(id)) selected.add(id);
@@ -115,13 +119,13 @@ export function alarmView(alarm, mayAcknowledge) {
       <p>Acknowledged by <bdi>${by}</bdi>, ${clock(at_s)}</p> <p><b><bdi>${note}</bdi></b></p>
     </div>`;
   }
-  const targets = { "This alarm, also if it returns": { activation }, ...(device ? { "All alarms of this device": { device } } : {}) };
+  const targets = { "This alarm, also if it returns": { id }, ...(device ? { "All alarms of this device": { device } } : {}) };
   return html`<li class=${isNew(alarm) ? "new" : ""}>
     <input type="checkbox" aria-label="Select ${subject}" ?hidden=${!isOffered} .checked=${selected.has(id)} @change=${select}>
     <div>
       <p>
         ${severityView(alarm.severity)} <b title=${alarm.rule || nothing}><bdi>${condition}</bdi></b>
-        ${device ? html`<a href=${link("devices", { device })}><bdi>${key || device}</bdi></a>` : html`<bdi>${key}</bdi>`}
+        ${device ? html`<a href=${link("devices", { device })}><bdi>${key || device}</bdi></a>` : html`<bdi>${key}</bdi>`} ${repeats}
       </p>
       <p class="origin">
         ${timeText(alarm)}

@@ -1,15 +1,16 @@
 // The Alarms screen: the active and the past alarms, the mutes, and the conditions that raise the alarms.
 
-import { html, nothing } from "../vendor/lit-html.js";
+import { html, noChange, nothing } from "../vendor/lit-html.js";
 import { choose, chosen, link } from "./address.js";
 import { acknowledgeManyButton, activeRows, alarmView } from "./alarm-rows.js";
 import * as editor from "./condition.js";
 import { muteButton, muteRows } from "./mutes.js";
-import { capital, count, failureView, plural, severityView, typed } from "./parts.js";
-import { Query, session } from "./session.js";
+import { capital, count, failureView, plural, saveCsv, severityView, typed, zoneName } from "./parts.js";
+import { Change, Query, session } from "./session.js";
 
 const alarms = new Query("alarms");
 const past = new Query("alarm-history");
+const sheet = new Change("alarm-history-csv");
 const conditions = new Query("conditions");
 
 const LISTS = [
@@ -33,7 +34,7 @@ export function refresh() {
   if (isEditing()) return void conditions.load().then(() => isEditing() && conditions.data && editor.refresh(conditions.data));
   editor.close();
   const [{ query }, search] = [openList(), chosen("search")];
-  if (query === past) past.load({ search, device: chosen("device") || undefined, before_s: Number(chosen("before")) || undefined });
+  if (query === past) past.load({ ...pastSearch(), grouped: isGrouped(), before_s: Number(chosen("before")) || undefined });
   else query.load(query === alarms ? { search } : {});
 }
 
@@ -70,16 +71,46 @@ function activeView({ active, unacknowledged, critical, found, note, alarms: lis
     ${active && !found ? html`<p class="muted">No active alarm matches the search.</p>` : nothing}`;
 }
 
-/** @param {{alarms: any[], more: boolean}} answer */
-function pastView({ alarms: listed, more }) {
+const isGrouped = () => !chosen("each") && !chosen("like");
+
+/** Return what the list of past alarms and its download select. */
+function pastSearch() {
+  const seconds = (/** @type {string} */ name, /** @type {string} */ time) => Date.parse(`${chosen(name)}T${time}`) / 1000 || undefined;
+  return {
+    search: chosen("search"), device: chosen("device") || undefined, from_s: seconds("from", "00:00"), to_s: seconds("to", "24:00"),
+    like: chosen("like"),
+  };
+}
+
+/** @param {{alarms: any[], more: boolean, found: number}} answer */
+function pastView({ alarms: listed, more, found }) {
+  const narrow = (/** @type {Record<string, string>} */ changes) => choose({ ...changes, before: "" });
+  // Setting the value of the focused field would interrupt the typing.
+  const day = (/** @type {string} */ name) => html`<label>${capital(name)}
+    <input type="date" id=${name} max="9999-12-31" .value=${document.activeElement?.id === name ? noChange : chosen(name)}
+      @change=${(/** @type {Event} */ event) => narrow({ [name]: typed(event) })}>
+  </label>`;
+  const repeatsView = (/** @type {any} */ { repeats, id }) =>
+    repeats > 1 ? html`<button class="repeats" @click=${() => narrow({ like: id })}>${count(repeats)} times</button>` : nothing;
+  const download = async () => (await sheet.send(pastSearch())) && saveCsv("past alarms", sheet.data.csv);
+  const { device, like } = past.answered;
+  const subject = like && listed.length ? `${listed[0].condition} ${listed[0].key}` : device;
   return html`
     <div class="toolbar">
-      <p class="verdict">${listed.length ? "Past alarms" : "No past alarm was found"} <bdi>${past.answered.device ? `for ${past.answered.device}` : ""}</bdi></p>
-      ${searchView()}
-      <button ?hidden=${!chosen("before")} @click=${() => choose({ before: "" })}>Newest</button>
+      <p class="verdict">${found ? plural(found, "past alarm") : "No past alarm was found"} <bdi>${subject ? `for ${subject}` : ""}</bdi></p>
+      ${searchView()} <button ?disabled=${!found} aria-disabled=${sheet.busy} @click=${download}>Download CSV</button>
+    </div>
+    <div class="toolbar">
+      <div class="days" role="group" aria-label="Days">${day("from")} ${day("to")} <span class="muted not-on-phone">${zoneName()}</span></div>
+      <div class="tabs" role="group" aria-label="Repeated alarms">
+        <button aria-pressed=${isGrouped()} @click=${() => narrow({ each: "", like: "" })}>Grouped</button>
+        <button aria-pressed=${!isGrouped()} @click=${() => narrow({ each: "1", like: "" })}>One by one</button>
+      </div>
+      <button ?hidden=${!chosen("before")} @click=${() => narrow({})}>Newest</button>
       <button ?hidden=${!more} @click=${() => choose({ before: String(listed.at(-1).ended_s) })}>Older</button>
     </div>
-    <ul class="rows alarm-rows past">${listed.map((one) => alarmView(one, false))}</ul>`;
+    ${failureView(sheet)}
+    <ul class="rows alarm-rows past">${listed.map((one) => alarmView(one, false, repeatsView(one)))}</ul>`;
 }
 
 /** @param {any} answer */

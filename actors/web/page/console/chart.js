@@ -2,7 +2,7 @@
 
 import { html } from "../vendor/lit-html.js";
 import uPlot from "../vendor/uplot.js";
-import { clock, compact, percent } from "./parts.js";
+import { compact, percent } from "./parts.js";
 
 /**
  * @typedef {object} Line
@@ -61,7 +61,7 @@ class TimeChart extends HTMLElement {
       cursor: { show: false },
       scales: { share: { range: [0, 1] }, rate: { range: fromZero }, slices: { range: fromZero } },
       axes: [
-        { ...axis, size: 24, space: 70, grid: { show: false }, values: labels((time) => clock(time).slice(-8)) },
+        { ...axis, size: 24, space: 70, grid: { show: false }, values: labels((time) => new Date(1000 * time).toLocaleTimeString("en-GB")) },
         ...[...new Set(lines.map((line) => line.scale))].map((scale, place) => ({
           ...axis,
           scale,

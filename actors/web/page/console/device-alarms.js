@@ -14,6 +14,8 @@ export const refresh = (/** @type {string} */ device) => alarms.load({ device })
 /** @returns {{condition: string, attribute: string, operator: string, value: number}[]} those of the open device */
 export const thresholds = () => (alarms.answered?.device === chosen("device") && alarms.data?.thresholds) || [];
 
+export const activeCount = () => (alarms.answered?.device === chosen("device") && alarms.data?.found) || 0;
+
 /** Return whether a condition reports the device as silent. @param {string} device */
 export const isSilent = (device) => alarms.answered?.device === device && alarms.data?.alarms.some((/** @type {any} */ one) => one.silent);
 

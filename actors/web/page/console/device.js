@@ -4,8 +4,9 @@ import { html, nothing } from "../vendor/lit-html.js";
 import { choose, chosen, link } from "./address.js";
 import * as alarms from "./device-alarms.js";
 import { LINES_MAX, linesView } from "./device-chart.js";
+import { readingsButton } from "./device-readings.js";
 import { openDialog } from "./dialog.js";
-import { ago, clock, failureView, period, plural } from "./parts.js";
+import { ago, clock, failureView, period, plural, saveCsv, zoneName } from "./parts.js";
 import { Query, session } from "./session.js";
 
 const PERIODS = Object.entries({ Hour: 1, Day: 24, Week: 168, Month: 744 });
@@ -47,16 +48,16 @@ export async function refresh() {
   if (isEarly) return void (charted = "");
   const seenS = own(device)?.data?.seen_s;
   const wanted = request();
-  // A complete chart changes only with a new reading.
-  const state = JSON.stringify([wanted, seenS]);
+  // A complete chart changes only with a new reading, or with the alarms, which decide its first lines.
+  const state = JSON.stringify([wanted, seenS, alarms.activeCount()]);
   if (!seenS || (state === charted && !chart.failure && chart.data?.complete)) return;
   charted = chart.busy ? "" : state; // a request in flight may lack the newest reading
   chart.load(wanted);
 }
 
 /** Show whether a device reports. @param {any} one @param {string[]} cutOff the gateways that are cut off */
-export function stateView({ silent, offline_s, gateway }, cutOff) {
-  return html`<span class="badge ${silent ? "bad" : "good"}">${offline_s ? "offline" : silent ? "silent" : "reporting"}</span>
+export function stateView({ silent, offline_s, gateway, alarm_count }, cutOff) {
+  return html`<span class="badge ${silent ? "bad" : alarm_count ? "" : "good"}">${offline_s ? "offline" : silent ? "silent" : "reporting"}</span>
     ${cutOff.includes(gateway) ? html`<span class="badge warn">gateway cut off</span>` : nothing}`;
 }
 
@@ -77,11 +78,7 @@ function retire(name) {
 
 async function download() {
   await sheet.load(request());
-  if (sheet.failure) return;
-  const href = URL.createObjectURL(new Blob(["\ufeff", sheet.data.csv], { type: "text/csv" })); // Excel needs the mark
-  const name = sheet.answered.device.replace(/[^\p{L}\p{N}]+/gu, "-").slice(0, 48);
-  Object.assign(document.createElement("a"), { href, download: `${name}.csv` }).click();
-  URL.revokeObjectURL(href);
+  if (!sheet.failure) saveCsv(sheet.answered.device, sheet.data.csv);
 }
 
 export function view() {
@@ -93,7 +90,7 @@ export function view() {
     ${one ? html`
       <section class="card stack">
         <div class="controls">
-          <h2 class="device-name"><bdi>${one.name}</bdi> ${stateView({ ...one, silent: one.silent || alarms.isSilent(one.name) }, one.cut_off)}</h2>
+          <h2 class="device-name"><bdi>${one.name}</bdi> ${stateView({ ...one, alarm_count: alarms.activeCount(), silent: one.silent || alarms.isSilent(one.name) }, one.cut_off)}</h2>
           ${one.may_retire ? html`<button @click=${() => retire(one.name)}>Retire…</button>` : nothing}
         </div>
         <p class="muted">
@@ -123,7 +120,8 @@ function rangeView(seenS) {
   }
   return html`<form class="controls chart-range" @submit=${show}>
     ${field("From", from)} ${field("To", to)} <button>Show this period</button>
-    <button type="button" ?disabled=${chart.outdated || !chart.data?.complete} @click=${download}>Download CSV</button>
+    <button type="button" title="The points of the chart" ?disabled=${chart.outdated || !chart.data?.complete} @click=${download}>Download CSV</button>
+    ${readingsButton({ ...request(), names: lines() })}
   </form>`;
 }
 
@@ -153,6 +151,7 @@ function chartView(seenS) {
       ${data?.step_s ? `Each point is the mean of ${period(Math.ceil(data.step_s))}, with its range shaded.` : nothing}
       ${data?.misdated ? "Some readings have a timestamp outside this period, and are drawn at the time of their arrival." : nothing}
       ${names.length >= LINES_MAX ? `A chart has at most ${LINES_MAX} lines.` : nothing}
+      The time zone is ${zoneName()}.
     </p>
     ${rangeView(seenS)} ${own(sheet) ? failureView(sheet) : nothing}`;
 }

@@ -3,7 +3,7 @@
 import { html, nothing } from "../vendor/lit-html.js";
 import { choose, chosen, link } from "./address.js";
 import * as device from "./device.js";
-import { ago, count, failureView, plural, typed } from "./parts.js";
+import { ago, count, failureView, plural, severityView, typed } from "./parts.js";
 import { Query } from "./session.js";
 
 const ORDERS = Object.entries({ silent: "Silent first", newest: "Last seen", name: "Name" });
@@ -46,9 +46,10 @@ export function view() {
   const hasTopics = data.levels.length || chosen("topic");
   return html`
     ${failureView(list)}
-    <p class="answer ${data.silent || data.note ? "warn" : data.total ? "good" : ""}">
+    <p class="answer ${data.alarms.critical ? "bad" : data.silent || data.note || data.alarms.devices || data.alarms.note ? "warn" : data.total ? "good" : ""}">
       <b>${data.total ? `${data.silent ? count(data.silent) : "None"} of ${plural(data.total, "device")}.` : "No device is listed yet."}</b>
       ${data.note}
+      ${alarmsView(data.alarms)}
     </p>
     <div class="devices ${hasTopics || data.gateways.length ? "with-side" : ""}">
       <div class="card stack">${controlsView()} ${tableView(data)}</div>
@@ -56,16 +57,27 @@ export function view() {
     </div>`;
 }
 
+/** @param {{devices: number, critical: number, note: string}} alarms */
+function alarmsView({ devices, critical, note }) {
+  const text = `${plural(devices, "device")} in alarm${critical ? `, ${count(critical)} critical` : ""}`;
+  return html`${devices ? html`<a href=${link("devices", { state: "alarm" })}><b>${text}</b></a>` : nothing} ${note}`;
+}
+
+/** @param {{alarms: {severity: string, condition: string}[], alarm_count: number}} device */
+const badgesView = ({ alarms, alarm_count }) => html`<div class="in-alarm">
+  ${alarms.map(({ severity, condition }) => severityView(severity, html`: <bdi>${condition}</bdi>`))}
+  ${alarm_count > alarms.length ? `+${count(alarm_count - alarms.length)}` : nothing}
+</div>`;
+
 function controlsView() {
-  const onlySilent = chosen("state") === "silent";
+  const only = (/** @type {string} */ state, /** @type {string} */ title) =>
+    html`<button aria-pressed=${chosen("state") === state} @click=${() => narrow({ state: chosen("state") === state ? "" : state })}>${title}</button>`;
   return html`<div class="controls">
     <label>Search by name, topic or client
       <input type="search" spellcheck="false" maxlength="256" .value=${chosen("search")}
         @input=${(/** @type {Event} */ event) => narrow({ search: typed(event) })}>
     </label>
-    <div class="tabs">
-      <button aria-pressed=${onlySilent} @click=${() => narrow({ state: onlySilent ? "" : "silent" })}>Only silent</button>
-    </div>
+    <div class="tabs">${only("silent", "Only silent")} ${only("alarm", "Only in alarm")}</div>
     <div class="tabs" role="group" aria-label="Order">
       ${ORDERS.map(([one, title]) => html`<button aria-pressed=${one === order()} @click=${() => narrow({ order: one })}>${title}</button>`)}
     </div>
@@ -75,7 +87,7 @@ function controlsView() {
 /** @param {any} answer */
 function tableView({ devices, found, page, pages, cut_off, station }) {
   const row = (/** @type {any} */ one) => html`<tr>
-    <th scope="row"><a href=${link("devices", { device: one.name })}><bdi>${one.name}</bdi></a></th>
+    <th scope="row"><a href=${link("devices", { device: one.name })}><bdi>${one.name}</bdi></a>${one.alarm_count ? badgesView(one) : nothing}</th>
     <td>${device.stateView(one, cut_off)}</td>
     <td class="number">${ago(one.seen_s)}</td>
     <td><span class="attributes">${one.values.map((/** @type {any} */ { name, text }) => device.pairView(name, text))}</span></td>

@@ -2,7 +2,7 @@
 
 import { html, nothing } from "../vendor/lit-html.js";
 import { noteField, openDialog } from "./dialog.js";
-import { clock } from "./parts.js";
+import { clock, zoneName } from "./parts.js";
 
 const HOURS = Object.entries({ "1 hour": 1, "8 hours": 8, "1 day": 24, "1 week": 168 });
 
@@ -21,7 +21,7 @@ export function muteButton(subject, targets) {
     fields: html`
       <p class="muted">A muted alarm stays visible here. It is sent when the mute ends, if it is still active.</p>
       <label>What to mute <select name="target">${Object.keys(targets).map((text) => html`<option>${text}</option>`)}</select></label>
-      <label>Until <input name="until" type="datetime-local" required min=${localTime(0)} value=${localTime(1)}></label>
+      <label>Until (${zoneName()}) <input name="until" type="datetime-local" required min=${localTime(0)} value=${localTime(1)}></label>
       <div class="chips">${HOURS.map(preset)}</div>
       ${noteField}`,
     action: "Mute",

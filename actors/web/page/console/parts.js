@@ -34,15 +34,33 @@ export const layerName = (layer) => layer.replace("_", " ");
 
 const isToday = (/** @type {number} */ seconds) => new Date(seconds * 1000).toDateString() === new Date().toDateString();
 
-/** Return the time of day, with the date unless that is today. @param {number} seconds since 1970 */
+/** @type {Intl.DateTimeFormat | undefined} made at first use, because that is slow and several screens show no time */
+let times;
+const timeFormat = () => (times ??= new Intl.DateTimeFormat("en-GB", { timeStyle: "long" }));
+/** Return the browser's time zone, in which the console shows and reads all times. */
+export const zoneName = () => timeFormat().resolvedOptions().timeZone;
+
+/** Return the time of day and its zone, with the date unless that is today. @param {number} seconds since 1970 */
 export function clock(seconds) {
   const date = new Date(seconds * 1000);
-  if (isToday(seconds)) return date.toLocaleTimeString("en-GB");
-  return date.toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
+  if (Number.isNaN(date.getTime())) return "an invalid time";
+  return `${isToday(seconds) ? "" : `${date.toLocaleDateString("en-GB", { dateStyle: "medium" })}, `}${timeFormat().format(date)}`;
 }
 
 /** Return a range of times. An end without a date would seem to be on the day of the start. @param {number} from_s @param {number} to_s */
-export const between = (from_s, to_s) => `${clock(from_s)} to ${isToday(to_s) && !isToday(from_s) ? "today, " : ""}${clock(to_s)}`;
+export function between(from_s, to_s) {
+  const [from, to] = [from_s, to_s].map(clock);
+  const zone = to.slice(to.lastIndexOf(" "));
+  return `${from.endsWith(zone) ? from.slice(0, -zone.length) : from} to ${isToday(to_s) && !isToday(from_s) ? "today, " : ""}${to}`;
+}
+
+/** Download a CSV file. @param {string} title @param {string} text */
+export function saveCsv(title, text) {
+  const href = URL.createObjectURL(new Blob(["\ufeff", text], { type: "text/csv" })); // Excel needs the mark
+  const name = title.replace(/[^\p{L}\p{N}]+/gu, "-").slice(0, 48);
+  Object.assign(document.createElement("a"), { href, download: `${name}.csv` }).click();
+  URL.revokeObjectURL(href);
+}
 
 /** Return a period in its largest unit, such as "3 min". @param {number} seconds */
 export function period(seconds) {
@@ -57,9 +75,9 @@ export const ago = (seconds) => `${period(Date.now() / 1000 - seconds)} ago`;
 /** @param {Event} event */
 export const typed = (event) => /** @type {HTMLInputElement} */ (event.target).value;
 
-/** @param {string} severity a condition that has none counts as a warning */
-export const severityView = (severity) =>
-  html`<span class="badge ${{ critical: "bad", info: "" }[severity] ?? "warn"}">${severity || "warning"}</span>`;
+/** @param {string} severity a condition that has none counts as a warning @param {unknown} [detail] */
+export const severityView = (severity, detail) =>
+  html`<span class="badge ${{ critical: "bad", info: "" }[severity] ?? "warn"}">${severity || "warning"}${detail}</span>`;
 
 /** @param {any} publication as `SeenPublication.shown` makes it */
 export function publicationView({ at_s, publisher, sequence, what, attributes, more }) {
