@@ -19,10 +19,11 @@ from actors.runtime.start import start_coordinator, start_role
 from actors.supervision.processes import leave
 from bench.common.process import run
 from bench.sweep.clients import SweepError
-from cluster.config import Config
+from cluster.config import ClientPort, Config
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.stored_state import StoredState
 from cluster.messages import CONNECTION_POINT, Peer, Users
+from cluster.rules.keys import BUCKETS
 
 LocalLanes = getattr(start, "LocalLanes", None) or vars(start)["Handover"]  # its name in a baseline before 0.18.0
 
@@ -79,9 +80,13 @@ async def _serve(
 ) -> None:
     handover, roles = LocalLanes(), {}
     for peer, incarnation in slices.items():
-        _, roles[peer.layer], _ = await start_role(
+        shell, roles[peer.layer], _ = await start_role(
             peer, incarnation, config, secret, host=HOST, coordinator=address, failed=leave, handover=handover
         )
+        if peer.layer == CONNECTION_POINT and hasattr(config, "rebalancing") and config.rebalancing.automatic:
+            # Sockets can then be passed as with the default ports, although each port leads to one connection point.
+            await shell.clients.configure(ClientPort(), secret)
+            shell.clients.allow_moves(peer.slot, incarnation)
     while True:
         pipe.send((await _next_command(pipe))(roles))
 
@@ -158,10 +163,14 @@ class Processes:
         self._coordinator.send(None)
         return [row for row in _answer(self._coordinator)["members"] if row["layer"] == CONNECTION_POINT]
 
+    def clients_moved(self) -> int:
+        return sum(one["counters"].get("clients_moved", 0) for one in self.connection_points())
+
     def has_spread_keys(self) -> bool:
         """Return whether the connection points hold about equally many keys of conditions."""
         rows: list[int] = [one["counters"].get("fold_rows", 0) for one in self.connection_points()]
-        return min(rows) > 0.8 * max(rows)
+        fewest, most = BUCKETS // len(rows), -(-BUCKETS // len(rows))
+        return min(rows) * most > 0.8 * max(rows) * fewest
 
     def close(self) -> None:
         """Kill the processes, the coordinator first."""

@@ -174,6 +174,8 @@ def _connect_clients(trial: Trial, cluster: Processes, store: Store | None, load
         if time.monotonic() > deadline:
             raise SweepError("the condition was not divided evenly")
         time.sleep(0.1)
+    if trial.follows_keys:
+        generator.settle(cluster.clients_moved)
     return generator
 
 

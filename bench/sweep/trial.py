@@ -17,6 +17,7 @@ MQTT, PERSISTENT = "mqtt", "mqtt-persistent"
 RAMP = 0.3
 """The initial fraction of a round that is ignored, because the queues are still filling."""
 _NEVER_MS = 3_600_000
+_CAN_FOLLOW_KEYS = hasattr(getattr(Config(), "rebalancing", None), "follow_keys")  # a baseline may not
 
 
 class Trial(msgspec.Struct):
@@ -38,6 +39,11 @@ class Trial(msgspec.Struct):
     @property
     def is_mqtt(self) -> bool:
         return self.workload in (MQTT, PERSISTENT)
+
+    @property
+    def follows_keys(self) -> bool:
+        """Whether the cluster moves the devices to their keys."""
+        return _CAN_FOLLOW_KEYS and self.workload == PERSISTENT and self.size.connection_points > 1
 
     @property
     def flight_s(self) -> float:
@@ -83,7 +89,7 @@ def configure(trial: Trial, directory: str, store_url: str | None = None) -> Con
         # Avoid timeouts: clients are idle while other sizes are measured, and filling an index takes seconds.
         "timing": {"client_heartbeat_ms": _NEVER_MS, "role_lost_ms": _NEVER_MS},
     }
-    if hasattr(Config, "rebalancing"):  # a baseline may not have it
+    if hasattr(Config, "rebalancing") and not trial.follows_keys:  # a baseline may not have it
         document["rebalancing"] = {"automatic": False}  # the uneven load of the setup would move clients
     return config_from(document)
 
