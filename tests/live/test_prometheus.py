@@ -61,10 +61,13 @@ OCCASIONAL = ("transitions: Requested change A", "autoscaler: Serial fraction (K
 
 def missing(server: Prometheus, window: render.Window) -> dict[str, str]:
     """Return the expressions without data, by location, except those on metrics that this cluster lacks."""
-    exported = {one.labels["__name__"] for one in server.now('count by (__name__) ({__name__=~"kittiwake_.*"})')}
+    # Both queries use the same instants, because a metric can first appear in a scrape after the last of them.
+    instants = window.start_s, window.end_s, window.step_s
+    names = server.range('count by (__name__) ({__name__=~"kittiwake_.*"})', *instants)
+    exported = {one.labels["__name__"] for one in names}
     found = {}
     for where, expr in EXPRESSIONS:
-        series = server.range(window.fill(expr), window.start_s, window.end_s, window.step_s)
+        series = server.range(window.fill(expr), *instants)
         asked = {one.metric.name for one in selectors(expr) if one.metric is not None}
         if where in OCCASIONAL:
             continue

@@ -59,6 +59,7 @@ from cluster.messages import (
     Persist,
     Prepare,
     Prepared,
+    ReadingsWait,
     Ready,
     Rebuild,
     Rebuilt,
@@ -186,6 +187,9 @@ class Process:
                 assert version >= self.users, f"{self.peer} gets older users"
                 self.users = version
                 return [UsersInForce(version)]
+            case ReadingsWait():
+                assert self.peer.layer == CONNECTION_POINT
+                return []
             case Gone(member):
                 assert member.peer != self.peer
                 return []

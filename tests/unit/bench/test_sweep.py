@@ -199,6 +199,7 @@ def test_a_baseline_runs_its_own_broker_and_both_deliver_what_the_oracle_expects
             {"sizes", "real", "mosquitto"},
             marks=pytest.mark.slow,
         ),
+        pytest.param("mqtt-persistent --output --sizes w1 --store w1 --devices 200", {"store"}, marks=pytest.mark.slow),
     ],
 )
 def test_each_reading_of_a_device_reaches_one_subscriber(arguments, groups, capsys):
