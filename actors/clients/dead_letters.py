@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from cluster.config import Config
-from cluster.config.sinks import sink_of
-from cluster.wire.dead_letters import Letter, pending_letters
+from cluster.config.sinks import SESSION_PREFIX, sink_of
+from cluster.wire.dead_letters import Letter, ResentLetter, pending_letters
 from cluster.wire.groups import group_name, group_of
+from cluster.wire.sink_queues import queues_of, sink_id_of
 
 if TYPE_CHECKING:
     from cluster.admin import Admin
@@ -42,7 +43,7 @@ def letters_of(
         with contextlib.suppress(msgspec.DecodeError):
             client_id = msgspec.json.decode(line, type=Letter).client_id
         group = group_of(client_id)
-        names = [one for one in (client_id, sink_of(client_id), group, group_name(group)) if one]
+        names = [one for one in (client_id, sink_id_of(client_id), sink_of(client_id), group, group_name(group)) if one]
         if client in (None, *names) and sink in (None, sink_of(client_id)):
             yield line
 
@@ -51,9 +52,25 @@ def obstacles_in(outcomes: Counter[str]) -> list[str]:
     return [f"{outcomes[key]:,} not resent: {text}" for key, text in OBSTACLES.items() if outcomes[key] > 0]
 
 
+def _readdressed(line: bytes, client_ids: list[str]) -> bytes:
+    """Address a sink's letter to the queue that has its publisher now, because `processes` may have changed."""
+    from cluster.rules.keys import publisher_bit
+
+    with contextlib.suppress(msgspec.DecodeError):  # the broker reports it
+        letter = msgspec.json.decode(line, type=ResentLetter)
+        sink_id, bit = sink_id_of(letter.client_id), publisher_bit(letter.publisher)
+        fitting = [sink_id + one.suffix for one in queues_of(sink_id, client_ids) if one.partition().buckets & bit]
+        if fitting and fitting[-1] != letter.client_id:
+            return msgspec.json.encode(msgspec.structs.replace(letter, successor=fitting[-1]))
+    return line
+
+
 async def resend_letters(admin: Admin, lines: list[bytes]) -> Counter[str]:
     """Queue dead letters again, and count those that were `resent` and those that met each of the OBSTACLES."""
     outcomes: Counter[str] = Counter()
+    if any(SESSION_PREFIX.encode() in line for line in lines):
+        queues = [one for row in (await admin.sinks())["sinks"].values() for one in row.get("queues", ())]
+        lines = [_readdressed(line, queues) for line in lines]
     first = size = 0
     for end, line in enumerate(lines, 1):
         size += len(line)

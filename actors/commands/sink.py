@@ -51,8 +51,11 @@ async def _read_sinks(config: Config) -> dict[str, dict[str, Any]]:
     admin = open_admin(config)
     rows: dict[str, dict[str, Any]] = (await admin.sinks())["sinks"]
     for row in rows.values():
-        clients = (await admin.clients(row["client_id"], "name", 1))["clients"] if "client_id" in row else []
-        row["queued"] = next((one["waiting"] for one in clients if one["client_id"] == row["client_id"]), None)
+        ids = row.get("queues") or ([row["client_id"]] if "client_id" in row else [])
+        found = [
+            one for id_ in ids for one in (await admin.clients(id_, "name", 1))["clients"] if one["client_id"] == id_
+        ]
+        row["queued"] = sum(one["waiting"] for one in found) if found else None
     return rows
 
 
@@ -64,6 +67,7 @@ def _show(sinks: dict[str, dict[str, Any]], as_json: bool) -> None:
         keys = ("queued", "delivered", "dead_letters", "dropped")
         queued, delivered, dead_letters, dropped = ("-" if one.get(key) is None else f"{one[key]:,}" for key in keys)
         state = one["state"] + (", previous filter" if one.get("has_previous_filter") else "")
+        state += ", resizing" if one.get("is_resizing") else ""
         state += f", {one['held']:,} muted" if one.get("held") else ""
         state += f", {plural(one['failing_phones'], 'phone')} failing" if one.get("failing_phones") else ""
         lag = duration_text(one["lag_s"]) if one.get("lag_s") else "-"

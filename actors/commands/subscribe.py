@@ -104,7 +104,7 @@ SILENT_S, SILENT_S_MAX = 5.0, 60.0
 )
 @click.option("--group", metavar="NAME", help="Share the readings with the other members of this worker group.")
 @click.option("--per", metavar="KEY", help="With --group: keep the readings with the same KEY in order, at one member.")
-@click.option("--partitions", type=int, metavar="N", help="With --group: the number of queues. Default: 12.")
+@click.option("--partitions", type=int, metavar="N", help="With --group: the number of queues. Default: 24.")
 @click.option(
     "--end-session",
     is_flag=True,

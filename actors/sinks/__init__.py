@@ -11,10 +11,11 @@ imitations  marks the readings that look like results
 muting      holds back muted alarms
 webhook, apprise, alertmanager, postgres, kafka
             the destinations; each is imported only if a sink needs its library
-postgres_table, postgres_ledger
+postgres_table, postgres_ledger, postgres_overlap
             prepare a sink's tables, and record which notifications it has written
-sink        one sink: its client, subscription and destination
+sink        one queue of a sink: its client, subscription and destination
+queues      all queues of a sink, and the change of their number
 example     sends one example to a destination
-__main__    the process that runs all sinks
+__main__    the process that runs all sinks, and its children for the sinks with several processes
 supervisor  starts that process, and restarts it with reloaded settings
 """

@@ -1,6 +1,7 @@
 """Entry point of the sink process: `python -m actors.sinks`, with one line of JSON on stdin.
 
 The process runs all sinks, and reports their progress to the coordinator. It exits when stdin closes.
+With the arguments `NAME GENERATION NUMBER PROCESSES`, it is a child of that process, and runs one queue of one sink.
 """
 
 from __future__ import annotations
@@ -11,8 +12,9 @@ import gc
 import logging
 import os
 import signal
+import sys
 
-from actors.process.child_process import exit_if_hung, open_stdin
+from actors.process.child_process import ChildProcess, exit_if_hung, open_stdin
 
 REPORT_S = 1.0
 STARTING_REPORT_S = 0.1
@@ -24,17 +26,31 @@ async def _serve() -> None:
     from actors.clients.admin_client import open_admin
     from actors.clients.service_load import reporting_load
     from actors.process.logs import start_logging
+    from actors.sinks.queues import SinkQueues
     from actors.sinks.sink import SinkRunner
     from cluster.admin import Admin
     from cluster.config import Config
     from cluster.errors import KittiwakeError
+    from cluster.wire.sink_queues import SinkQueue
 
     stdin = await open_stdin()
     if not (line := await stdin.readline()):
         return
     config, revision = msgspec.json.decode(line, type=tuple[Config, str])
     start_logging(config.log, "sinks")
-    runners = {name: SinkRunner(config, name, settings) for name, settings in config.sinks.items()}
+
+    async def run_child(name: str, queue: SinkQueue) -> None:
+        command, log = ["actors.sinks", name, *map(str, queue)], logging.getLogger("kittiwake").warning
+        async with ChildProcess(f"sink {name}/{queue.number}", command, [(config, revision)], log).run():
+            await asyncio.Future()
+
+    runners: dict[str, SinkRunner | SinkQueues]
+    if sys.argv[1:]:
+        name, queue = sys.argv[1], SinkQueue(*map(int, sys.argv[2:]))
+        only = SinkRunner(config, name, config.sinks[name], queue=queue)
+        runners, child, title = {name: only}, only.client_id, f"sink {name}/{queue.number}"
+    else:
+        runners, child, title = {name: SinkQueues(config, name, run_child) for name in config.sinks}, "", "sinks"
 
     async def report() -> None:
         admin: Admin | None = None
@@ -42,16 +58,14 @@ async def _serve() -> None:
             rows = {name: runner.report() for name, runner in runners.items()}
             with contextlib.suppress(KittiwakeError):  # the coordinator is being replaced
                 admin = admin or await asyncio.to_thread(open_admin, config)
-                answer = await admin.sinks({"revision": revision, "pid": os.getpid(), "sinks": rows})
-                for name, runner in runners.items():
-                    runner.has_backlog = "has_backlog" in answer["sinks"][name]
-                    if name in answer["retry"]:
-                        runner.retry.end_delays()
+                answer = await admin.sinks({"revision": revision, "pid": os.getpid(), "sinks": rows, "child": child})
+                for runner in runners.values():
+                    runner.answered(answer)
             await asyncio.sleep(STARTING_REPORT_S if any(r["state"] == "starting" for r in rows.values()) else REPORT_S)
 
     async with asyncio.TaskGroup() as tasks:
         running = [tasks.create_task(one) for one in (*(r.run() for r in runners.values()), report(), exit_if_hung())]
-        with reporting_load(config, "sinks"):
+        with reporting_load(config, title):
             await stdin.read()
         for task in running:
             task.cancel()

@@ -14,7 +14,7 @@ import logging
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import psycopg
@@ -38,6 +38,9 @@ from cluster.client import Notification
 from cluster.config.sinks import PostgresSink
 from cluster.errors import ConfigError
 from cluster.helpers.timestamps import unambiguous_seconds_at
+
+if TYPE_CHECKING:
+    from actors.sinks.postgres_overlap import Overlap
 
 WRITE_S = 120.0
 """The time limit for a transaction. A suspended server still acknowledges keep-alives, also after a failover."""
@@ -92,9 +95,16 @@ class PostgresDestination(Destination):
         self._connection: Connection | None = None
         self._table: Table | None = None
         self._notices: list[str | None] = []  # the server function behind each notice of this transaction
+        self._overlap: Overlap | None = None
         self._has_warned = False
         self._committed = 0
         """The highest position that this process has seen committed."""
+
+    def share(self, successors_s: float, *, has_predecessors: bool) -> None:
+        """Prepare for other queues of the sink; see `Overlap`."""
+        from actors.sinks.postgres_overlap import Overlap  # loads numpy
+
+        self._overlap = Overlap(self._sink, successors_s, has_predecessors=has_predecessors)
 
     async def write(self, batch: Sequence[Notification]) -> int:
         try:
@@ -117,6 +127,8 @@ class PostgresDestination(Destination):
         self._notices.clear()
         async with connection.transaction(force_rollback=self._is_trial):
             await connection.execute(TRANSACTION_SETTINGS)
+            if overlap := self._overlap:
+                await overlap.lock(connection, is_first=self._table is None)
             table = self._table or await prepare_table(connection, self._table_name, self._columns)
             if table.unfilled and not self._has_warned:
                 self._has_warned, names = True, ", ".join(table.unfilled)
@@ -126,13 +138,16 @@ class PostgresDestination(Destination):
             if position < self._committed:  # a failover to a standby that was behind, or a restored database
                 self.vanished += self._committed - position
                 self._committed = position
-            if new:
+            if rows := await overlap.unwritten(connection, table.ledger, new) if overlap else new:
                 try:
-                    await self._insert(connection, table, new)
+                    await self._insert(connection, table, rows)
                 except psycopg.Error as error:
                     # Our own timeout also closes the connection, so only an earlier break suggests a bad row.
                     has_broken = connection.broken and asyncio.get_running_loop().time() < timer.when()
-                    raise self._error_class(error, table, new, has_broken)(describe_error(error)) from error
+                    raise self._error_class(error, table, rows, has_broken)(describe_error(error)) from error
+                if overlap:
+                    await overlap.record(connection, table.ledger, rows)
+            if new:
                 await ledger.record(connection, new)
         check_replicated(self._notices)
         if not self._is_trial:  # only now, because a rollback also removes the tables that the transaction created

@@ -1,4 +1,4 @@
-"""Runs one sink: connects its durable client, opens its subscription, and starts again after any failure.
+"""Runs one queue of a sink: connects its durable client, opens its subscription, and starts again after any failure.
 
 The durable session keeps the subscriptions of earlier runs, and closing one discards its queue. After the sink's filter
 has changed, `_covering_subscription` therefore first ensures that the new filter's matches are queued too.
@@ -10,10 +10,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import secrets
 import time
 import zlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
@@ -37,14 +38,18 @@ from cluster.errors import ConfigError, FilterError, KittiwakeError, RefusedErro
 from cluster.language.replay_clauses import NOW, Past, split_past, with_past
 from cluster.rules.spans import zone_named
 from cluster.users.names import INTERNAL_USER, prefix_of
+from cluster.wire.sink_queues import ONLY_QUEUE, SinkQueue
 
 if TYPE_CHECKING:
     from actors.sinks.alertmanager import AlertmanagerDestination
+    from actors.sinks.postgres import PostgresDestination
 
 WINDOWS = {"webhook": 256, "apprise": 256, "alertmanager": 256, "postgres": 8192, "kafka": 4096}
 """The receive window for each kind of destination. For those that write batches, it is two batches."""
 RESTART_S_MAX = 60.0
 """The longest delay before a failed sink starts again. Frequent refused logins would lock its user out."""
+PAST_VARIABLE = "sink_past"
+"""The context variable of a queue that continues earlier ones. It has the `since` that they have delivered, or ""."""
 
 log = logging.getLogger("kittiwake")
 
@@ -91,7 +96,19 @@ def _new_destination(name: str, settings: Sink, session: str | None) -> Destinat
 
 
 class SinkRunner:
-    def __init__(self, config: Config, name: str, settings: Sink, retry_s: tuple[float, float] = RETRY_S) -> None:
+    def __init__(
+        self,
+        config: Config,
+        name: str,
+        settings: Sink,
+        retry_s: tuple[float, float] = RETRY_S,
+        queue: SinkQueue = ONLY_QUEUE,
+    ) -> None:
+        self.queue, self.client_id = queue, client_id_of(name, settings) + queue.suffix
+        self.successors_s = math.inf
+        """When the generation began that replaces this queue."""
+        self._policy: Any = str(queue.partition(settings.policy)) if queue.processes > 1 else settings.policy
+        self._past = past.since if (past := split_past(settings.subscription)[1]) else ""
         self._config = config
         self._name = name
         self._settings = settings
@@ -100,7 +117,7 @@ class SinkRunner:
         """Whether the queue of an earlier filter is still being delivered."""
         self.has_backlog = False
         """Whether the broker has reported that it has yet to read the output for this sink."""
-        self._has_queue = False
+        self.has_queue = False
         """Whether the durable session has the configured subscription."""
         self._failing_since_s, self._finished_before_failing = time.monotonic(), 0
         """Since when the sink has been unable to start, and how many notifications it had finished by then."""
@@ -128,7 +145,7 @@ class SinkRunner:
         settings = self._settings
         facts = {"kind": settings.kind, "filter": settings.filter, "client_id": client_id_of(self._name, settings)}
         row = {**facts, "has_previous_filter": self.has_previous_filter, **msgspec.structs.asdict(self.progress)}
-        row |= {"signature": sink_signature(self._name, settings, self._config), "has_queue": self._has_queue}
+        row |= {"signature": sink_signature(self._name, settings, self._config), "has_queue": self.has_queue}
         row["conditions"] = sorted(expected_conditions(parse_sink_filter(settings.filter)[0]))
         row["held"] = 0 if self._muting is None else len(self._muting.held)
         if row["state"] == "running" and self._resend_failed_s is not None:
@@ -138,6 +155,12 @@ class SinkRunner:
         if row.get("last_loss") is not None:
             row["last_loss_s"] = max(0.0, time.time() - row["last_loss"])
         return row
+
+    def answered(self, answer: Mapping[str, Any]) -> None:
+        """Apply the coordinator's reply to a report."""
+        self.has_backlog = "has_backlog" in answer["sinks"].get(self._name, ())
+        if self._name in answer["retry"]:
+            self.retry.end_delays()
 
     async def run(self) -> None:
         """Run the sink until cancelled."""
@@ -174,16 +197,18 @@ class SinkRunner:
         )
 
     def _connect(self, prefix: str, **options: Any) -> Client:
-        config, settings = self._config, self._settings
+        config, settings, name = self._config, self._settings, self._name + self.queue.suffix
         if settings.password_file is None:
-            return internal_client(config, prefix + self._name, **options)
-        password, client_id = read_setting(settings.password_file), client_id_of(self._name, settings, prefix)
+            return internal_client(config, prefix + name, **options)
+        password, client_id = read_setting(settings.password_file), client_id_of(name, settings, prefix)
         return local_client(config, user=settings.user, password=password, client_id=client_id, **options)
 
     async def _deliver(self, client: Client) -> None:
         if SESSION_VARIABLE not in client.context:  # a new durable session gets an id, because its positions restart
             await client.set_context({SESSION_VARIABLE: secrets.token_hex(8)})
-        session = str(client.context[SESSION_VARIABLE])
+        if client.context.get(PAST_VARIABLE, self._past) != self._past:
+            await client.set_context({PAST_VARIABLE: None})
+        self._text = subscription_text(self._settings, self._config, has_past=PAST_VARIABLE in client.context)
         # Subscribe first, so that the queue fills even if the destination's settings are wrong.
         earlier = [await client.take_up(number) for number in client.held]  # the subscriptions of earlier runs
         current = await self._covering_subscription(client, earlier)
@@ -193,9 +218,9 @@ class SinkRunner:
             await client.set_context({OUTPUT_VARIABLE: output_id})
         # A gap is no loss if a resumed subscription reads another output, or a new one asks for more than is stored.
         expects_gap = is_new_output if is_resumed else past is not None and past.since != NOW
-        self._has_queue = True
+        self.has_queue = True
         self.has_previous_filter = not self._is_configured(current) or len({current, *earlier}) > 1
-        async with open_destination(self._name, self._settings, session) as destination:
+        async with self._open_destination(client) as destination:
             jobs = await self._open_alarms(destination)
             target = self._muting or destination
             self._consumer = Consumer(f"sink {self._name}", client, target, self._progress, self._retry_s)
@@ -221,10 +246,17 @@ class SinkRunner:
                 self._consumer.refresh()
                 self._consumer = None
 
+    def _open_destination(self, client: Client) -> Destination:
+        destination = open_destination(self._name, self._settings, str(client.context[SESSION_VARIABLE]))
+        if self._settings.postgres and (self.queue.generation or self.successors_s < math.inf):
+            postgres = cast("PostgresDestination", destination)
+            postgres.share(self.successors_s, has_predecessors=PAST_VARIABLE in client.context)
+        return destination
+
     async def _open_alarms(self, destination: Destination) -> list[Callable[[], Awaitable[None]]]:
         """Prepare a sink that may notify people of alarms, and return the jobs that run beside its consumer."""
         settings = self._settings
-        if settings.postgres or settings.kafka:
+        if settings.postgres or settings.kafka or self.queue.processes > 1:
             return []
         source, client_id = self._source, client_id_of(self._name, settings)
         self._muting = MutingDestination(client_id, destination, source, self._record_failure, settings.ignore_mutes)
@@ -260,7 +292,7 @@ class SinkRunner:
         One with the same rule is reused whatever its policy and `since` clause, because a second one would duplicate
         its notifications for as long as the destination is down.
         """
-        policy, (filter, rule, past) = self._settings.policy, _parts(self._text)
+        policy, (filter, rule, past) = self._policy, _parts(self._text)
         # Try those with the configured policy and `since` clause first.
         for old in sorted(earlier, key=lambda old: (old.policy, _parts(old.filter).past) != (policy, past)):
             old_filter, old_rule, old_past = _parts(old.filter)
@@ -276,13 +308,13 @@ class SinkRunner:
         return await client.subscribe(self._text, policy=policy)
 
     def _is_configured(self, subscription: Subscription) -> bool:
-        return (subscription.policy, _parts(subscription.filter)) == (self._settings.policy, _parts(self._text))
+        return (subscription.policy, _parts(subscription.filter)) == (self._policy, _parts(self._text))
 
     async def _finish_filter_change(
         self, client: Client, consumer: Consumer, current: Subscription, earlier: list[Subscription]
     ) -> None:
         """Leave only the configured subscription open, and raise the reason if the broker ends that."""
-        text, policy = self._text, self._settings.policy
+        text, policy = self._text, self._policy
         if not self._is_configured(current):
             await consumer.catch_up(current, lambda: self.has_backlog)
             if (current.policy, _parts(current.filter).past) == (policy, _parts(text).past):
@@ -311,9 +343,11 @@ def _parts(text: str) -> _Parts:
     return _Parts(*split_rule(plain.strip()), past)
 
 
-def subscription_text(settings: Sink, config: Config) -> str:
+def subscription_text(settings: Sink, config: Config, *, has_past: bool = False) -> str:
     """Return a sink's subscription. With an output, `since` makes a full queue fall back to the stored publications."""
     text, past = split_past(settings.subscription)
+    if past is not None and has_past and not past.is_warm:  # earlier queues have delivered it
+        past = Past(NOW)
     if past is None and config.output.path is not None and settings.policy != "block" and not has_shared_rule(text):
         past = Past(NOW)
     return with_past(text, past and past._replace(is_partial=True))

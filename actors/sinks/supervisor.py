@@ -34,6 +34,7 @@ from cluster.coordinator.start_gate import HOLD_MS
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import PUSH_SINK
 from cluster.users.names import INTERNAL_USER
+from cluster.wire.sink_queues import sink_id_of
 
 RELOADED = "sinks.json"
 """The name of the file or the store's document that has the reloaded settings."""
@@ -91,7 +92,8 @@ def _read_file(config: Config) -> bytes | None:
 
 
 def _is_starting(row: dict[str, Any]) -> bool:
-    return row["state"] in ("starting", "down") or (row["state"] == "running" and row["has_previous_filter"])
+    is_changing = row.get("has_previous_filter") or row.get("is_resizing")
+    return row["state"] in ("starting", "down") or (row["state"] == "running" and bool(is_changing))
 
 
 async def wait_for_start(admin: Admin, revision: str | None = None) -> bool:
@@ -164,7 +166,7 @@ async def _log_removed(admin: Admin, sinks: dict[str, Sink], log: Callable[[str]
     if push := (await admin.sinks())["sinks"].get(PUSH_SINK):
         configured.add(push["client_id"])
     for one in listing["clients"]:
-        if one["client_id"] not in configured:
+        if sink_id_of(one["client_id"]) not in configured:
             queued = f"{one['client_id']}, a removed sink, has {one['waiting']:,} queued notifications"
             log(f"{queued}; `kittiwake sink prune` deletes them")
     return True

@@ -120,7 +120,7 @@ class SubscribingClient:
 
             per=         the key, such as "truck", whose notifications are handled in order by one member at a time
             durable=     whether the group and its queue outlive the last member
-            partitions=  the number of queues, which limits the working members; 12 by default
+            partitions=  the number of queues, which limits the working members; 24 by default
             manual_ack=, max_deliver=, expires=  as in `connect`, whose values are the defaults, also for `durable`
 
         Args:

@@ -67,6 +67,8 @@ def wrong_sinks(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
             tree, has_rule = parse_sink_filter(text)
             if sink.alertmanager is not None and (has_rule or past or "condition" not in attributes_of(tree)):
                 yield path, "must select conditions, as `exists condition` does, without a rule or 'since'"
+            if sink.processes > 1 and has_rule:
+                yield path, "a rule needs processes: 1; define a condition instead, and select its results"
             if sink.timezone is not None:
                 path = ("sinks", name, "timezone")
                 zone_named(sink.timezone)

@@ -11,7 +11,7 @@ from msgspec import Meta
 from cluster.config.base import File, Settings
 
 SESSION_PREFIX = "_sink/"
-"""A sink's client id is `USER/_sink/NAME`."""
+"""A sink's client id is `USER/_sink/NAME`, with a suffix if it has had several processes."""
 SESSION_VARIABLE = "sink_session"
 """The context variable that marks a sink's durable session. It is a random id, because session numbers can repeat."""
 OUTPUT_VARIABLE = "sink_output"
@@ -161,6 +161,7 @@ class Sink(Settings, frozen=True):
     ignore_mutes: true delivers muted alarms too, as PostgreSQL and Kafka sinks always do.
     time: The time that is sent with a reading: `reading` is when it was taken, and `accepted` when the cluster got it.
     strict_order: true never tries a later notification while an earlier one fails, so a bad one blocks the queue.
+    processes: How many processes write to PostgreSQL or Kafka. Each has its own queue, for a share of the publishers.
     """
 
     filter: str
@@ -177,6 +178,7 @@ class Sink(Settings, frozen=True):
     ignore_mutes: bool = False
     time: Literal["reading", "accepted"] = "reading"
     strict_order: bool = False
+    processes: Annotated[int, Meta(ge=1, le=48)] = 1
 
     @property
     def kind(self) -> str:
@@ -197,7 +199,7 @@ class Sink(Settings, frozen=True):
 def sink_of(client_id: str) -> str | None:
     """Return the name of the sink that has this client id, or None if it is not a sink's."""
     own = client_id.partition("/")[2]
-    return own.removeprefix(SESSION_PREFIX) if own.startswith(SESSION_PREFIX) else None
+    return own.removeprefix(SESSION_PREFIX).partition("/")[0] if own.startswith(SESSION_PREFIX) else None
 
 
 def sink_errors(name: str, sink: Sink) -> Iterator[tuple[tuple[str, ...], str]]:
@@ -220,6 +222,8 @@ def sink_errors(name: str, sink: Sink) -> Iterator[tuple[tuple[str, ...], str]]:
         )
     if sink.alertmanager is not None and sink.alertmanager.expires_s < 3 * sink.alertmanager.resend_s:
         yield ("alertmanager", "expires_s"), "must be at least three times resend_s, or active alarms would expire"
+    if sink.processes > 1 and not (sink.postgres or sink.kafka):
+        yield ("processes",), "applies only to postgres and kafka"
     if sink.timezone is not None and (sink.postgres or sink.kafka):
         yield ("timezone",), "applies to the text of messages, which this destination does not get"
     if sink.webhook is not None and not re.match("(?i)http://", sink.webhook.proxy or "http://"):

@@ -442,7 +442,9 @@ class Parts:
             filter_parsing=self.filter_parsing,
             permissions=receive_permissions,
         )
-        self.groups = GroupRelay(table, out, self.resident_sessions, self.durable_sessions)
+        self.groups = GroupRelay(
+            clock, table, out, self.resident_sessions, self.durable_sessions, self.client_departure.after_barrier
+        )
         self.filter_checker = FilterChecker(clock, table, out)
         self.initial_delivery = InitialDelivery(
             config=config,

@@ -82,7 +82,7 @@ from cluster.messages import (
     Users,
 )
 from cluster.messages.conditions import DividePart
-from cluster.messages.groups import EndPartition, ToMember
+from cluster.messages.groups import EndPartition, MovePartitions, ToMember
 from cluster.messages.handover import AboutOffer, ExpectClients, OfferClient
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.interest import AboutInterest
@@ -190,6 +190,8 @@ class PeerMessages:
                 parts.condition_requests.answered(message)
             case ToMember() | EndPartition():
                 parts.groups.handle(message)
+            case MovePartitions(slots):
+                parts.client_moves.move_partitions(parts.groups.sessions_for(slots))
             case Users():
                 parts.receive_permissions.install(parts.authentication.install(message))
                 # Not left to the next tick, because the next list may have a removed name again.

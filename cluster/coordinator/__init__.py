@@ -43,11 +43,13 @@
     divisions          spreads the keys of divided conditions over the connection points
     conditions         distributes and starts conditions, and expires leases
     groups             leases the partitions of worker groups to their members
+    partition_homes    spreads the partitions of worker groups and sinks over the connection points
     users              distributes the user list
     reloads            keeps and distributes the changes to the configuration
     referrals          divides the capacity of partner clusters among the connection points
     service_loads      keeps the load of the processes that do not scale
     sinks              keeps the sink process's latest report
+    sink_rows          combines the status of a sink's queues
     mutes              keeps the mutes, and the alarms that sinks hold because of them
     pipeline           keeps the latest report of the pipeline's process
     start_gate         makes publishers wait until the receivers of a starting cluster are ready

@@ -75,7 +75,7 @@ class GroupLeases:
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
         self._groups: dict[str, _Group] = {}
-        self._stored: dict[str, StoredPartition] = {}  # the latest report of each partition, by client id
+        self.stored: dict[str, StoredPartition] = {}  # the latest report of each partition and sink's queue
         self._deleting: set[str] = set()
         self._known: set[str] = set()  # just after the start: the groups whose partitions are all accounted for
         self._memberships: Counter[str] = Counter()  # by client id
@@ -83,7 +83,7 @@ class GroupLeases:
 
     def handle(self, peer: Peer, message: FromMember | PartitionsStored) -> None:
         if isinstance(message, PartitionsStored):
-            self._stored |= message.partitions
+            self.stored |= message.partitions
             return
         heartbeat, group_id = decode(message.heartbeat, type=GroupHeartbeat), message.group_id
         name = message.client_id, message.instance, heartbeat.member
@@ -119,11 +119,11 @@ class GroupLeases:
     def _begin(self, group_id: str, wanted: GroupDefinition) -> _Group | None:
         """Prepare a group for its first member, or return None if the member must ask again. Raises RefusedError."""
         sessions = self._sessions(group_id)
-        if sessions is None or group_id in self._deleting or not all(one in self._stored for one in sessions):
+        if sessions is None or group_id in self._deleting or not all(one in self.stored for one in sessions):
             return None
-        stored = next(filter(None, (_definition(self._stored[one]) for one in sessions)), wanted)
+        stored = next(filter(None, (_definition(self.stored[one]) for one in sessions)), wanted)
         if stored == wanted:
-            was_complete = sum(bool(self._stored[one].policy) for one in sessions) == wanted.partitions
+            was_complete = sum(bool(self.stored[one].policy) for one in sessions) == wanted.partitions
             return self._groups.setdefault(group_id, _Group(wanted, not sessions, was_complete))
         if stored.durable or any(map(self._shared.sessions.find, sessions)):
             raise RefusedError(disagreement(group_name(group_id), stored, wanted), code="group")
@@ -211,7 +211,7 @@ class GroupLeases:
                     self._remove(group_id, name, has_left=False)
         self._groups = {group_id: group for group_id, group in self._groups.items() if group.members}
         self._memberships = +self._memberships
-        self._stored = {name: one for name, one in self._stored.items() if shared.sessions.stored_at(name)}
+        self.stored = {name: one for name, one in self.stored.items() if shared.sessions.stored_at(name)}
         for group_id in sorted(self._deleting):
             if (sessions := self._sessions(group_id)) == []:
                 self._deleting.remove(group_id)
@@ -220,11 +220,12 @@ class GroupLeases:
                 shared.out.append(Send(home, EndPartition(client_id)))
 
     def status(self) -> list[GroupStatus]:
-        definitions = {group_of(name): found for name, one in self._stored.items() if (found := _definition(one))}
+        definitions = {group_of(name): found for name, one in self.stored.items() if (found := _definition(one))}
+        definitions.pop("", None)  # the queues of sinks
         definitions |= {group_id: group.definition for group_id, group in self._groups.items()}
         rows: list[GroupStatus] = []
         for group_id, definition in sorted(definitions.items()):
-            stored = (self._stored.get(f"{group_id}/{number}") for number in range(definition.partitions))
+            stored = (self.stored.get(f"{group_id}/{number}") for number in range(definition.partitions))
             members = self._groups[group_id].members if group_id in self._groups else {}
             rows.append(
                 {

@@ -42,6 +42,7 @@ from cluster.coordinator.measures import ClusterMeasures
 from cluster.coordinator.newcomers import Newcomers
 from cluster.coordinator.nodes import Machines
 from cluster.coordinator.operations import Operations
+from cluster.coordinator.partition_homes import PartitionHomes
 from cluster.coordinator.pipeline import PipelineReports
 from cluster.coordinator.placement import Placement
 from cluster.coordinator.queries import Queries
@@ -160,6 +161,7 @@ class Coordinator:
         queries = self._queries = Queries()
         self._logins = Logins(shared)
         self._groups = GroupLeases(shared)
+        self._partition_homes = PartitionHomes(shared, operations) if config.rebalancing.automatic else None
         self._attributes = AttributeQueries(shared)
         waves = Waves(shared)
         newcomers = Newcomers(shared, roster)
@@ -183,6 +185,7 @@ class Coordinator:
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
         self.sinks = SinkReports(shared, config)
         self.reloads = Reloads(shared, config, roster, conditions)
+        self.sinks.stored = lambda: self._groups.stored
         self.sinks.config = lambda: self.reloads.config
         self._gate = StartGate(shared, config, self.sinks, awaited)
         self.pipeline = PipelineReports(shared, config)
@@ -315,6 +318,8 @@ class Coordinator:
                 self._logins.tick()
                 self._conditions.tick()
                 self._groups.tick()
+                if self._partition_homes is not None:
+                    self._partition_homes.tick(self._groups.stored)
                 self._rebalancing.tick()
                 if shared.view is not None and shared.view.epoch == self._stale_epoch and self._operations.is_idle:
                     self._steps.flush()

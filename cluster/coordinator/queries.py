@@ -34,7 +34,7 @@ from cluster.messages import (
 from cluster.messages.documents import ClientList, Document, EndedSessions, PayloadProblems, TraceEntries, UsageList
 from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.users.usage import Usage
-from cluster.wire.dead_letters import Letter
+from cluster.wire.dead_letters import ResentLetter
 
 ANSWER_MS = 2_000
 """The timeout for a connection point's reply; shorter than the timeout of the operator's command."""
@@ -155,7 +155,7 @@ class Queries:
         self, operator: Peer, command: str, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
     ) -> list[Instruction]:
         """Start a `resend` or `end_sink_sessions` request. Raises msgspec.DecodeError."""
-        msgspec.json.decode(arguments, type=list[Letter] if command == "resend" else set[str])
+        msgspec.json.decode(arguments, type=list[ResentLetter] if command == "resend" else set[str])
         joined = _joined_outcomes if command == "resend" else _joined_ends
         return self._ask_all(operator, ChangeSessions(self._last_id + 1, command, arguments), joined, points, now_ms)
 

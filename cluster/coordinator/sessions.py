@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from operator import attrgetter
 
+from cluster.config.sinks import SESSION_PREFIX
 from cluster.messages import (
     CONNECTION_POINT,
     ClientBegan,
@@ -47,6 +48,7 @@ class SessionRegistry:
         self._logins: dict[str, dict[int, SessionOpened]] = {}  # by client id and client number, newest last
         self._homes: dict[str, list[int]] = {}  # client id -> slots, with the current home last
         self._listed_slots: set[int] = set()  # slots that have listed their durable sessions
+        self.sink_ids: set[str] = set()  # the client ids in `_homes` that may be those of sinks
 
     def __len__(self) -> int:
         return len(self._logins)
@@ -94,7 +96,9 @@ class SessionRegistry:
         """
         if not self.knows_all(slots):
             return self._homes.get(query.client_id, [UNKNOWN_HOME])[-1]
-        return self._homes.setdefault(query.client_id, [slot])[-1]
+        if query.client_id not in self._homes:
+            self._set_home(query.client_id, slot)
+        return self._homes[query.client_id][-1]
 
     def knows_all(self, slots: Iterable[int]) -> bool:
         """Return whether all these connection points have listed their durable sessions."""
@@ -114,6 +118,7 @@ class SessionRegistry:
             self._homes[client_id] = homes
         else:
             self._homes.pop(client_id, None)
+            self.sink_ids.discard(client_id)
 
     def update_homes(self, slot: int, message: DurableHomes | DurableMoved | DurableEnded) -> None:
         """Record the durable sessions that a connection point has listed, received or deleted."""
@@ -132,6 +137,8 @@ class SessionRegistry:
 
     def _set_home(self, client_id: str, slot: int) -> None:
         self._homes[client_id] = [*(home for home in self._homes.get(client_id, ()) if home != slot), slot]
+        if SESSION_PREFIX in client_id:
+            self.sink_ids.add(client_id)
 
     def handle(self, message: SessionOpened | SessionClosed) -> list[Instruction]:
         """Record a login or logout, and return the messages that close the client's older sessions elsewhere."""

@@ -6,6 +6,7 @@ A report has one *row* of status fields per sink. The sink process polls, so req
 from __future__ import annotations
 
 import hashlib
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from itertools import product
 from typing import TYPE_CHECKING, Any
@@ -14,10 +15,13 @@ import msgspec
 
 from cluster.config import Config
 from cluster.config.sinks import SESSION_PREFIX, Sink
+from cluster.coordinator.sink_rows import merged_row
 from cluster.health.verdict import BACKLOG_GAUGES, PUSH_SINK
+from cluster.messages.groups import StoredPartition
 from cluster.metrics.catalogue import SINKS
 from cluster.metrics.series import Series
 from cluster.users.names import INTERNAL_USER
+from cluster.wire.sink_queues import queues_of
 
 if TYPE_CHECKING:
     from cluster.coordinator.shared import SharedState
@@ -33,11 +37,17 @@ def sink_signature(name: str, sink: Sink, config: Config) -> str:
     return hashlib.sha256(repr(settings).encode()).hexdigest()[:32]
 
 
+def _down(silent_ms: int) -> dict[str, Any]:
+    return {"state": "down", "stalled_s": silent_ms / 1000, "error": "the sink process does not report"}
+
+
 class SinksReport(msgspec.Struct):
     revision: str
     """Identifies the settings in use: "" for those of the configuration, otherwise those of a reload."""
     sinks: dict[str, dict[str, Any]]
     pid: int | None = None
+    child: str = ""
+    """In the report of a further process of one sink, the client id of its queue."""
 
 
 class SinkReports:
@@ -49,8 +59,11 @@ class SinkReports:
         }
         self._report = SinksReport("", rows)
         self._reported_ms = 0
-        self._retries: set[str] = set()  # the sinks that an operator has asked to retry now
         self.phones_to_delete: list[str] = []  # the ids for the reply to the web server's next report
+        self._children: dict[str, tuple[dict[str, Any], int]] = {}  # each one's latest row, and when it arrived
+        self._retries: set[tuple[str, str]] = set()  # the (child, sink) that an operator has asked to retry now
+        self.stored: Callable[[], Mapping[str, StoredPartition]] = dict
+        """Returns what the connection points have reported about the queues."""
         self._push: tuple[Mapping[str, Any], int] | None = None
         """The web server's latest row, and when it arrived."""
         self.config: Callable[[], Config] = lambda: config
@@ -77,30 +90,56 @@ class SinkReports:
 
     def retry(self, name: str) -> None:
         """Ask a sink to try again now, in the reply to the next report."""
-        self._retries |= self._report.sinks.keys() & {name}
+        if name in self._report.sinks:
+            self._retries |= {(child, name) for child in ("", *self._report.sinks[name].get("children", ()))}
 
     def answer(self, report: object = None) -> dict[str, Any]:
         """Store a report if one is given, and return the latest. Raises msgspec.ValidationError."""
         now_ms = self._shared.now_ms
-        orders = {}
-        if report is not None:
-            orders["retry"], self._retries = sorted(self._retries), set()
-            self._report, self._reported_ms = msgspec.convert(report, SinksReport), now_ms
-            self._record_queues()
+        orders = {} if report is None else self._record(msgspec.convert(report, SinksReport))
         self._reported_ms = self._reported_ms or now_ms  # before the first report, silence counts from the first call
         sinks = self._sink_rows(silent_ms=now_ms - self._reported_ms) | self._push_rows()
         return orders | {"revision": self._report.revision, "pid": self._report.pid, "sinks": sinks}
 
+    def _record(self, report: SinksReport) -> dict[str, Any]:
+        """Store a report, and return what its sender must know."""
+        shared, stored = self._shared, self.stored()
+        if not report.child:
+            known = self._children if (report.revision, report.pid) == (self._report.revision, self._report.pid) else {}
+            starting = {"state": "starting", "has_queue": False}, shared.now_ms
+            children = [one for row in report.sinks.values() for one in row.get("children", ())]
+            self._children = {one: known.get(one, starting) for one in children}
+            self._report, self._reported_ms = report, shared.now_ms
+        elif report.child in self._children and report.revision == self._report.revision:
+            for row in report.sinks.values():  # there is one
+                self._children[report.child] = row, shared.now_ms
+        self._record_queues()
+        retries = {one for one in self._retries if one[0] == report.child}
+        self._retries -= retries
+        drained = {one: one in stored and stored[one].is_drained for one in shared.sessions.sink_ids}
+        knows_all = shared.view is not None and shared.sessions.knows_all(shared.view.connection_points)
+        return {"retry": sorted(name for _, name in retries), "drained": drained if knows_all else None}
+
+    def _with_children(self, row: dict[str, Any]) -> dict[str, Any]:
+        rows = [{key: value for key, value in row.items() if key != "children"}]
+        for child, reported_ms in map(self._children.__getitem__, row.get("children", ())):
+            silent_ms = self._shared.now_ms - reported_ms
+            rows.append(child | _down(silent_ms) if silent_ms > SILENT_MS else child)
+        return merged_row(rows) if rows[1:] else rows[0]
+
+    def _queues(self, sink_id: str) -> list[str]:
+        return [sink_id + one.suffix for one in queues_of(sink_id, self._shared.sessions.sink_ids)] if sink_id else []
+
     def _sink_rows(self, silent_ms: int) -> dict[str, dict[str, Any]]:
         """Return the reported rows with what only the cluster knows: backlogs, silence and missing conditions."""
-        sinks: dict[str, dict[str, Any]]
-        sinks = {name: row | {"has_queue": self._has_queue(row)} for name, row in self._report.sinks.items()}
-        for row, record, name in product(sinks.values(), self._shared.records.values(), BACKLOG_GAUGES):
-            if value := record.counters.get(f"{name}:{row.get('client_id')}"):
-                row[name] = value
+        sinks = {name: self._with_children(row) for name, row in self._report.sinks.items()}
         for row in sinks.values():
+            row |= {"has_queue": self._has_queue(row), "queues": self._queues(row.get("client_id", ""))}
+            for queue, record, name in product(row["queues"], self._shared.records.values(), BACKLOG_GAUGES):
+                if value := record.counters.get(f"{name}:{queue}"):
+                    row[name] = value
             if silent_ms > SILENT_MS and row["state"] != "disabled":
-                row |= {"state": "down", "stalled_s": silent_ms / 1000, "error": "the sink process does not report"}
+                row |= _down(silent_ms)
             missing = [repr(one) for one in row.get("conditions", ()) if one not in self._shared.stored.conditions]
             if missing and row["state"] != "disabled":
                 row["warning"] = f"there is no condition {' or '.join(missing)}, which its filter names"
@@ -109,13 +148,14 @@ class SinkReports:
     def _has_queue(self, row: Mapping[str, Any]) -> bool:
         """Return whether a durable session collects what the sink's present settings ask for."""
         client_id = self._shared.stored.sink_queues.get(row.get("signature", ""), "")
-        return bool(row.get("has_queue") or self._shared.sessions.stored_at(client_id))
+        sizes = Counter((one.generation, one.processes) for one in queues_of(client_id, self._shared.sessions.sink_ids))
+        return bool(row.get("has_queue")) or any(count == processes for (_, processes), count in sizes.items())
 
     def _record_queues(self) -> None:
         stored = self._shared.stored
         queues = {
             row["signature"]: row["client_id"]
-            for row in self._report.sinks.values()
+            for row in map(self._with_children, self._report.sinks.values())
             if "signature" in row and (row.get("has_queue") or row["signature"] in stored.sink_queues)
         }
         if queues != stored.sink_queues:

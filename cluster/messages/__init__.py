@@ -110,7 +110,15 @@ from cluster.messages.events import (
     WritesWait,
 )
 from cluster.messages.forwarded import AboutClient, FromClient, ToClient
-from cluster.messages.groups import EndPartition, FromMember, GroupMessage, PartitionsStored, StoredPartition, ToMember
+from cluster.messages.groups import (
+    EndPartition,
+    FromMember,
+    GroupMessage,
+    MovePartitions,
+    PartitionsStored,
+    StoredPartition,
+    ToMember,
+)
 from cluster.messages.handover import (
     AboutHandover,
     AboutOffer,
@@ -504,6 +512,7 @@ __all__ = [
     "Member",
     "Message",
     "MoveClients",
+    "MovePartitions",
     "NameClients",
     "NameOutputClients",
     "Node",

@@ -28,10 +28,11 @@ class StoredPartition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     filter: str  # abridged
     policy: str  # "" until the session has its subscription
     backlog: int  # the unacknowledged notifications
+    is_drained: bool = False  # whether it is a sink's retiring queue that may end
 
 
 class PartitionsStored(Message, frozen=True, array_like=True, tag=212, gc=False):
-    """Connection point to coordinator, every second: the partitions that it stores, by client id."""
+    """Connection point to coordinator, every second: the partitions and sinks' queues that it stores, by client id."""
 
     partitions: dict[str, StoredPartition]
 
@@ -42,4 +43,10 @@ class EndPartition(Message, frozen=True, array_like=True, tag=213, gc=False):
     client_id: str
 
 
-GroupMessage = FromMember | ToMember | PartitionsStored | EndPartition
+class MovePartitions(Message, frozen=True, array_like=True, tag=214, gc=False):
+    """Coordinator to connection point: move these durable sessions to these slots, if that is possible now."""
+
+    slots: dict[str, int]
+
+
+GroupMessage = FromMember | ToMember | PartitionsStored | EndPartition | MovePartitions

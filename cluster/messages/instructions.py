@@ -287,6 +287,8 @@ class ReadPast(NamedTuple):
     """The restarts of the cluster for which to report `PastRead.stops_us`."""
     until: Stamp | None = None
     """Leave out each log's last rows of this epoch that were released after this time. See `PastRead.end`."""
+    buckets: int | None = None
+    """For a partition: the hash buckets of the publishers whose rows it receives, with one bit for each."""
 
 
 Instruction = (

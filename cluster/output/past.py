@@ -33,6 +33,7 @@ from cluster.output.manifest import Segment
 from cluster.output.payloads import payloads_of
 from cluster.output.reader import Log
 from cluster.output.rows import fixed
+from cluster.rules.keys import publisher_bit
 
 SCANS_KEPT = 8
 """The number of unfinished scans that stay open. Each holds one compressed segment and one batch per exit point."""
@@ -210,6 +211,10 @@ class _Scan:
         for restart_us, stop_us in self._stops_us.items():
             self._stops_us[restart_us] = int(accepted.max(where=accepted < restart_us, initial=stop_us))
         matches = (accepted >= self.request.since_us) & (accepted < self.request.before_us)
+        if (buckets := self.request.buckets) is not None:
+            publishers = batch.column("publisher").dictionary_encode()
+            is_own = np.array([bool(buckets & publisher_bit(one)) for one in publishers.dictionary.to_pylist()])
+            matches &= is_own[publishers.indices.to_numpy()]
         if self._tree is not None and matches.any():
             matches &= true_rows(self._tree, batch)
         is_last_wanted = bool(matches[-1])

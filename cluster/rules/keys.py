@@ -146,6 +146,11 @@ def bucket_bit(key: Key) -> int:
     return 1 << crc32(key) % BUCKETS
 
 
+def publisher_bit(publisher: str) -> int:
+    """Return the `bucket_bit` of the key `publisher()`."""
+    return bucket_bit(_encode([publisher]))
+
+
 def key_values(key: Key) -> tuple[Scalar, ...]:
     return tuple(_decode(key))
 

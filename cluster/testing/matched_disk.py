@@ -19,6 +19,7 @@ from cluster.exit_point.release_clock import ReleaseClock
 from cluster.language import decode_normal, normal_matches
 from cluster.messages import AppendOutput, CutOutput, OutputCut, PastRead, ReadPast, Stamp
 from cluster.messages.matched import Matched
+from cluster.rules.keys import publisher_bit
 from cluster.wire.columns import UINT32, UINT64, pack
 
 READ_ROWS = 256
@@ -113,7 +114,8 @@ class MatchedDisk:
             run, sequence, payload, _ = self.slots[slot].rows[offset]
             offsets[slot], time_us = offset + 1, run.time_us
             attributes = stored_attributes(payload, self._keeps_payloads)
-            if asked.since_us <= time_us < asked.before_us and normal_matches(form, attributes):
+            is_own = asked.buckets is None or asked.buckets & publisher_bit(run.publisher)
+            if is_own and asked.since_us <= time_us < asked.before_us and normal_matches(form, attributes):
                 payload = msgspec.msgpack.encode(attributes)
                 numbers = pack(UINT32, [0]), pack(UINT64, [sequence]), pack(UINT32, [len(payload)])
                 batches.append(([(run.publisher, run.instance, time_us)], *numbers, payload))

@@ -44,6 +44,10 @@ class Letter(msgspec.Struct, omit_defaults=True):
         return msgspec.convert([self.facts[name] for name in Facts.__struct_fields__ if name in self.facts], Facts)
 
 
+class ResentLetter(Letter, omit_defaults=True):
+    successor: str = ""  # the client id of the sink's queue that has replaced the letter's own
+
+
 def resent_line(letter: Letter) -> bytes:
     marker = Letter(letter.client_id, letter.position, RESENT, letter.publisher, letter.sequence, letter.time_us)
     return msgspec.json.encode(marker)

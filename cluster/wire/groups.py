@@ -17,6 +17,7 @@ NAME: Final = re.compile(r"[A-Za-z0-9._:-]{1,48}")
 MARK: Final = "$group/"
 PARTITIONS_MAX: Final = 48
 """One partition for each hash bucket of the keys (`rules/keys.py`)."""
+PER_PUBLISHER: Final = "publisher()"
 KEY_CHARACTERS: Final = 1024
 FILTER_CHARACTERS: Final = 200
 LEASE_MS: Final = 10_000
@@ -43,9 +44,14 @@ class Partition(NamedTuple):
         return f"{self.policy} partition {self.number}/{self.partitions}{options}"
 
     @property
+    def bucket_range(self) -> range:
+        """The hash buckets of the partition's keys."""
+        return range(self.number, PARTITIONS_MAX, self.partitions)
+
+    @property
     def buckets(self) -> int:
-        """The hash buckets of the partition's keys, with one bit for each."""
-        return sum(1 << bucket for bucket in range(self.number, PARTITIONS_MAX, self.partitions))
+        """The same buckets, with one bit for each."""
+        return sum(1 << bucket for bucket in self.bucket_range)
 
     def definition(self, filter: str) -> GroupDefinition:
         """Return the definition of the partition's group."""

@@ -19,6 +19,7 @@ from cluster.config.sinks import SESSION_PREFIX
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import Flow
 from cluster.messages.documents import ClientList, ClusterStatus, Document
+from cluster.wire.sink_queues import sink_id_of
 
 FRESH_S = 0.9
 """How long a coordinator response is cached. Each open console polls once a second."""
@@ -75,7 +76,8 @@ class ClusterWatch:
             ids = {row["client_id"] for row in rows.values() if "client_id" in row}
             for prefix in {f"{one.partition('/')[0]}/{SESSION_PREFIX}" for one in ids}:
                 for client in (await self._clients(prefix, "waiting"))["clients"]:
-                    queued[client["client_id"]] = client["waiting"]
+                    sink_id = sink_id_of(client["client_id"])
+                    queued[sink_id] = queued.get(sink_id, 0) + client["waiting"]
         return [row | {"name": name, "queued": queued.get(row.get("client_id", ""))} for name, row in rows.items()]
 
     async def cluster(self) -> Document:

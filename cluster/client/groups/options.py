@@ -16,8 +16,8 @@ from cluster.rules.parser import parse_key
 from cluster.rules.subscription import read_lifetime, read_subscription
 from cluster.wire.groups import KEY_CHARACTERS, NAME, PARTITIONS_MAX, Partition
 
-PARTITIONS = 12
-"""The default, which divides evenly among 1, 2, 3, 4, 6 and 12 members."""
+PARTITIONS = 24
+"""The default, which divides evenly among 1, 2, 3, 4, 6, 8, 12 and 24 members or workers."""
 EXPIRES_S_MIN = 60
 """The expiry of a temporary group. A shorter one could delete a partition while it changes its owner."""
 

@@ -39,6 +39,7 @@ Each file uses only those above it:
     deadlines          which of them to check for expiry in each second
     durable_sessions   their lifecycle: create, restore, attach, detach, end
     groups             relays the heartbeats of worker groups, whose partitions are durable sessions
+    retiring           finds out when a sink's replaced queue may end
     operator_requests  resends dead letters, and ends the sessions of removed sinks
 """
 

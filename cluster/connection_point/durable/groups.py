@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+
 from msgspec.msgpack import decode, encode
 
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.durable.retiring import RetiringQueue
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.records import Refusal, Session
+from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import COORDINATOR_PEER, Send
@@ -15,10 +19,22 @@ from cluster.messages.groups import EndPartition, FromMember, PartitionsStored, 
 from cluster.users.names import prefix_of
 from cluster.wire.frames import GroupAssignment, GroupHeartbeat
 from cluster.wire.groups import FILTER_CHARACTERS, KEY_CHARACTERS, MARK, NAME, PARTITIONS_MAX, abridged
+from cluster.wire.sink_queues import RETIRING_VARIABLE
 
 
 class GroupRelay:
-    def __init__(self, table: ClientTable, out: Output, resident: ResidentSessions, sessions: DurableSessions) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        table: ClientTable,
+        out: Output,
+        resident: ResidentSessions,
+        sessions: DurableSessions,
+        after_barrier: Callable[[Callable[[], None]], None],
+    ) -> None:
+        self._clock = clock
+        self._after_barrier = after_barrier
+        self._retiring: dict[DurableSession, RetiringQueue] = {}
         self._table = table
         self._out = out
         self._resident = resident
@@ -50,13 +66,27 @@ class GroupRelay:
             if is_settled and not durable.is_connected:
                 self._sessions.end(session)
 
+    def sessions_for(self, slots: Mapping[str, int]) -> list[tuple[Session, int]]:
+        """Return the partitions that are to move, each with its slot."""
+        partitions = [one for one in self._resident.partitions.values() if one not in self._retiring]
+        return [
+            (self._table.sessions[one.number], slots[one.client_id]) for one in partitions if one.client_id in slots
+        ]
+
     def report(self) -> None:
-        if stored := {client_id: _stored(one) for client_id, one in self._resident.partitions.items()}:
+        partitions, sessions = self._resident.partitions, self._table.sessions
+        self._retiring = {
+            one: self._retiring.get(one) or RetiringQueue(sessions[one.number], self._clock, self._after_barrier)
+            for one in partitions.values()
+            if RETIRING_VARIABLE in one.context
+        }
+        drained = {one for one, queue in self._retiring.items() if queue.advance()}
+        if stored := {client_id: _stored(one, one in drained) for client_id, one in partitions.items()}:
             self._out.append(Send(COORDINATOR_PEER, PartitionsStored(stored)))
 
 
-def _stored(durable: DurableSession) -> StoredPartition:
+def _stored(durable: DurableSession, is_drained: bool) -> StoredPartition:
     held = next(iter(durable.subscriptions.values()), None)
     if held is None:
         return StoredPartition("", "", durable.unsettled)
-    return StoredPartition(abridged(held.filter), held.policy, durable.unsettled)
+    return StoredPartition(abridged(held.filter), held.policy, durable.unsettled, is_drained)

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
+from cluster.config.sinks import sink_of
 from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.deduplication import mark
 from cluster.connection_point.durable.entries import StoredNotification
@@ -29,11 +30,13 @@ ARRIVAL_RESULTS_MAX = 250_000
 
 It processes all buffered readings on arrival, and without a connection nothing slows its publishers.
 """
+SINK_OFFSET = 1 << 16
+"""A PostgreSQL sink's ledger is a ring whose size divides RESERVED, so that jump alone would reuse its last page."""
 
 
 def position_after_move(session: DurableSession) -> int:
     """Return the position at which the session continues after a move. It is beyond any that this queue will use."""
-    return session.queue.next + RESERVED
+    return session.queue.next + RESERVED + SINK_OFFSET * bool(sink_of(session.client_id))
 
 
 def arrive(

@@ -24,7 +24,8 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import COORDINATOR_PEER, ChangeSessions, Explained, Send
 from cluster.wire import columns
-from cluster.wire.dead_letters import Letter, resent_line
+from cluster.wire.dead_letters import ResentLetter, resent_line
+from cluster.wire.sink_queues import RETIRING_VARIABLE, sink_id_of
 
 Reply = Callable[[dict[str, Any]], None]
 
@@ -51,8 +52,8 @@ def _resend(arguments: bytes, table: ClientTable, resident: ResidentSessions, re
     """Append dead letters to their sessions' queues, and reply with the number of letters for each outcome."""
     outcomes: Counter[str] = Counter()
     lines: list[bytes] = []
-    for letter in msgspec.json.decode(arguments, type=list[Letter]):
-        durable = resident.find(letter.client_id)
+    for letter in msgspec.json.decode(arguments, type=list[ResentLetter]):
+        durable = resident.find(letter.successor or letter.client_id)
         if durable is not None:
             session = table.touched[durable.number] = table.sessions[durable.number]
             outcome = _queue_again(session, letter)
@@ -68,11 +69,13 @@ def _resend(arguments: bytes, table: ClientTable, resident: ResidentSessions, re
     resident.journal.then(record)
 
 
-def _queue_again(session: Session, letter: Letter) -> str:
+def _queue_again(session: Session, letter: ResentLetter) -> str:
     durable, permission = session.as_durable, session.permission
     numbers = [number for number in letter.subscriptions if number in durable.subscriptions]
+    if letter.successor:
+        numbers = list(durable.subscriptions)[-1:]
     payload = msgspec.msgpack.encode(letter.attributes)
-    if durable.frozen_to is not None:
+    if durable.frozen_to is not None or RETIRING_VARIABLE in durable.context:
         return "moving"
     if not numbers:
         return "unsubscribed"
@@ -94,7 +97,7 @@ def _end_sink_sessions(
     """End the sessions of all sinks except the listed ones. Connected and migrating sessions are counted as busy."""
     kept = msgspec.json.decode(arguments, type=set[str])
     sinks = (one for one in resident if sink_of(one.client_id) and SESSION_VARIABLE in one.context)
-    removed = [one for one in sinks if one.client_id not in kept]
+    removed = [one for one in sinks if sink_id_of(one.client_id) not in kept]
     idle = [one for one in removed if not one.is_connected and one.frozen_to is None]
     ended = {one.client_id: one.unsettled for one in idle}
     for one in idle:

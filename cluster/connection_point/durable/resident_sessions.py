@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from cluster.config import Config, Durable, Flow
+from cluster.config.sinks import sink_of
 from cluster.connection_point.durable import DurableSession, SharedUsage, deduplication
 from cluster.connection_point.durable.restoring import restore_session
 from cluster.connection_point.journal import EndSession, Journal, Recovered
@@ -29,7 +30,7 @@ class ResidentSessions:
         self.refused = 0
         """How many logins were refused for lack of space for a session."""
         self.partitions: dict[str, DurableSession] = {}
-        """The sessions that belong to worker groups."""
+        """The sessions that belong to worker groups and sinks."""
         self.conditions: dict[str, DurableSession] = {}
         """The sessions that run conditions."""
         self._config = config
@@ -63,7 +64,7 @@ class ResidentSessions:
 
     def _add(self, session: DurableSession) -> None:
         self._sessions[session.client_id] = session
-        if group_of(session.client_id):
+        if group_of(session.client_id) or sink_of(session.client_id):
             self.partitions[session.client_id] = session
         if session.client_id.startswith(PUBLISHER_PREFIX):
             self.conditions[session.client_id] = session

@@ -22,6 +22,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import ExpectClients
+from cluster.wire.sink_queues import consumer_of
 
 UNNOTICED, RESUMES, RECONNECTS = range(3)
 """What a move means to a client: nothing, a reconnect to its session, or a reconnect without one."""
@@ -87,6 +88,8 @@ class ClientMoves:
             return None  # it is still logging in, moving away or moving in
         if durable is not None and not self._session_sender.can_move(session):
             return None
+        if consumer_of(session.client_id):
+            return None  # `move_partitions` would undo the move
         if session.is_condition:
             is_dividing = session.client_id in self._divisions.pending or self._divisions.listed(session) is None
             return None if is_dividing else UNNOTICED
@@ -137,6 +140,12 @@ class ClientMoves:
                 self._departure.ask(session, address)
         if returning:
             self.announce(slot, returning)
+
+    def move_partitions(self, moves: Iterable[tuple[Session, int]]) -> None:
+        """Move partitions of worker groups and sinks. Unlike other durable SDK clients, their readers always return."""
+        for session, slot in () if self.is_busy else moves:
+            if session.greeting is None and slot in self._membership.others and self._session_sender.can_move(session):
+                self._session_sender.move(session, slot)
 
     def announce(self, slot: int, addresses: list[str]) -> None:
         """Announce reconnects. Otherwise a socket would reach any connection point, and its session would follow."""

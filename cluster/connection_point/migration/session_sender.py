@@ -45,6 +45,7 @@ from cluster.messages import AboutHandover, CancelMove, PrepareMove, TransferSes
 from cluster.messages.ids import first_number
 from cluster.wire.frames import Bye
 from cluster.wire.sequences import Watermarks
+from cluster.wire.sink_queues import consumer_of
 
 RETRY_MS = 1_000
 """The pause before another attempt when no connection point can accept a session."""
@@ -361,6 +362,7 @@ class SessionSender:
             return False  # it has reconnected meanwhile, with TLS or through another machine
         has_sdk_client = session.connection is not None and not (session.is_condition or connection)
         # An SDK client is disconnected for a departure, but not merely to even out the load.
+        has_sdk_client = has_sdk_client and not consumer_of(session.client_id)
         return self.can_move(session) and not (has_sdk_client and move.is_optional)
 
     def _start_transfers(self, batch: list[DepartingSession]) -> None:

@@ -17,6 +17,7 @@ from cluster.helpers.timestamps import iso_text
 from cluster.language.replay_clauses import NOW, Past, time_us
 from cluster.messages import PastRead, StoredSince
 from cluster.wire.frames import INITIAL_NONE, SHARED_POLICY, Subscribe
+from cluster.wire.groups import PER_PUBLISHER, partition_in
 
 AHEAD_US = 60_000_000
 """How far `since` may be in the future, because the client's clock differs. Such a subscription starts now."""
@@ -27,7 +28,9 @@ _cursor_of = msgspec.msgpack.Decoder(Cursor).decode
 
 def check_combination(past: Past, frame: Subscribe, parsed: ParsedSubscription) -> None:
     """Raise FilterError if the subscription has a feature that cannot be applied to stored publications."""
+    partition = partition_in(frame.policy)
     conflicts = {
+        "a partition whose key is not publisher()": partition is not None and partition.per != PER_PUBLISHER,
         "a shared rule: define a condition instead": parsed.shared is not None,
         "$names, whose earlier values are not stored": not parsed.normal_form,
         "a shared subscription": frame.policy.startswith(SHARED_POLICY),

@@ -9,5 +9,6 @@ conditions   the workload of divided conditions
 sources      the workload of sleeping sources
 presence     the workload of logins and wills, with suspended processes
 groups       the workload of a worker group
+sinks        the workload of a sink whose number of processes changes
 mutants      faults in the product that the simulation must find
 """

@@ -33,7 +33,7 @@ SEPARATE = {"moves": 0.3, "aim-moves": 0.5, "fleet": 0.2, "plain": 0.7, "failed-
 SEPARATE |= {"workers": 0.25, "replay": 0.4, "no-fast-paths": 0.15, "roaming": 0.12, "skew": 0.7}
 SEPARATE |= {"saturated": 0.3}
 SEPARATE |= {"presence": 0.2, "suspended-worker": 0.6, "suspended-coordinator": 0.4, "slow-replacement": 0.3}
-SEPARATE |= {"worker-group": 0.1}
+SEPARATE |= {"worker-group": 0.1, "sink": 0.06}
 """These are drawn from a random stream of their own, so a run without them does not depend on them.
 
 Add a feature at the end, where it changes no seed's other features.

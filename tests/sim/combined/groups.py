@@ -1,6 +1,7 @@
 """The workload of a durable worker group, whose members come, stop, fail and die.
 
-liveness   every reading is finished, the partitions end up evenly spread, and a deleted group leaves nothing
+liveness   every reading is finished, the partitions end up evenly spread over the members and the connection
+           points, and a deleted group leaves nothing
 order      a member gets a reading only after the key's earlier readings are finished
 overlap    no two members handle one key at the same time
 duplicate  every repeat is flagged as redelivered
@@ -13,6 +14,7 @@ from contextlib import suppress
 from itertools import count
 
 from cluster.errors import ConnectionLostError, RefusedError
+from cluster.wire.groups import group_of
 from tests.sim.client import require
 
 KEYS = 6
@@ -111,9 +113,14 @@ class WorkerGroup:
             self.run.faults.restart_coordinator()
             self.run.faults.crash(*self.run.network.assembly.connection_points())
 
+    def _stored(self):
+        return [list(filter(group_of, one.resident_sessions.partitions)) for one in self.run.network.parts().values()]
+
     def _unrest(self):
         if missing := set(range(self._published)) - self._finished:
             return f"the jobs {sorted(missing)} are not finished"
+        if max(counts := list(map(len, self._stored())) or [0]) - min(counts) > 1:
+            return f"the connection points have {counts} partitions"
         groups = self.run.network.assembly.coordinator.status().get("groups", [])
         shares = [len(one["partitions"]) for group in groups for one in group["members"]]
         is_even = sum(shares) == self._partitions and max(shares) - min(shares) <= 1
@@ -134,5 +141,4 @@ class WorkerGroup:
             except RefusedError:  # a member's last frame is late or lost
                 await asyncio.sleep(3)
                 await client.delete_group("billing")
-        left = [name for parts in self.run.network.parts().values() for name in parts.resident_sessions.partitions]
-        require(not left, f"liveness: {left} outlive their group")
+        require(not any(left := self._stored()), f"liveness: {left} outlive their group")

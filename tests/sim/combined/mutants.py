@@ -178,6 +178,7 @@ MUTANTS = {
     "partitions-ignore-the-key": around(
         ".delivery.shared_groups.GroupMember", lambda old, **named: old(**named | {"per": ""})
     ),
+    "queue-retires-early": around(".durable.retiring.RetiringQueue.advance", lambda *_: True),
     # Sources
     "missing-answer-is-no": before(
         f"{SOURCES}._merge_answers",

@@ -21,7 +21,7 @@ from tests.sim.combined.devices import Connection, MqttClient
 from tests.sim.combined.messages import Message
 from tests.sim.combined.roles import BOSS
 
-ALONE = "+roaming,+skew,-traffic,-fleet,-conditions,-sources,-users,-one-process,-worker-group"
+ALONE = "+roaming,+skew,-traffic,-fleet,-conditions,-sources,-users,-one-process,-worker-group,-sink"
 """The features for seeds with only this workload, in which the connection points' clocks are skewed too."""
 
 

@@ -31,6 +31,7 @@ from tests.sim.combined.network import DatedLoop, Network
 from tests.sim.combined.presence import ROLE_LOST_MS, Presence
 from tests.sim.combined.roaming import Roaming
 from tests.sim.combined.roles import BOSS, PASSWORD, Edition, History, Rights
+from tests.sim.combined.sinks import ResizedSink
 from tests.sim.combined.sources import Sources
 from tests.sim.combined.traffic import Traffic
 from tests.sim.processes import SharingAssembly
@@ -41,7 +42,7 @@ WAIT_LIMIT_S = 90
 """Simulated time within which all required messages must arrive."""
 WORKLOADS = {"traffic": Traffic, "conditions": Conditions, "sources": Sources, "fleet": Fleet, "roaming": Roaming}
 WORKLOADS |= {"presence": Presence}
-WORKLOADS |= {"worker-group": WorkerGroup}
+WORKLOADS |= {"worker-group": WorkerGroup, "sink": ResizedSink}
 """Each has `start`, `finish` for its final checks, and `faults`, which maps features to its own faults."""
 
 
@@ -83,7 +84,7 @@ class Run:
         if "roaming" in features and sizes:
             sizes |= {"connection_points": rng.choice((2, 2, 3)), "exit_points": rng.choice((2, 2, 3))}
         self.note(f"layers: {sizes}")
-        has_output = features & {"output", "roaming"} or {"fleet", "replay"} <= features
+        has_output = features & {"output", "roaming"} or ("replay" in features and features & {"fleet", "sink"})
         patience = {"role_lost_ms": ROLE_LOST_MS} if "presence" in features else {}
         return config.Config(
             layers=config.Layers(**sizes),

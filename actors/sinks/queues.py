@@ -1,0 +1,175 @@
+"""Runs all queues of one sink, and replaces them when `processes` has changed (`cluster/wire/sink_queues.py`).
+
+1. The new generation subscribes, but writes nothing. Both generations now receive every publication.
+2. The old queues are marked as retiring. Each ends when the broker reports it as drained (`durable/retiring.py`).
+3. The new generation starts to write, one queue in this process and each other one in a child.
+
+So nothing is lost, and nothing overtakes an earlier publication of its publisher. PostgreSQL skips what the old
+generation has written already (`postgres_overlap.py`), and Kafka gets it again. The sessions are the only state: after
+a crash or another change, the same steps retire all older generations, oldest first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from typing import Any
+
+from actors.sinks.consumer import RETRY_S, Consumer, Destination
+from actors.sinks.sink import PAST_VARIABLE, SinkRunner, client_id_of
+from cluster.client import Client, Notification, Subscription
+from cluster.config import Config
+from cluster.coordinator.sink_rows import merged_row
+from cluster.language.replay_clauses import split_past
+from cluster.wire.sink_queues import RETIRING_VARIABLE, SinkQueue, queues_of, wanted_queues
+
+POLL_S = 0.05
+END_S = 10.0
+"""How long the broker has to report that a queue has ended, before the sink ends it again."""
+
+
+class SinkQueues:
+    """One sink in the main sink process. `run_child` runs a queue in another process until it is cancelled."""
+
+    def __init__(
+        self,
+        config: Config,
+        name: str,
+        run_child: Callable[[str, SinkQueue], Coroutine[Any, Any, None]],
+        retry_s: tuple[float, float] = RETRY_S,
+    ) -> None:
+        self._name, self._settings, self._run_child = name, config.sinks[name], run_child
+        self._arguments = config, name, self._settings, retry_s
+        self._id = client_id_of(name, self._settings)
+        self._drained: Mapping[str, bool] | None = None  # of every sink's queues, once the coordinator knows them
+        self._runners = [SinkRunner(*self._arguments)]  # until the queues are known, it only reports
+        self._ended: list[SinkRunner] = []
+        self._children: list[SinkQueue] = []
+        self._is_changing = False
+
+    def report(self) -> dict[str, Any]:
+        """Return the sink's row. The coordinator adds the rows of the `children`."""
+        row = merged_row([one.report() for one in self._runners], [one.report() for one in self._ended])
+        children = [self._id + one.suffix for one in self._children]
+        return row | {"processes": self._settings.processes, "is_resizing": self._is_changing, "children": children}
+
+    def answered(self, answer: Mapping[str, Any]) -> None:
+        if answer["drained"] is not None:
+            self._drained = answer["drained"]
+        for runner in self._runners:
+            runner.answered(answer)
+
+    def _existing(self) -> list[SinkQueue]:
+        return queues_of(self._id, self._drained or ())
+
+    async def run(self) -> None:
+        if not self._settings.enabled:
+            return
+        await _until(lambda: self._drained is not None)
+        wanted = wanted_queues(self._existing(), self._settings.processes, time.time())
+        self._runners = []
+        if old := [one for one in self._existing() if one.generation < wanted[0].generation]:
+            self._is_changing = True
+            await self._replace(old, wanted)
+            self._is_changing = False
+        self._runners, self._children = [SinkRunner(*self._arguments, wanted[0])], wanted[1:]
+        async with asyncio.TaskGroup() as tasks:
+            for queue in self._children:
+                tasks.create_task(self._run_child(self._name, queue))
+            await self._runners[0].run()
+
+    async def _replace(self, old: list[SinkQueue], wanted: list[SinkQueue]) -> None:
+        waiting = [_WaitingRunner(*self._arguments, one) for one in wanted]
+        generations = sorted({one.generation for one in old + wanted})
+        async with asyncio.TaskGroup() as tasks:
+            retiring = [_RetiringRunner(*self._arguments, one) for one in old]
+            for runner in retiring:
+                runner.successors = waiting
+                runner.successors_s = generations[generations.index(runner.queue.generation) + 1]
+                tasks.create_task(self._retire(runner))
+            self._runners += waiting
+            oldest = [one for one in retiring if one.queue.generation == generations[0]]
+            await _until(lambda: all(one.has_past is not None or one.queue not in self._existing() for one in oldest))
+            for successor in waiting:
+                successor.inherits_past = any(one.has_past for one in oldest)
+                tasks.create_task(self._run_until(successor, lambda: not set(old) & set(self._existing())))
+        self._ended += waiting
+
+    async def _retire(self, runner: SinkRunner) -> None:
+        await _until(lambda: all(one.generation >= runner.queue.generation for one in self._existing()))
+        self._runners.append(runner)
+        await self._run_until(runner, lambda: runner.queue not in self._existing())
+        self._runners.remove(runner)
+        self._ended.append(runner)
+
+    @staticmethod
+    async def _run_until(runner: SinkRunner, is_over: Callable[[], bool]) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            running = tasks.create_task(runner.run())
+            await _until(is_over)
+            running.cancel()
+
+
+class _Closed(Destination):
+    async def write(self, batch: Sequence[Notification]) -> int:
+        return await asyncio.Future[int]()
+
+
+class _WaitingRunner(SinkRunner):
+    """Opens a new queue. It stays connected, so that the policy `block` applies and drops are counted."""
+
+    inherits_past = False
+
+    def report(self) -> dict[str, Any]:
+        row = super().report()
+        return row | {"stalled_s": 0.0} if row["state"] == "running" else row
+
+    async def _deliver(self, client: Client) -> None:
+        if self.inherits_past and not client.held:
+            await client.set_context({PAST_VARIABLE: self._past})
+        await super()._deliver(client)
+
+    def _open_destination(self, client: Client) -> Destination:
+        return _Closed()
+
+    async def _open_alarms(self, destination: Destination) -> list[Callable[[], Awaitable[None]]]:
+        return []
+
+
+class _RetiringRunner(SinkRunner):
+    """Delivers an old queue with the subscriptions that it has, and ends it."""
+
+    successors: Sequence[SinkRunner] = ()
+    has_past: bool | None = None
+    """Whether the queue covers the configured `since` clause, if any; None until it is connected."""
+    _is_drained = False
+
+    def answered(self, answer: Mapping[str, Any]) -> None:
+        super().answered(answer)
+        self._is_drained = bool((answer["drained"] or {}).get(self.client_id))
+
+    async def _deliver(self, client: Client) -> None:
+        if client.held:
+            await super()._deliver(client)
+            if not self._is_drained:
+                return
+        await client.close(end_session=True)
+        await asyncio.sleep(END_S)
+
+    async def _covering_subscription(self, client: Client, earlier: list[Subscription]) -> Subscription:
+        pasts = [split_past(one.filter)[1] for one in earlier]
+        self.has_past = not self._past or PAST_VARIABLE in client.context or split_past(self._text)[1] in pasts
+        return earlier[0]
+
+    async def _finish_filter_change(
+        self, client: Client, consumer: Consumer, current: Subscription, earlier: list[Subscription]
+    ) -> None:
+        await _until(lambda: all(one.has_queue for one in self.successors))
+        await client.set_context({RETIRING_VARIABLE: True})
+        await _until(lambda: self._is_drained)
+
+
+async def _until(condition: Callable[[], bool]) -> None:
+    while not condition():
+        await asyncio.sleep(POLL_S)

@@ -1,0 +1,168 @@
+"""A sink with several processes, against a real PostgreSQL server. The swarm simulator adds the cluster's faults."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import os
+import signal
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from actors.clients.dead_letters import letters_of, resend_letters
+from actors.commands.sink import _read_sinks
+from actors.sinks.postgres import PostgresDestination
+from actors.sinks.sink import SinkRunner
+from actors.sinks.supervisor import request_reload, running_sinks, wait_for_start
+from bench.common.process import process_tree
+from cluster.client import Notification, connect
+from cluster.config.sinks import PostgresSink
+from cluster.connection_point.durable.moving import position_after_move
+from cluster.coordinator.machine import Coordinator
+from cluster.coordinator.sinks import SILENT_MS
+from cluster.errors import ConfigError
+from cluster.wire.sink_queues import SinkQueue
+from tests.integration.actors.sinks.postgres_support import batch, stored, write
+from tests.support.brokers.edge import edge_broker, edge_config
+from tests.support.sinks import numbered, publish, query
+from tests.support.waiting import deadline, until
+
+KAFKA = {"servers": "127.0.0.1:1", "topic": "t"}
+PUBLISHERS = [f"p{number}" for number in range(6)]
+
+
+def sinks(url, **settings):
+    query(url, "CREATE TABLE r (place bigserial, n bigint CONSTRAINT positive CHECK (n >= 0))")
+    return {"a": {"filter": "exists n", "postgres": {"url": url, "table": "r", "columns": {"n": "bigint"}}} | settings}
+
+
+def by_publisher(url):
+    return dict(query(url, "SELECT publisher, array_agg(n ORDER BY place) FROM r GROUP BY publisher"))
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [
+        ({"webhook": {"url": "http://127.0.0.1"}}, "processes.*only to postgres and kafka"),
+        ({"kafka": KAFKA, "filter": "exists n then silent 1h per n"}, "a rule needs processes: 1"),
+        ({"kafka": KAFKA, "processes": 49}, "processes.*48"),
+    ],
+)
+def test_what_cannot_be_divided_is_refused(tmp_path, settings, reason):
+    with pytest.raises(ConfigError, match=reason):
+        edge_config(tmp_path, sinks={"a": {"filter": "*", "processes": 2} | settings})
+
+
+def test_the_status_adds_up_the_processes_and_shows_the_worst(tmp_path):
+    reports = Coordinator(edge_config(tmp_path), None).sinks
+
+    def report(child="", **row):
+        row = {"state": "running", "has_queue": True, "delivered": 2, "children": [] if child else ["c"]} | row
+        answer = reports.answer({"revision": "", "sinks": {"a": row}, "child": child})
+        return [*map(answer["sinks"]["a"].get, ("state", "has_queue", "delivered")), answer["retry"]]
+
+    assert report() == ["starting", False, 2, []]
+    reports.retry("a")
+    assert report("c", state="retrying") == report() == ["retrying", True, 4, ["a"]]
+    assert report("c") == ["running", True, 4, []]
+    reports._shared.now_ms += SILENT_MS + 1
+    assert report()[0] == "down"
+
+
+def test_a_successor_skips_exactly_what_was_written_even_if_it_was_retransmitted(store_url):
+    async def write_as(session, rows, successors_s):
+        async with PostgresDestination("a", PostgresSink("r", store_url, columns={"n": "int"}), session) as table:
+            table.share(successors_s, has_predecessors=True)
+            await table.write(rows)
+
+    async def scenario():  # the old queues also create the table at the same time
+        await asyncio.gather(*(write_as(f"old{n}", batch(n, n + 2), 1_700_000_000) for n in (1, 4, 7)))
+        run = "p", 7, 1_700_000_030_000_000
+        later = [Notification(run, one.sequence, one.payload, (), 0, None, one.position + 50) for one in batch(2, 12)]
+        await write_as("new", later, math.inf)
+
+    asyncio.run(scenario())
+    assert stored(store_url) == list(range(1, 12))
+
+
+def test_a_batch_that_spans_a_move_of_its_queue_is_written_once(store_url):
+    after = position_after_move(SimpleNamespace(client_id="kittiwake/_sink/a", queue=SimpleNamespace(next=3)))
+    for _ in range(2):
+        asyncio.run(write(store_url, batch(1, 3) + batch(after, after + 1)))
+    assert stored(store_url) == [1, 2, after]
+
+
+@pytest.mark.full
+def test_each_queue_reads_only_its_publishers_from_the_output(tmp_path, store_url):
+    async def scenario():
+        sections = {
+            "sinks": sinks(store_url, filter="exists n since 1h"),
+            "output": {"path": str(tmp_path / "o"), "all": True},
+        }
+        async with edge_broker(tmp_path, **sections) as broker, asyncio.TaskGroup() as tasks:
+            for name in PUBLISHERS:
+                await publish(broker, numbered(20), client_id=name)
+            config = broker.config
+            runners = [SinkRunner(config, "a", config.sinks["a"], queue=SinkQueue(1, n, 2)) for n in range(2)]
+            running = [tasks.create_task(one.run()) for one in runners]
+            await until(lambda: all(counts := [one.progress.delivered for one in runners]) and sum(counts) >= 120)
+            for task in running:
+                task.cancel()
+
+    asyncio.run(scenario())
+    assert by_publisher(store_url) == {key: list(range(20)) for key in PUBLISHERS}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("settings", [{"filter": "exists n since 1h"}, {"policy": "block"}])
+def test_rows_stay_unique_and_in_order_while_processes_change_and_die(tmp_path, store_url, settings):
+    published, is_over = 0, False
+
+    async def keep_publishing(broker):
+        nonlocal published
+        async with contextlib.AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(connect(broker.url, client_id=one)) for one in PUBLISHERS]
+            while not is_over:
+                await asyncio.gather(*(one.publish_many(numbered(published, published + 3)) for one in clients))
+                published += 3
+                await asyncio.sleep(0.05)
+
+    async def resize(broker, processes, *, kills=False):
+        revision = request_reload(broker.config, {"a": replace(broker.config.sinks["a"], processes=processes)})
+        async with deadline():
+            while kills and len((report := await broker.admin.sinks())["sinks"]["a"]["queues"]) <= 3:
+                await asyncio.sleep(0.05)
+            if kills:
+                os.kill(report["pid"], signal.SIGKILL)
+            while not await wait_for_start(broker.admin, revision):
+                pass
+        row = (await _read_sinks(broker.config))["a"]
+        assert (row["state"], len(row["queues"]), row["dropped"], row["queued"] >= 0) == ("running", processes, 0, True)
+        assert not (await broker.admin.end_sink_sessions([row["client_id"]]))["busy"]
+
+    async def scenario():
+        nonlocal is_over
+        sections = {"sinks": sinks(store_url, **settings), "output": {"path": str(tmp_path / "o"), "all": True}}
+        if "filter" in settings:  # the waiting queues overflow, and continue from the output
+            sections["durable"] = {"queue_messages": 400}
+        async with edge_broker(tmp_path, **sections) as broker, running_sinks(broker.config, print):
+            await publish(broker, [{"n": -1}], client_id="refused")
+            await until(lambda: list(letters_of(broker.config, sink="a")))
+            publishing = asyncio.create_task(keep_publishing(broker))
+            await resize(broker, 3)
+            query(store_url, "ALTER TABLE r DROP CONSTRAINT positive")
+            assert (await resend_letters(broker.admin, list(letters_of(broker.config, sink="a"))))["resent"] == 1
+            _, child, _ = process_tree((await broker.admin.sinks())["pid"])
+            os.kill(child, signal.SIGKILL)
+            await resize(broker, 1, kills=True)
+            is_over = True
+            await publishing
+            await until(lambda: len(stored(store_url)) > published * len(PUBLISHERS))
+            assert not list(letters_of(broker.config))
+
+    asyncio.run(scenario())
+    assert by_publisher(store_url) == {key: list(range(published)) for key in PUBLISHERS} | {"refused": [-1]}
+    assert query(store_url, "SELECT 1 FROM kittiwake_sinks WHERE session LIKE 'overlap/%'")

@@ -1,0 +1,57 @@
+"""The partitions of a consumer spread over the connection points, near their keys, and then stay."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+
+import pytest
+
+from cluster.coordinator.partition_homes import plan_homes
+from cluster.rules.bucket_homes import bucket_homes
+from cluster.testing import LocalCluster
+from cluster.wire.groups import Partition
+from tests.support.cluster.faults import connection_points_of, machine_of
+from tests.support.conversation import simulated
+from tests.support.waiting import take
+
+
+def partitions(count, per="truck"):
+    return [Partition("block", number, count, True, per, True) for number in range(count)]
+
+
+def test_a_plan_is_even_and_stays_while_it_is_carried_out():
+    rng = random.Random(1)
+    for turn in range(100):
+        slots = sorted(rng.sample(range(20), rng.randint(1, 16)))
+        homes = {one: rng.choice(slots) for one in partitions(rng.randint(2, 48), rng.choice(("truck", "")))}
+        planned = plan_homes(homes, slots, turn)
+        counts = [Counter(planned.values())[slot] for slot in slots]
+        assert (sum(counts), max(counts) - min(counts) <= 1) == (len(homes), True)
+        partly = {one: rng.choice((homes, planned))[one] for one in homes}
+        assert plan_homes(partly, slots, turn) == plan_homes(planned, slots, turn) == planned
+
+
+@pytest.mark.parametrize("workers", [2, 5, 8, 16])
+def test_with_one_partition_per_bucket_each_is_at_the_home_of_its_keys(workers):
+    planned = plan_homes(dict.fromkeys(partitions(48), 0), range(workers), 0)
+    assert [planned[one] for one in partitions(48)] == bucket_homes(range(workers))
+
+
+@simulated
+async def test_a_working_group_spreads_from_one_address_and_follows_growth():
+    async with LocalCluster(connection_points=2) as local, local.connect() as client:
+        stream = await client.subscribe("exists n", group="g", per="n", partitions=6)
+        for expected in ([3, 3], [2, 2, 2]):
+            await local.admin.scale(connection_points=len(expected))
+            for first in range(0, 60, 6):
+                await client.publish_many({"n": n} for n in range(first, first + 6))
+                assert {one.attributes["n"] for one in await take(stream, 6)} == set(range(first, first + 6))
+                await asyncio.sleep(0.6)
+            assert [
+                len(machine_of(local, one).parts.resident_sessions) for one in connection_points_of(local)
+            ] == expected
+        epoch = local.status()["epoch"]
+        await asyncio.sleep(5)
+        assert local.status()["epoch"] == epoch
