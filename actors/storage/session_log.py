@@ -52,7 +52,7 @@ A logged write is confirmed before the tables see it, so it must never have a va
 """
 
 LOG_BYTES_MIN = 4 << 20
-LOG_BYTES_PER_ROW = 2048
+LOG_BYTES_PER_ROW = 4096
 """A checkpoint is due at this size of the log for each row that it writes, so that rows recur several times."""
 REPLAY_BYTES_MAX = 8 << 20
 """A checkpoint is also due when the log and its rows add up to this, which bounds the memory and a start's replay."""
