@@ -303,7 +303,7 @@ class Clients:
         """Write the buffered bytes, with one write per client."""
         self.gathering.turn_began_us = 0
         if self._out:
-            out, self._out = self._out, {}
+            out, self._out = self.gathering.write_polled(self._out), {}
             for client, data in zip(map(self.sockets.get, out), out.values(), strict=True):
                 if client is not None:
                     client.write(data)

@@ -12,16 +12,17 @@ The sockets of clients with sporadic reads are read only once per batch, where p
 
 A *turn* is one iteration of the event loop, and a *round* is the time in which one batch collects reads.
 In an overloaded process all small reads wait their turn here. A turn that served every socket could take seconds, and
-the moves that relieve the process need a dozen turns. A saturated process also makes its rounds longer, because their
-fixed cost then limits its throughput.
+the moves that relieve the process need a dozen turns. A saturated process also makes its rounds longer and larger,
+because their fixed cost then limits its throughput.
 """
 
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_right
 from collections.abc import Callable
 from itertools import accumulate, islice
-from time import perf_counter_ns
+from time import monotonic_ns, perf_counter_ns
 
 from actors.listener import polling
 from actors.listener.client_socket import ClientSocket
@@ -49,6 +50,10 @@ TURN_READS = 256
 
 The limit keeps a burst from 10,000 devices from stalling other clients or overflowing a subscriber's queue.
 """
+SATURATED_READS_MAX = 1024
+"""A saturated process raises that limit to the reads that it has lately handled per TURN_US, up to this many."""
+RATE_US = 200_000
+"""The time over which it measures that rate."""
 TURN_READS_MIN = 8
 TURN_US = 50_000
 """The time for small reads in one event loop iteration, which limits them where messages are expensive."""
@@ -79,6 +84,8 @@ class Gathering:
         """The time of the first read since the output was last flushed, or 0."""
         self._is_behind = False  # whether the process is overloaded, so that all small reads wait
         self._turn_reads = TURN_READS  # the reads that fit into `turn_us`, as `_fit_turn` estimates
+        self._scale = 1.0  # multiplies the limits of a batch while the process is saturated
+        self._rated_reads = self._rated_from_us = 0  # the reads from which `_fit_scale` takes the rate, and since when
         self._polled: polling.PolledSockets | None = None
         self._round_ms = 0.0
         """How long the current batch collects reads: less than `wait_ms` if polling finds too many."""
@@ -140,6 +147,10 @@ class Gathering:
         if self._polled is not None:
             self._polled.release(connection)
 
+    def write_polled(self, out: dict[int, list[bytes]]) -> dict[int, list[bytes]]:
+        """Write to those of the connections whose sockets are polled, and return what the event loop must write."""
+        return self._polled.write(out) if self._polled else out
+
     def held_bytes(self, connection: int) -> int:
         return len(self._waiting[connection].data) if connection in self._waiting else 0
 
@@ -176,12 +187,15 @@ class Gathering:
     def _dispatch_batch(self) -> None:
         """Dispatch the oldest waiting reads, and schedule the rest for the next loop iterations."""
         self._is_due = True
-        if self._polled and len(self._waiting) < TURN_READS:
-            self._polled.poll()
+        scale = self._fit_scale()
+        full, turn_reads = int(scale * TURN_READS), int(scale * self._turn_reads)
+        if self._polled and len(self._waiting) < full:
+            self._polled.poll(full)
         count = len(self._waiting)
-        if count > self._turn_reads:
-            sizes = accumulate(len(read.data) for read in islice(self._waiting.values(), self._turn_reads))
-            count = sum(size <= TURN_BYTES for size in sizes)
+        if count > turn_reads:
+            sizes = accumulate(len(read.data) for read in islice(self._waiting.values(), turn_reads))
+            count = bisect_right(list(sizes), scale * TURN_BYTES)
+        self._rated_reads += count
         reads = list(map(self._waiting.pop, list(islice(self._waiting, count))))
         self._timer, self._is_due = None, False
         if reads:
@@ -189,16 +203,24 @@ class Gathering:
             self._dispatch(ClientReads(reads))
             self._fit_turn(count, (perf_counter_ns() - began_ns) // 1000)
         self._is_behind = bool(self._waiting) and self._turn_reads < TURN_READS
-        if self._waiting or (self._polled and count == TURN_READS):
+        if self._waiting or (self._polled and count == full):
             self._dispatch_soon()
         elif self._polled and reads:  # size the next round for a full batch at this rate, but at least 1 ms
-            self._start_round(max(min(self._round_ms * READS_PER_MS / count, 1) * self._longest_round_ms, 1))
+            self._start_round(max(min(self._round_ms * scale * READS_PER_MS / count, 1) * self._longest_round_ms, 1))
         elif self._polled is not None:
             self._polled.watch(True)  # no round follows, so the event loop must report the next read
 
+    def _fit_scale(self) -> float:
+        """Return the factor for the next batch's limits. Without idle time, the rate shows a read's whole cost."""
+        now_us = monotonic_ns() // 1000
+        if (elapsed_us := now_us - self._rated_from_us) >= RATE_US:
+            fitting = min(self._rated_reads * TURN_US // elapsed_us, SATURATED_READS_MAX)
+            self._scale, self._rated_reads, self._rated_from_us = max(fitting / TURN_READS, 1), 0, now_us
+        return self._scale if self.is_saturated and self._turn_reads == TURN_READS else 1
+
     def _fit_turn(self, count: int, took_us: int) -> None:
         if took_us > self.turn_us:
-            self._turn_reads = max(count * self.turn_us // took_us, TURN_READS_MIN)
+            self._turn_reads = min(max(count * self.turn_us // took_us, TURN_READS_MIN), TURN_READS)
         elif 2 * took_us < self.turn_us:
             self._turn_reads = min(max(2 * count, self._turn_reads), TURN_READS)
 

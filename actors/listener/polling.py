@@ -4,6 +4,9 @@ A wakeup costs more CPU time than the message that causes it, and `gathering.py`
 socket of a client whose message was delayed moves from the event loop to a separate epoll set. While a batch is being
 collected, the set is read only at the end. Otherwise the event loop watches the set, and its sockets are read at once.
 
+A polled socket is also written directly, until a write is incomplete. A PUBACK then touches none of the socket's
+objects, which have left the processor's cache since the device's last message.
+
 A socket returns to the event loop when a read from it is not delayed, and before it is paused or closed. The event loop
 still handles every error and end of file. Only Linux has epoll; elsewhere no socket ever moves.
 """
@@ -11,6 +14,7 @@ still handles every error and end of file. Only Linux has epoll; elsewhere no so
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import os
 import select
 import time
@@ -35,6 +39,8 @@ class PolledSockets:
         self._take = take
         self._read_bytes = read_bytes
         self._poll_reads = poll_reads
+        # `os.write` releases the GIL, so each PUBACK could wait for a thread that seals a segment.
+        self._write = ctypes.PyDLL(None).write
         self._loop = asyncio.get_running_loop()
         self._epoll = select.epoll()
         # Adding an epoll set to another makes the kernel walk all its sockets, which takes 2 ms for 5,000. So the set
@@ -50,6 +56,8 @@ class PolledSockets:
         """Connection numbers by file descriptor."""
         self._sockets: dict[int, tuple[int, ClientSocket]] = {}
         """File descriptors and sockets by connection number."""
+        self._writable: dict[int, int] = {}
+        """The file descriptors of the connections whose transports have no bytes that a direct write could overtake."""
         self._is_watched = False
 
     def __len__(self) -> int:
@@ -64,12 +72,15 @@ class PolledSockets:
         client.pause()
         self._numbers[descriptor] = client.number
         self._sockets[client.number] = descriptor, client
+        if not client.has_unwritten:
+            self._writable[client.number] = descriptor
 
     def release(self, number: int) -> None:
         """Return a connection's socket to the event loop, if the socket is polled."""
         if number in self._sockets:
             descriptor, client = self._sockets.pop(number)
             del self._numbers[descriptor]
+            self._writable.pop(number, None)
             self._epoll.unregister(descriptor)
             client.resume()
 
@@ -88,9 +99,24 @@ class PolledSockets:
             self._switch.modify(self._epoll, select.EPOLLIN if is_watched else 0)
             self._is_watched = is_watched
 
-    def poll(self) -> None:
-        """Read the readable sockets once each."""
-        self._read(self._epoll.poll(0, self._poll_reads))
+    def poll(self, reads: int = 0) -> None:
+        """Read the readable sockets once each. `reads` replaces the usual limit on their number."""
+        self._read(self._epoll.poll(0, reads or self._poll_reads))
+
+    def write(self, out: dict[int, list[bytes]]) -> dict[int, list[bytes]]:
+        """Write the chunks of the polled connections, and return all that is left for the transports."""
+        writable, write, rest = self._writable, self._write, {}
+        for number, chunks in out.items():
+            descriptor = writable.get(number)
+            if descriptor is None:
+                rest[number] = chunks
+                continue
+            data = b"".join(chunks)
+            written = write(descriptor, data, ctypes.c_size_t(len(data)))  # the transport repeats a failed write
+            if written < len(data):
+                del writable[number]
+                rest[number] = [data[max(written, 0) :]]
+        return rest
 
     def read_ended(self) -> list[int]:
         """Read the sockets that their clients have closed, release them, and return their connection numbers."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import random
+import select
 import socket
 import struct
 
@@ -160,5 +162,39 @@ def test_the_broker_can_close_a_polled_connection(play):
         assert await asyncio.to_thread(port.devices[0].recv, 10) == b"bye"
         port.devices[0].close()
         await until(lambda: port.log == [(1, ClientClosed)])
+
+    play(scenario)
+
+
+def test_a_polled_socket_is_written_without_its_transport(play, monkeypatch):
+    async def scenario(port):
+        monkeypatch.setattr(type(port.clients.sockets[1]), "write", None)
+        port.clients.send(1, b"a\0")
+        port.clients.send(1, b"b")
+        port.clients.flush()
+        assert port.devices[0].recv(10) == b"a\0b"
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("is_polled_again", [False, True])
+def test_a_direct_write_does_not_overtake_the_rest_of_an_incomplete_one(play, is_polled_again):
+    async def scenario(port):
+        client, data = port.clients.sockets[1], random.Random(1).randbytes(1 << 20)
+        client.tcp.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)
+        port.clients.send(1, data)
+        port.clients.flush()
+        assert client.has_unwritten
+        if is_polled_again:
+            port.gathering.release(1)
+            port.gathering.poll_socket(client)
+        received = b""
+        while select.select([port.devices[0]], [], [], 0.01)[0]:  # empties the socket, but not the transport
+            received += port.devices[0].recv(len(data))
+        port.clients.send(1, b"next")
+        port.clients.flush()
+        while len(received) < len(data) + 4:
+            received += await asyncio.to_thread(port.devices[0].recv, len(data))
+        assert received == data + b"next"
 
     play(scenario)

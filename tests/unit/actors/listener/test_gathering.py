@@ -136,3 +136,21 @@ async def test_where_messages_are_expensive_a_turn_takes_only_as_many_as_fit_its
     await asyncio.sleep(0.01)
     assert [len(batch.reads) for batch in events[3:]] == [256, 25, 8, 8]
     assert [read for batch in events[3:] for read in batch.reads] == reads[3:]
+
+
+@pytest.mark.parametrize(
+    ("is_saturated", "read_us", "largest"), [(False, 100, 256), (True, 1000, 256), (True, 100, 500), (True, 40, 1024)]
+)
+@simulated
+async def test_a_saturated_process_takes_as_many_reads_as_fit_a_turn(monkeypatch, is_saturated, read_us, largest):
+    batches = []
+    monkeypatch.setattr("actors.listener.gathering.monotonic_ns", lambda: 1000 * read_us * sum(map(len, batches)))
+    monkeypatch.setattr("actors.listener.gathering.SILENT_US", 0)
+    monkeypatch.setattr(Gathering, "_count_sporadic", lambda *_: True)
+    gathering = Gathering(lambda event: batches.append(event.reads))
+    gathering.wait_ms, gathering.is_saturated = 8, is_saturated
+    reads = [ClientBytes(number, b"reading", NOW_US) for number in range(7000)]
+    assert all(map(gathering.take, reads))
+    await asyncio.sleep(0.1)
+    assert [read for batch in batches for read in batch] == reads
+    assert max(map(len, batches)) == largest
