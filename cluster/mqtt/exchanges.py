@@ -60,7 +60,7 @@ class _OpenNotification(msgspec.Struct, gc=False):
 
     While `send` adds packets, the initial 1 keeps the notification open. `_finish_resumed` then subtracts it.
     """
-    packet_ids: list[int] = []
+    packet_ids: tuple[int, ...] = ()
     """The packet identifiers of its completed deliveries, which stay reserved until the whole notification is done."""
 
 
@@ -246,7 +246,7 @@ class Exchanges:
                 self._add_in_flight(packet_id, notification)
                 self._send_pubrel(packet_id)
             else:
-                notification.packet_ids.append(packet_id)
+                notification.packet_ids += (packet_id,)
         self._count_down(notification)
 
     def _send_queued(self) -> None:
@@ -338,7 +338,7 @@ class Exchanges:
             # The notification can be redelivered until it is settled, and this copy must be skipped then.
             sent = self._sent[packet_id]
             self._record(packet_id, SentMessage(sent.position, sent.copy, _COMPLETE))
-            notification.packet_ids.append(packet_id)
+            notification.packet_ids += (packet_id,)
         else:
             self._record(packet_id, None)
         self._count_down(notification)

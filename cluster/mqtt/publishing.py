@@ -114,8 +114,8 @@ class MqttPublishing:
 
     __slots__ = (
         "_acknowledged", "_awaiting_credit", "_awaiting_pubrel", "_empty_retained", "_errors", "_in_flight_bytes",
-        "_link", "_next_sequence", "_payloads", "_repeating", "_settings", "_sizes", "_topics", "_unanswered",
-        "_unpublishing", "_will", "_window_bytes", "_window_upto", "receipts",
+        "_link", "_next_sequence", "_payloads", "_repeating", "_settings", "_single_id", "_single_topic", "_sizes",
+        "_topics", "_unanswered", "_unpublishing", "_will", "_window_bytes", "_window_upto", "receipts",
     )  # fmt: skip
 
     def __init__(self, link: MqttLink, settings: MqttSettings, payloads: PayloadReader) -> None:
@@ -138,6 +138,11 @@ class MqttPublishing:
         """The size of each unacknowledged publication, in order. Only a split message's last reading has one."""
         self._topics: list[str] = []
         """The topic of each unacknowledged publication, in order, for the log. Empty where the size is 0."""
+        self._single_id, self._single_topic = 0, ""
+        """The packet identifier, or 0, and the topic of a QoS 1 reading that is the only message in flight.
+
+        It enters the three lists only if something other than its PUBACK follows, because each costs a cache miss.
+        """
         self._awaiting_pubrel: dict[int, bool] = NO_DICT
         """QoS 2 packet identifiers that await PUBREL, and whether PUBREC has been sent for each."""
         self.receipts: Receipts | None = None  # only a persistent session has them
@@ -151,7 +156,7 @@ class MqttPublishing:
     def awaits_broker(self) -> bool:
         """Whether a reply to the client waits for the connection point."""
         is_releasing = self.receipts is not None and self.receipts.awaits_broker
-        return is_releasing or bool(self._unanswered or self._unpublishing or self._repeating)
+        return is_releasing or bool(self._single_id or self._unanswered or self._unpublishing or self._repeating)
 
     def relocated(self, window: int, window_bytes: int) -> None:
         """Continue with the credit of another connection point."""
@@ -172,6 +177,8 @@ class MqttPublishing:
             ViolationError: The packet is too large.
         """
         qos = packet.qos
+        if self._single_id:
+            self._list_single()
         if self._repeating is not None:
             return False
         # Until PUBREL, a packet with this id is a duplicate. It gets PUBREC again if the first one was sent. Otherwise,
@@ -246,14 +253,25 @@ class MqttPublishing:
         if found is None:
             return None
         packet, publication = found
-        if packet.qos:
-            self._unanswered.append(_Unanswered(sequence, packet.packet_id, 1))
         size = len(publication)
+        if packet.qos and not self._in_flight_bytes and not self._unpublishing:  # so no earlier reply is due
+            self._single_id, self._single_topic = packet.packet_id, packet.topic
+        else:
+            if self._single_id:
+                self._list_single()
+            if packet.qos:
+                self._unanswered.append(_Unanswered(sequence, packet.packet_id, 1))
+            self._sizes.append(size)
+            self._topics.append(packet.topic)
         self._next_sequence = sequence + 1
-        self._sizes.append(size)
-        self._topics.append(packet.topic)
         self._in_flight_bytes += size
         return sequence, packet.qos, publication
+
+    def _list_single(self) -> None:
+        self._unanswered.append(_Unanswered(self._next_sequence - 1, self._single_id, 1))
+        self._sizes.append(self._in_flight_bytes)
+        self._topics.append(self._single_topic)
+        self._single_id = 0
 
     def _log(self, outcome: str, topic: str, reason: str) -> None:
         self._link.log(outcome, f"topic {topic[:100]!r}: {reason}")
@@ -333,6 +351,8 @@ class MqttPublishing:
 
     def acknowledged(self, frame: Acknowledged) -> None:
         """Apply the broker's acknowledgement of publications, and send the PUBACKs and PUBRECs that are now due."""
+        if self._single_id:
+            self._list_single()
         upto = frame.upto or self._acknowledged  # after a move, the broker counts from the next publication
         self.allow(upto, frame.window, frame.window_bytes)
         if frame.rejected or frame.not_kept:
@@ -355,6 +375,9 @@ class MqttPublishing:
 
     def puback(self, sequence: int) -> bytes:
         """Like `acknowledged`, for a QoS 1 message that is the only one in flight. Otherwise return no bytes."""
+        if (packet_id := self._single_id) and sequence + 1 == self._next_sequence:
+            self._acknowledged, self._in_flight_bytes, self._single_id = sequence, 0, 0
+            return encode_plain_puback(packet_id)
         if len(self._unanswered) != 1 or sequence + 1 != self._next_sequence or self._errors or self._empty_retained:
             return b""
         message = self._unanswered[0]

@@ -237,9 +237,11 @@ class Permission:
         """Return whether `published` could change or refuse any of these concatenated publications."""
         if not self.unrestricted_publish:
             return True
-        for marker in self._markers:  # noqa: SIM110 - this loop is hot, and `any`, `in` and a regex are all slower
-            if publications.find(marker) >= 0:
-                return True
+        if self._markers:
+            text = publications.decode("latin-1")  # each search in bytes has twice the fixed cost
+            for marker in self._markers:
+                if marker in text:
+                    return True
         return False
 
     def check_alternatives(self, values: Mapping[str, Any], alternatives: Iterable[Mapping[str, Any]]) -> None:

@@ -32,9 +32,9 @@ REMOVED: Final = GATEWAY_STAMPS | CHANGE_ATTRIBUTES
 
 
 @lru_cache(maxsize=64)
-def markers_of(names: frozenset[str]) -> tuple[bytes, ...]:
-    """Return a few byte strings, of which an encoded publication with one of these names contains at least one."""
-    return tuple(sorted({"".join(name.partition(".")[:2]).encode() for name in names}))
+def markers_of(names: frozenset[str]) -> tuple[str, ...]:
+    """Return a few ASCII strings, of which an encoded publication with one of these names contains at least one."""
+    return tuple(sorted({"".join(name.partition(".")[:2]) for name in names}))
 
 
 def check_tested(names: Iterable[str]) -> None:

@@ -43,6 +43,7 @@ PATHS = {
     "SDK table": ("cluster/client/core/tables.py", "yield map(encode, "),
     "PUBLISH decoder": ("cluster/mqtt/plain_reading.py", "return PublishPacket("),
     "PUBLISH without a frame": (f"{POINT}/publishing/publication_intake.py", "state.unacknowledged.append(taken)"),
+    "only message in flight": ("cluster/mqtt/publishing.py", "return encode_plain_puback(packet_id)"),
     "several PUBACKs": ("cluster/mqtt/plain_reading.py", "packet_ids = struct.unpack("),
     "PUBACK without a frame": ("cluster/mqtt/exchanges.py", "positions[packet_id] = one.position"),
     "flat payload": ("cluster/payloads/reader.py", "values = self._read_flat(payload, capacity)"),
@@ -82,7 +83,7 @@ PATHS = {
     "QoS 1 without a frame": (f"{POINT}/mqtt/mqtt_clients.py", "durable.mqtt.sent |= sent"),
     "PUBLISH encoder": ("cluster/mqtt/delivering.py", "plain = plain_packets("),
     "retained encoder": ("cluster/mqtt/plain_delivery.py", "return [_RETAINED_QOS_0 +"),
-    "direct PUBACK": ("cluster/mqtt/publishing.py", "return encode_plain_puback("),
+    "direct PUBACK": ("cluster/mqtt/publishing.py", "return encode_plain_puback(message."),
 }
 """For each fast path, a file and the text of its one line that runs only on that path."""
 

@@ -16,7 +16,7 @@ RunKey = tuple[str, int, int]
 """A notification's origin: (publisher, instance, time of acceptance in microseconds since 1970)."""
 
 
-class StoredNotification(msgspec.Struct, frozen=True, array_like=True):
+class StoredNotification(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The on-disk form of an `OwedNotification`."""
 
     run: RunKey

@@ -10,15 +10,15 @@ import pytest
 from cluster.helpers import fast_paths
 from cluster.messages import COORDINATOR_PEER, EXIT_POINT, MATCHER, Died, OperatorRequest, Peer
 from cluster.mqtt.encoding import encode
-from cluster.mqtt.link import MqttSettings
+from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.packets import ConnectPacket, Properties, PubackPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.payloads import PayloadReader, PayloadRule
 from cluster.mqtt.plain_reading import PlainReader
-from cluster.mqtt.publishing import publication_of
+from cluster.mqtt.publishing import MqttPublishing, publication_of
 from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.wire.columns import UINT32, UINT64, pack
 from cluster.wire.content import payload_attributes
-from cluster.wire.frames import Notify
+from cluster.wire.frames import Acknowledged, Notify, Publish, Unpublish
 from tests.support.mqtt.many_devices import Fleet
 from tests.support.mqtt.steps import connected, tick_all, welcome
 
@@ -166,3 +166,42 @@ def test_batches_of_devices_arrive_once_and_in_order_while_the_cluster_changes(c
     assert fleet.gauges()["unacknowledged_bytes"] == fleet.gauges()["in_flight"] == 0
     if isinstance(change, str):
         assert len(assembly.roles) == max(sizes) - 1
+
+
+def replies_to_a_device(seed, *, is_fast):
+    """Mix a device's messages with the broker's answers, and return all that is visible after each step."""
+    rng, link, settings, topics = random.Random(seed), MqttLink(), MqttSettings(), KnownTopics()
+    payloads = PayloadReader((), settings.attributes, settings.string_bytes)
+    publishing, plain = MqttPublishing(link, settings, payloads), PlainReader(settings, topics, payloads)
+    link.version, upto, sent, requests, seen = 5, 0, [], [], []
+    topics.names.update({b"a": "a", b"b": "b"})
+    publishing.allow(0, 1000, 100)
+    for step in range(1, 400):
+        if (choice := rng.random()) < 0.4:
+            topic, qos, deletes = rng.choice([*"ababab", "$SYS/x"]), rng.choice([0, 1, 1, 1, 2]), rng.random() < 0.1
+            packet = PublishPacket(topic, b"" if deletes else b"%d" % step, qos, deletes, False, step * bool(qos))
+            if is_fast and (reading := publishing.take_reading(plain, encode(packet, 5))):
+                sent.append(reading[::2])
+            else:
+                publishing.publish(packet)
+            sent += [(one.first_sequence, one.payload) for one in link.to_broker if isinstance(one, Publish)]
+            requests += [one.request for one in link.to_broker if isinstance(one, Unpublish)]
+            link.to_broker.clear()
+        elif choice < 0.85 and upto < len(sent):
+            upto = rng.randint(upto + 1, len(sent))
+            rejected = [(upto, "permission: no")] if rng.random() < 0.2 else []
+            if is_fast and not rejected and (puback := publishing.puback(upto)):
+                link.to_client.append(puback)
+            else:
+                publishing.acknowledged(Acknowledged(upto, 1000, 100, rejected))
+        elif choice > 0.9 and requests:
+            publishing.done(requests.pop(0), rng.choice(["", "no"]))
+        else:
+            publishing.acknowledged(Acknowledged(upto, 1000, 100, []))
+        seen.append((len(sent), len(link.to_client), publishing.awaits_broker))
+    return seen, sent, link.to_client, link.to_log
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_single_readings_are_answered_like_any_message(seed):
+    assert replies_to_a_device(seed, is_fast=True) == replies_to_a_device(seed, is_fast=False)
