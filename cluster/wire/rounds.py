@@ -21,6 +21,8 @@ PACKED_FROM = 4
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[Run]).decode
 _is_reading = attrgetter("is_single_reading")
+_latest: tuple[bytes, Sequence[Run]] = b"", ()
+"""The round that this process has packed last, and its runs. A worker's own exit point need not decode it."""
 
 
 def are_readings(runs: Iterable[Run]) -> bool:
@@ -29,14 +31,22 @@ def are_readings(runs: Iterable[Run]) -> bool:
 
 def packed(runs: Sequence[Run]) -> list[Run]:
     """Return one run that stands for all of `runs` if they are a round of readings, and otherwise `runs`."""
+    global _latest
     if len(runs) < PACKED_FROM or not fast_paths.ENABLED or not are_readings(runs):
         return list(runs)
+    readings = _encode(runs)
+    _latest = readings, tuple(runs)
     # The run has no publisher, instance, client or sequence number of its own, and takes the middle reading's time.
-    return [Run("", 0, 0, 0, len(runs), runs[len(runs) // 2].time_us, home=runs[0].home, readings=_encode(runs))]
+    return [Run("", 0, 0, 0, len(runs), runs[len(runs) // 2].time_us, home=runs[0].home, readings=readings)]
 
 
 def unpacked(runs: list[Run]) -> list[Run]:
     """Return `runs` with each packed round replaced by the runs of its readings."""
     if len(runs) == 1:
-        return _decode(runs[0].readings) if runs[0].readings else runs
-    return [one for run in runs for one in (_decode(run.readings) if run.readings else (run,))]
+        return _runs_of(runs[0].readings) if runs[0].readings else runs
+    return [one for run in runs for one in (_runs_of(run.readings) if run.readings else (run,))]
+
+
+def _runs_of(readings: bytes) -> list[Run]:
+    encoded, runs = _latest
+    return list(runs) if readings is encoded else _decode(readings)

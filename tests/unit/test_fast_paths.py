@@ -53,7 +53,7 @@ PATHS = {
     "described payload": ("cluster/payloads/reader.py", "return [Described({**found"),
     "appended role values": ("cluster/users/publishing_rights.py", "publication[1:], self._appended)"),
     # Routing and joining
-    "packed round": ("cluster/wire/rounds.py", "readings=_encode(runs)"),
+    "packed round": ("cluster/wire/rounds.py", "readings = _encode(runs)"),
     "numbers for one exit point": ("cluster/access_point/machine.py", "return [key[1]] * len(runs), sequences"),
     "result for one exit point": ("cluster/matcher/machine.py", "return [_Part(batch.exit_points[0]"),
     "released round": ("cluster/exit_point/machine.py", "self._release_round(share.runs, results)"),
