@@ -27,6 +27,7 @@ from cluster.client import Notification
 from cluster.conditions.mutes import CACHED_S, HeldAlarm, Mute, MuteState
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
+from cluster.payloads.reading_time import first_accepted_s
 from cluster.wire.results import STATE_NOTICES, fact_attributes
 
 POLL_S = 0.5
@@ -137,11 +138,11 @@ class MutingDestination(Destination):
     def _was_muted(self, start: Notification, end: Notification) -> bool:
         """Return whether an alarm was muted from one result to another, by the broker's clock or by the rule's.
 
-        The two differ for the readings of a late gateway, and of a device whose clock is wrong.
+        The two differ if the rule uses the timestamps of a device that sends late, or whose clock is wrong.
         """
         if not self._state.mutes:
             return False
-        attributes, periods = self._attributes(start), ((start.time, end.time), (start.at, end.at))
+        attributes, periods = self._attributes(start), ((_accepted_s(start), _accepted_s(end)), (start.at, end.at))
         return any(self._state.was_muted(attributes, *period, self._source.subject) for period in periods)
 
     def _mutes_of(self, start: Notification) -> list[Mute]:
@@ -247,6 +248,13 @@ class MutingDestination(Destination):
                 self._hold(name, msgspec.structs.replace(held, may_be_sent=True))
         await consumer.flush()  # stores `may_be_sent` before anything is sent
         consumer.add(list(starts.values()))
+
+
+def _accepted_s(result: Notification) -> float:
+    """Return when a result was accepted, or would have been without the delay of a gateway or link."""
+    first_s = first_accepted_s(result.attributes, result.time)
+    # The result of a timer or an edit repeats the stamp of an earlier reading.
+    return result.time if first_s is None else max(first_s, min(result.at, result.time))
 
 
 def _start_of(held: HeldAlarm) -> Notification:
