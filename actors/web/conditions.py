@@ -33,7 +33,8 @@ from cluster.errors import FilterError, KittiwakeError, RefusedError
 from cluster.helpers.turns import in_turns
 from cluster.language import F
 from cluster.readings.reading import ReadingColumns, readings_of, station_name
-from cluster.wire.results import NAME_ATTRIBUTE, SEVERITIES, SEVERITY_ATTRIBUTE
+from cluster.rules.carrying import SEVERITY_NOTE
+from cluster.wire.results import NAME_ATTRIBUTE, NOTE_ATTRIBUTE, SEVERITIES, SEVERITY_ATTRIBUTE
 
 log = logging.getLogger("kittiwake.web")
 
@@ -264,6 +265,8 @@ def result_of(one: Notification) -> AlarmResult | None:
     """Convert a notification that matches `results_filter`, or return None if it is not about an alarm."""
     if (name := condition_of(one)) is None or (one.what == "left" and "since" not in one.attributes):
         return None  # a `left` without `since` is about a ranking
+    if one.attributes.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE:
+        return None  # the alarm continues, and the start that follows has its new severity
     key, since_s = str(one.attributes.get("key", "")), one.since or one.at
     known = {"typed_key": typed_key(one.per), "severity": one.attributes.get(SEVERITY_ATTRIBUTE, "")}
     return AlarmResult(name, key, one.what, one.at, one.sequence, since_s, one.time, payload=one._payload, **known)

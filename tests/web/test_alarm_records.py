@@ -12,7 +12,7 @@ from actors.cli import main
 from actors.web.console.alarms import acknowledgements, history, records, rules, screen
 from actors.web.console.alarms.muting import MuteRights
 from actors.web.console.sharing import SharedAnswers
-from actors.web.portal.alarm_log import AlarmResult
+from actors.web.portal.alarm_log import ActiveAlarms, AlarmLog, AlarmResult
 from cluster.client import connect
 from cluster.users.document import Role
 from cluster.users.permission import Permission
@@ -275,3 +275,11 @@ async def test_the_command_lists_acknowledges_and_mutes(tmp_path, monkeypatch):
             while "acme-1" not in (past := await alarm("history")):
                 await asyncio.sleep(0.02)
         assert "(command line): seen" in past
+
+
+def test_a_start_with_a_new_severity_adds_no_past_alarm_to_the_map():
+    log, active = AlarmLog(), ActiveAlarms()
+    for one in result(1, "entered"), result(2, "entered", since=1):
+        log.add(one)
+        active.add(one)
+    assert log.ended(active, 3) == []

@@ -136,7 +136,7 @@ class AlarmLog:
                 pairs.append((start, result))
             else:
                 started[result.alarm] = result
-                if start is not None:
+                if start is not None and start.occurrence != result.occurrence:
                     pairs.append((start, start))
         current = {start.identity for start in active.starts.values()}
         pairs += [(start, start) for start in started.values() if start.identity not in current]

@@ -25,7 +25,6 @@ from cluster.conditions.alarms import ENDS, KEY_CHARACTERS, STARTS, AlarmId
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
-from cluster.rules.carrying import SEVERITY_NOTE
 from cluster.wire.results import NOTE_ATTRIBUTE, reserved_names
 
 WHAT: Final = "alarm-history"
@@ -81,8 +80,6 @@ class AlarmLedger:
         active = self._active.get(alarm)
         if may_repeat and latest <= self._stored_upto.get(alarm, (0, 0)):
             return  # it was stored, but not acknowledged, before this ledger was loaded
-        if attributes.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE:
-            return  # the alarm continues
         if what in STARTS and active is not None and active.first.occurrence == result.occurrence:
             return  # an edit of the condition has kept the alarm
         new = RecordedAlarm(_shortened(result), len(result.payload) <= PAYLOAD_BYTES, latest)
