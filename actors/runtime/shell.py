@@ -292,7 +292,7 @@ class Shell:
             return
         idle_ns, self._handled_ns = began_ns - self._handled_ns, began_ns
         if idle_ns > STALL_NS and self._ticker is not None:  # report the stall before the event
-            self.handle(Tick(time.monotonic_ns() // 1_000_000, idle_ns // 1_000_000), began_ns)
+            self.handle(Tick(time.monotonic_ns() // 1_000_000, idle_ns // 1_000_000, time.time_ns() // 1000), began_ns)
             if type(event) is not Tick:
                 self.handle(event, began_ns, decoding_ns)
             self._handled_ns = perf_counter_ns()  # a slow reaction to a stall must not count as the next stall
@@ -561,7 +561,7 @@ class Shell:
             if self._waits is not None:
                 self._waits.sample(time.time_ns() // 1000, 1000 * self.measures.interval_ms)
             self.measures.saw(self.lanes.backlogs(), resident_bytes(), time.process_time_ns() // 1000, busy_cores())
-        self.handle(Tick(now_ms), perf_counter_ns())
+        self.handle(Tick(now_ms, 0, time.time_ns() // 1000), perf_counter_ns())
         return now_ms
 
     def _tick(self) -> None:

@@ -189,13 +189,13 @@ class ConnectionPoint:
                         self._table.touched[one.number] = self._table.sessions[one.number]
                         self.limit_watch.queues[one] = None
                 parts.client_departure.schedule_check()
-            case Tick(now_ms, stalled_ms):
+            case Tick(now_ms, stalled_ms, time_us):
                 # A stall of this process must be known before the tick fires the timers.
                 if stalled_ms:
                     parts.connections.stalled(stalled_ms)
                     parts.takeovers.stalled_ms += stalled_ms
                     parts.rule_runner.stalled(1000 * stalled_ms)
-                self._tick(now_ms)
+                self._tick(now_ms, time_us)
             case ClientPassable(number) if number in self._table.connections:
                 self._table.connections[number].is_passable = True
             case ClientWaited() if connection := self._table.connections.get(event.connection):
@@ -373,7 +373,7 @@ class ConnectionPoint:
             self.parts.forwarder.send_changes()
             self._out.append(Flush())
 
-    def _tick(self, now_ms: int) -> None:
+    def _tick(self, now_ms: int, time_us: int) -> None:
         """Advance the clock, and run the parts' timers.
 
         The phases are blocks and not methods, because an idle connection point pays for each call on every tick.
@@ -385,7 +385,8 @@ class ConnectionPoint:
         if not former_ms:  # the first tick
             parts.connections.begin(now_ms)
         else:
-            self._clock.time_us += 1000 * (now_ms - former_ms)
+            # The sum runs ahead after a read within the interval, and would date forwarded publications in the future.
+            self._clock.time_us = time_us or self._clock.time_us + 1000 * (now_ms - former_ms)
         if is_housekeeping_due:
             self._keep_house(now_ms)
         # The parts below compare their deadlines with this clock, so it must advance before they run.

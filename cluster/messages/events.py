@@ -130,6 +130,8 @@ class Tick(NamedTuple):
 
     A tick that reports a stall precedes the input that arrived during the stall.
     """
+    time_us: int = 0
+    """The wall-clock time in microseconds since 1970, or 0 if the sender has no such clock."""
 
 
 class RoundEnded(NamedTuple):

@@ -12,4 +12,4 @@ class Clock:
     now_ms: int = 0
     """Monotonic time of the last timer event (Tick); 0 before the first."""
     time_us: int = 0
-    """Approximate wall-clock time in microseconds since 1970. Client reads set it, and each Tick advances it."""
+    """Approximate wall-clock time in microseconds since 1970. Client reads and Ticks set it."""
