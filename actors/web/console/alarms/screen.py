@@ -332,7 +332,7 @@ class AlarmsScreen:
         devices = await self._devices.devices_of(caller, keys) if self._devices else [None for _ in keys]
         async for start, attributes, key, device in in_turns(zip(starts, results, keys, devices, strict=True)):
             condition, severity = definitions.get(start.condition), _severity(start, definitions if are_active else {})
-            ack = visible(records, start, scope, severity)
+            ack = visible(records, start, scope, severity if are_active else SEVERITIES[0])
             omitted, shows_values = (*self._not_measured, *key), start.what == "entered"
             row: Document = {
                 "id": start.id,
