@@ -290,8 +290,20 @@ async def test_the_most_severe_alarms_are_named_first_and_pass_a_flood(tmp_path,
 
 
 @full
-async def test_failing_phones_are_a_count_and_a_refusing_service_is_a_fault(tmp_path, monkeypatch):
-    monkeypatch.setattr(health, "STALL_S", 0.01)
+async def test_a_change_of_severity_rings_again_without_an_all_clear(tmp_path):
+    async with pushing(tmp_path) as (fleet, service):
+        await add(fleet, service, "a", "acme")
+        await fleet.boss.publish(truck("acme-1", 9))
+        messages = service.messages["a"]
+        await until(lambda: messages)
+        await fleet.boss.define("warm", WARM, replace=True, severity="critical")
+        await until(lambda: messages[1:] and not messages[-1]["ended"])
+        assert {one["body"] for one in messages} <= {"temp 9", "Its severity has changed."}
+        assert messages[-1]["time"] != messages[0]["time"]
+
+
+@full
+async def test_failing_phones_are_a_count_and_a_refusing_service_is_a_fault(tmp_path):
     async with pushing(tmp_path) as (fleet, service):
         for name, station in {"stale": None, "down": "city-1", "old": "city-2", "good": "city-2"}.items():
             await add(fleet, service, name, station=station)

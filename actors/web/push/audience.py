@@ -115,7 +115,9 @@ class Audience:
             }
         start, ended_s = alarms[0].start, alarms[0].ended_s
         body = " · ".join(f"{words.get(f'quantity.{name}', name)} {value:g}" for name, value in start.values)
-        if ended_s or start.what == "silent":
+        if alarms[0].is_regraded:
+            body = words["push.regraded"]
+        elif ended_s or start.what == "silent":
             body = words["push.ended" if ended_s else "push.silent"]
         return {
             "tag": alarms[0].tag,

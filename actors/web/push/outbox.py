@@ -40,6 +40,8 @@ from cluster.health.verdict import PUSH_SINK
 from cluster.helpers.failure_policy import FailurePolicy
 from cluster.helpers.quota import Quota, with_reserve
 from cluster.helpers.turns import Turn, in_turns
+from cluster.rules.carrying import SEVERITY_NOTE
+from cluster.wire.results import NOTE_ATTRIBUTE
 
 PHONES_MAX = 10_000
 ALARMS_MAX = 10_000
@@ -281,6 +283,7 @@ class PushOutbox(Destination):
             states[recipient.phone.place] = WAITING
             recipient.waiting, recipient.queued_s = recipient.waiting + 1, time.monotonic()
         alarm = PushedAlarm(tag, start, None if is_start else result.at, states, next(self._serials))
+        alarm.is_regraded = not is_start and result.attributes.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE
         self._alarms[tag] = self.records.unsaved[PushedAlarm][tag] = alarm
         async for recipient in in_turns(chosen):
             if recipient.renewal is None or recipient.allowance.admits(alarm):

@@ -80,6 +80,8 @@ class PushedAlarm(msgspec.Struct):
     states: bytearray
     """NOT_CHOSEN, WAITING or SENT for each phone's place, regarding the newest message."""
     serial: int
+    is_regraded: bool = False
+    """Whether it has ended only to start with another severity. A mute can hold that start, so the end is sent."""
 
     @property
     def severity(self) -> int:
