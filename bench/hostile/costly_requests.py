@@ -38,6 +38,7 @@ CONSOLE = (
     *("health", "sinks", "sink-test", "sink-resend", "devices", "device", "device-chart", "device-message"),
     *("alarms", "alarm-acknowledge", "alarm-history", "alarm-mute", "alarm-unmute", "conditions", "condition-remove"),
     *("device-csv", "device-attributes", "device-retire", "condition-trial-progress"),
+    *("device-readings", "alarm-history-csv", "alarm-selection"),
 )
 DRAFTS = ("condition-check", "condition-trial", "condition-save")
 _UPGRADE = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13"} | {

@@ -201,7 +201,7 @@ async def serve_and_back_up(fleet, browser, backup):
         async with fleet.visit(browser, "ana") as ana, fleet.visit(browser, "gus") as gus:
             tabs = {"ana": ana, "gus": gus}
             for user, tab in tabs.items():
-                await tab.get_by_role("button", name="Alarms").click()
+                await tab.get_by_role("button", name="Alarms", exact=True).click()
                 await expect_out_of_range(tab, WARM[user], *THAWED[user])
                 await expect(active(tab, "quiet")).to_have_text([SILENT[user]])
                 await check_history(fleet, tab, user)
@@ -214,7 +214,7 @@ async def serve_and_back_up(fleet, browser, backup):
         assert "applied conditions.out_of_range" in await fleet.run(*blocks(marked(GUIDE, "reload"), "sh"))
         for user in OWN:  # new limits restart the web server, which ends the logins
             async with fleet.visit(browser, user) as tab:
-                await tab.get_by_role("button", name="Alarms").click()
+                await tab.get_by_role("button", name="Alarms", exact=True).click()
                 await expect_out_of_range(tab, WARM[user], WARM_AFTER_RELOAD[user], *THAWED[user])
         fleet.interval_s = 0.1
         before = dict(fleet.acknowledged)
@@ -252,7 +252,7 @@ async def check_restored(fleet, browser, before, since):
             assert len(retained) == (user == "ana")
     async with fleet.connect("truck-3") as truck, fleet.visit(browser, "ana") as tab:
         await truck.publish(reading("truck-3", 0) | {"temp": 6.5})  # warm only by the reloaded condition
-        await tab.get_by_role("button", name="Alarms").click()
+        await tab.get_by_role("button", name="Alarms", exact=True).click()
         await expect_out_of_range(tab, "truck-3", WARM["ana"], WARM_AFTER_RELOAD["ana"], *THAWED["ana"])
         await check_history(fleet, tab, "ana")
 

@@ -46,7 +46,7 @@ async def test_a_fleet_in_the_browser(tmp_path, browser):
             await expect(rows).to_contain_text(["truck-5 -12.4 °C above", "truck-12 1.2 °C below", "minutes ago"])
             await expect(page.locator('[data-station="truck-5"]')).to_have_class("disc level-3 named")
 
-            await page.get_by_role("button", name="Alarms").click()
+            await page.get_by_role("button", name="Alarms", exact=True).click()
             clock = [f"{datetime.fromtimestamp(now - 60 * minutes, UTC):%H:%M}" for minutes in (5, 29, 119, 139)]
             await expect(page.locator(".alarms li")).to_contain_text(clock)
             await expect(page.locator(".alarms li")).to_contain_text(["fell below", "rose above", "back", "rose above"])

@@ -232,7 +232,7 @@ async def test_two_customers_see_their_own_trucks_and_alarms_in_a_browser(tmp_pa
         assert await accessibility_findings(page) == []
         await log_in(page, "acme", "emca")
         await expect(page.locator(".row bdi")).to_have_text(["acme-1"])
-        await page.get_by_role("button", name="Alarms").click()
+        await page.get_by_role("button", name="Alarms", exact=True).click()
         await expect(page.locator(".conditions.active bdi")).to_have_text(["acme-1", "warm"])
         assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth")
         assert await accessibility_findings(page) == []

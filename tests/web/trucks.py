@@ -72,7 +72,7 @@ async def save_screenshots(folder, target):
             await publisher.publish_many([report(one, now, ago_s) for one in numbers])
             await expect(page.locator(f'.disc[data-station="truck-5"][data-time="{now - ago_s}"]')).to_be_visible()
         await page.screenshot(path=target / "fleet-desktop.png")
-        await page.get_by_role("button", name="Alarms").click()
+        await page.get_by_role("button", name="Alarms", exact=True).click()
         await expect(page.locator(".alarms li").first).to_be_visible()
         await page.screenshot(path=target / "fleet-alarms.png")
         await page.goto(f"{url}/?station=truck-5")
