@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -12,7 +13,7 @@ from actors.commands.options import json_option
 
 if TYPE_CHECKING:
     from autoscaler.grid import Bounds
-    from autoscaler.model.capacity import CapacityModel
+    from autoscaler.model.capacity import CapacityModel, Need
     from autoscaler.model.costs import Load
     from autoscaler.policy import ScalingPolicy
 
@@ -20,6 +21,8 @@ TARGET = 0.6
 """Default target utilisation of the busiest broker process, used if the scaling policy sets none."""
 SUBSCRIPTIONS_EACH = 400_000
 """Subscriptions per matcher partition, used if no policy is given."""
+DEVICES_EACH = 100_000
+"""Devices per connection point, used if the policy sets no target. With more, the default session budget soon warns."""
 
 
 @click.command(short_help="Size a cluster for a load.")
@@ -29,6 +32,7 @@ SUBSCRIPTIONS_EACH = 400_000
 @click.option("--notifications", type=click.FloatRange(min=0), help="Notifications per publication.")
 @click.option("--changes", type=click.FloatRange(min=0), default=0.0, help="Subscription changes per second.")
 @click.option("--mqtt-share", type=click.FloatRange(0, 1), help="Fraction of the messages that use MQTT.")
+@click.option("--devices", type=click.IntRange(min=0), default=0, help="Connected clients, each with a session.")
 @click.option(
     "--policy",
     "policy_path",
@@ -45,6 +49,7 @@ def plan(
     notifications: float | None,
     changes: float,
     mqtt_share: float | None,
+    devices: int,
     policy_path: str | None,
     recording: str | None,
     as_json: bool,
@@ -56,6 +61,8 @@ def plan(
 
     An MQTT message costs far more than one in an SDK client's batch. --mqtt-share defaults to the share in the
     recording. Without either, the plan is for SDK clients, and its last line is for MQTT devices.
+
+    With --devices, a connection point or worker holds at most 100,000, or the policy's target for connections.
 
     \b
     kittiwake autoscaler plan --rate 20000 --subscriptions 1000000 --notifications 5
@@ -87,32 +94,38 @@ def plan(
             of_workers.observe(at_s, worker_signals(signals))
     policy = None if policy_path is None else load_policy(policy_path)
     load = load._replace(mqtt_share=capacity.mqtt_share if mqtt_share is None else mqtt_share)
-    document = planned(capacity.model, of_workers.model, load, policy)
+    document = planned(capacity.model, of_workers.model, load, policy, devices)
     if mqtt_share is None and recording is None:
-        document["with_mqtt"] = planned(capacity.model, of_workers.model, load._replace(mqtt_share=1.0), policy)
+        load = load._replace(mqtt_share=1.0)
+        document["with_mqtt"] = planned(capacity.model, of_workers.model, load, policy, devices)
     click.echo(json.dumps(document, indent=2) if as_json else "\n".join(lines(document)))
 
 
 def planned(
-    model: CapacityModel, of_workers: CapacityModel, load: Load, policy: ScalingPolicy | None
+    model: CapacityModel, of_workers: CapacityModel, load: Load, policy: ScalingPolicy | None, devices: int = 0
 ) -> dict[str, Any]:
     """Return the plan as a JSON document. `model` is fitted to separate slices, and `of_workers` to whole workers."""
     from autoscaler.inputs.signals import LAYERS, WORKER
     from autoscaler.model.capacity import COUNT_MAX
-    from autoscaler.policy import Utilization
+    from autoscaler.policy import ConnectionCount, Utilization
     from autoscaler.stages.gates import cost_per_hour
     from cluster.config.sections import MAX_COPIES
-    from cluster.messages import MATCHER
+    from cluster.messages import CONNECTION_POINT, MATCHER
 
-    targets, maxima, minima = {}, {}, {}
+    targets, maxima, minima, clients = {}, {}, {}, {}
     for layer in (*LAYERS, WORKER):
         layer_policy = None if policy is None else policy.layers.of(layer)
         triggers = () if layer_policy is None else layer_policy.triggers
         targets[layer] = next((one.target for one in triggers if isinstance(one, Utilization)), TARGET)
+        counts = (one.target_per_replica for one in triggers if isinstance(one, ConnectionCount))
+        clients[layer] = min(counts, default=DEVICES_EACH)
         maxima[layer] = COUNT_MAX if layer_policy is None else layer_policy.max_replicas
         minima[layer] = 1 if layer_policy is None else layer_policy.min_replicas
     grids = model.grids(_bounds(load, policy), load)  # a grid is a layout of matchers: partitions x copies
     needs = model.plan(load, targets, maxima, grids)  # a need's count is None if no allowed size suffices
+    needs[CONNECTION_POINT] = _holding(
+        needs[CONNECTION_POINT], devices, clients[CONNECTION_POINT], maxima[CONNECTION_POINT]
+    )
     grid = needs[MATCHER].grid or grids[-1]
     sizes = {layer: max(needs[layer].count or maxima[layer], minima[layer]) for layer in LAYERS} | grid.sizes
     capacity, weakest = model.whole(sizes, load)
@@ -122,6 +135,7 @@ def planned(
     of_workers = max(model, of_workers, key=lambda one: one.worker_utilisation(1, load))
     maxima[WORKER] = min(maxima[WORKER], MAX_COPIES)
     workers = of_workers.worker_need(load, targets[WORKER], minima[WORKER], maxima[WORKER])
+    workers = _holding(workers, devices, clients[WORKER], maxima[WORKER])
     workers_capacity = load.publications_per_s / of_workers.worker_utilisation(workers.count or maxima[WORKER], load)
     document: dict[str, Any] = {
         "load": load._asdict(),
@@ -145,6 +159,17 @@ def planned(
         document["cost_per_hour"] = cost_per_hour(policy.cost, sizes)
         document["currency"] = policy.cost.currency
     return document
+
+
+def _holding(need: Need, devices: int, each: float, most: int) -> Need:
+    """Raise the number of processes that the messages need, if the devices need more."""
+    count = math.ceil(devices / each)
+    if need.count is None or count <= need.count:
+        return need
+    reason = f"{count:,} hold {devices:,} devices at {each:,.0f} each"
+    if count > most:
+        return replace(need, count=None, reason=f"{reason}, but only {most} are allowed")
+    return replace(need, count=count, reason=f"{reason}; their messages need only {need.count}")
 
 
 def _bounds(load: Load, policy: ScalingPolicy | None) -> Bounds:

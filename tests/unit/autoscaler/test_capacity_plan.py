@@ -46,6 +46,16 @@ def test_mqtt_devices_need_more_connection_points() -> None:
     assert document["layers"]["connection_point"]["slices"] == 16
 
 
+@pytest.mark.parametrize(
+    ("devices", "has_policy", "count"), [(10, False, 1), (250_000, False, 3), (5000, True, 3), (250_000, True, None)]
+)
+def test_quiet_devices_need_workers_for_their_sessions(devices, has_policy, count):
+    policy = ["--policy", str(CONFIGS / "workers.yaml")] * has_policy
+    document = json.loads(ran("--rate", "10", "--devices", str(devices), *policy, "--json").output)
+    assert document["workers"]["count"] == count
+    assert document["layers"]["connection_point"]["slices"] == -(-devices // 100_000)
+
+
 def test_a_summary_of_interest_is_enough(interest: Path) -> None:
     done = ran("--interest", str(interest), "--policy", str(CONFIGS / "autoscaler.yaml"), "--json")
     assert done.exit_code == 0, done.output
