@@ -25,7 +25,7 @@ from bench.sweep.plot import draw
 from bench.sweep.report import compare, summarise, table
 from bench.sweep.runner import COUNTERS, ROOT, Runner
 from bench.sweep.size import Size, parse_size
-from bench.sweep.trial import MQTT, PERSISTENT, Round, Trial
+from bench.sweep.trial import CONSUMERS, MQTT, PERSISTENT, Round, Trial
 from bench.workloads import NAMES
 from cluster.helpers.resources import whole_cores
 from cluster.messages import SUBSCRIPTION_BITS
@@ -79,6 +79,7 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
     add("--check", action="store_true", help="check slowed time: measure each size in real time as well")
     add("--mosquitto", action="store_true", help="measure Mosquitto in the same run")
     add("--store", type=_size, nargs="+", default=[], metavar="SIZE", help="measure these with PostgreSQL as well")
+    add("--consumers", choices=CONSUMERS, nargs="+", default=[], help="also measure the last size with each of these")
     add("--profile", metavar="PREFIX", help="write cProfile's statistics of slot 0 to PREFIX.SIZE.LAYER")
     add("--frames", type=_positive, default=16, help=f"distinct frames, of {FRAME} publications each")
     add("--baseline", type=Path, metavar="DIR", help="another checkout to measure in the same run")
@@ -94,6 +95,8 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
         options.publishers, options.subscriptions = options.devices, [options.subscribers]
     elif options.mosquitto:
         parser.error("--mosquitto needs an MQTT workload")
+    if options.consumers and options.workload != PERSISTENT:
+        parser.error(f"--consumers needs --workload {PERSISTENT}")
     if options.seconds is None:
         options.seconds = 1.6 if options.workload == PERSISTENT or options.output else 0.5
     if not 0 < options.seconds < float("inf"):
@@ -104,6 +107,7 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
         parser.error(f"--plot: there is no directory {options.plot.parent}")
     options.baseline_sizes = [] if options.baseline is None else options.baseline_sizes or options.sizes[:1]
     needed = max(size.cores for size in options.sizes + options.baseline_sizes + options.store)
+    needed = max([needed, *(_cores(group, options.sizes[-1]) for group in options.consumers)])
     if options.retired or options.method == "projected" or (options.method == "processes" and needed > cores):
         print("bench.sweep: using slowed time, which replaces the projection and the throttle", file=sys.stderr)
         options.method = "slowed"
@@ -116,10 +120,14 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
     return options
 
 
+def _cores(group: str, size: Size) -> int:
+    return size.cores + size.connection_points * (group in ("group", "sink"))
+
+
 def _trial(options: argparse.Namespace, group: str, size: Size) -> Trial:
     # Half of the machine stays idle, so that processes rarely wait for a real core. The load generator is one process,
     # and may have half as much work as the cluster, or several times as much as Mosquitto.
-    cores = 6 if group == "mosquitto" else size.cores
+    cores = 6 if group == "mosquitto" else _cores(group, size)
     factor = options.factor or math.ceil(2 * (cores + 2) / min(whole_cores(), 2))
     if group == "real" or options.method == "processes":
         factor = 1
@@ -128,7 +136,14 @@ def _trial(options: argparse.Namespace, group: str, size: Size) -> Trial:
     if options.workload in (MQTT, PERSISTENT):  # the load generator has a socket for each device
         publishers = min(publishers, (files - SPARE_FILES) // size.connection_points)
     settings = (options.workload, publishers, options.subscribers, options.seconds, factor, options.output)
-    return Trial(size, *settings, options.profile if group == "sizes" else None, group == "mosquitto", group == "store")
+    return Trial(
+        size,
+        *settings,
+        options.profile if group == "sizes" else None,
+        group == "mosquitto",
+        group == "store",
+        consumer=group if group in CONSUMERS else "",
+    )
 
 
 def sweep(options: argparse.Namespace, subscriptions: int) -> dict[str, Any]:
@@ -138,6 +153,7 @@ def sweep(options: argparse.Namespace, subscriptions: int) -> dict[str, Any]:
         "real": options.sizes if options.check else [],
         "baseline": options.baseline_sizes,
         "store": options.store,
+        **dict.fromkeys(options.consumers, options.sizes[-1:]),
         "mosquitto": [parse_size("w1")] if options.mosquitto else [],
     }
     rounds: dict[str, dict[Size, list[Round]]] = {group: {} for group in groups}
@@ -165,7 +181,10 @@ def sweep(options: argparse.Namespace, subscriptions: int) -> dict[str, Any]:
                 result = results[group][size.name]
                 result["counts"] = runner.round(counter).counts | result["counts"]
     for group in results.keys() - {"sizes"}:
-        compare(results["sizes"], results[group], group)
+        if group in CONSUMERS:
+            compare(results[group], results["sizes"], "subscribers")
+        else:
+            compare(results["sizes"], results[group], group)
     return results
 
 

@@ -61,13 +61,13 @@ class Devices:
         connect = mqtt_packet(CONNECT, mqtt_text("MQTT") + bytes([4, flags, 0, 0]) + mqtt_text(f"c-{client}") + login)
         if client in self.publishers:
             return connect
-        if client == self._ranges:
-            topics = "where/condition == 'hot'/#"
-        elif self._has_filters:
-            topics = f"where/no2 >= {client * RANGE} and no2 < {(client + 1) * RANGE}/devices/#"
-        else:
-            topics = f"{client}/#"
+        topics = "where/condition == 'hot'/#" if client == self._ranges else self._range_topics(client)
         return connect + mqtt_packet(SUBSCRIBE, b"\0\1" + mqtt_text(topics) + bytes([self._qos]))
+
+    def _range_topics(self, client: int) -> str:
+        if self._has_filters:
+            return f"where/no2 >= {client * RANGE} and no2 < {(client + 1) * RANGE}/devices/#"
+        return f"{client}/#"
 
     def publish(self, client: int) -> bytes:
         """Return a device's next reading, or no bytes if it misses its turn because it waits for a PUBACK."""

@@ -51,7 +51,7 @@ class _Supervisor:
         pass
 
 
-async def _next_command(pipe: Connection) -> Any:
+async def next_command(pipe: Connection) -> Any:
     """Return the next message from the load generator. Raises EOFError if the generator has exited."""
     readable = asyncio.Event()
     asyncio.get_running_loop().add_reader(pipe.fileno(), readable.set)
@@ -71,7 +71,7 @@ async def _coordinate(config: Config, secret: bytes, users: bytes, pipe: Connect
         await asyncio.sleep(0.02)
     pipe.send(None)
     while True:
-        await _next_command(pipe)
+        await next_command(pipe)
         pipe.send(machine.status())
 
 
@@ -88,10 +88,10 @@ async def _serve(
             await shell.clients.configure(ClientPort(), secret)
             shell.clients.allow_moves(peer.slot, incarnation)
     while True:
-        pipe.send((await _next_command(pipe))(roles))
+        pipe.send((await next_command(pipe))(roles))
 
 
-def _answer(pipe: Connection) -> Any:
+def answer_of(pipe: Connection) -> Any:
     try:
         if pipe.poll(TIMEOUT_S):
             return pipe.recv()
@@ -121,26 +121,26 @@ class Processes:
     def __init__(self, config: Config, *, has_workers: bool = False, users: bytes = b"") -> None:
         self._children: list[tuple[BaseProcess, Connection]] = []
         secret = secrets.token_bytes(32)
-        self.coordinator_pid, self._coordinator = self._fork(partial(_coordinate, config, secret, users))
-        address, incarnations = _answer(self._coordinator)
+        self.coordinator_pid, self._coordinator = self.fork(partial(_coordinate, config, secret, users))
+        address, incarnations = answer_of(self._coordinator)
         self.pids: dict[Peer, int] = {}
         self._pipes: dict[Peer, Connection] = {}
         hosts: dict[Peer, dict[Peer, int]] = {}
         for peer, incarnation in sorted(incarnations.items()):
             hosts.setdefault(Peer(WORKER, peer.slot) if has_workers else peer, {})[peer] = incarnation
         for host, slices in hosts.items():
-            self.pids[host], self._pipes[host] = self._fork(partial(_serve, slices, config, secret, address))
+            self.pids[host], self._pipes[host] = self.fork(partial(_serve, slices, config, secret, address))
         self.call(len, hosts)  # fails at once if a slice cannot start
-        _answer(self._coordinator)
+        answer_of(self._coordinator)
 
     def call(self, function: Callable[[dict[str, Any]], object], hosts: Iterable[Peer]) -> list[Any]:
         """Run a function in these processes, and return its results. It receives a process's slices by layer."""
         pipes = [self._pipes[host] for host in hosts]
         for pipe in pipes:
             pipe.send(function)
-        return list(map(_answer, pipes))
+        return list(map(answer_of, pipes))
 
-    def _fork(self, work: Callable[[Connection], Coroutine[Any, Any, None]]) -> tuple[int, Connection]:
+    def fork(self, work: Callable[[Connection], Coroutine[Any, Any, None]]) -> tuple[int, Connection]:
         ours, theirs = multiprocessing.Pipe()
 
         def child() -> None:
@@ -161,7 +161,7 @@ class Processes:
     def connection_points(self) -> list[Any]:
         """Return the connection points' rows of the status document."""
         self._coordinator.send(None)
-        return [row for row in _answer(self._coordinator)["members"] if row["layer"] == CONNECTION_POINT]
+        return [row for row in answer_of(self._coordinator)["members"] if row["layer"] == CONNECTION_POINT]
 
     def clients_moved(self) -> int:
         return sum(one["counters"].get("clients_moved", 0) for one in self.connection_points())

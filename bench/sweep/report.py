@@ -100,7 +100,8 @@ def _markdown(head: list[str], rows: list[list[str]]) -> list[str]:
 
 
 def _row(name: str, result: Mapping[str, Any]) -> list[str]:
-    against = f" ({result['against_baseline']:.2f} times the baseline)" if "against_baseline" in result else ""
+    ratios = {other: result.get(f"against_{other}") for other in ("baseline", "subscribers")}
+    against = "".join(f" ({ratio:.2f} times the {other})" for other, ratio in ratios.items() if ratio)
     return [
         name,
         f"{result['publications_per_second']:,}{against}",

@@ -154,7 +154,9 @@ def _login_work(cluster: Processes, store: Store | None) -> Counter[str]:
     return work
 
 
-def _connect_clients(trial: Trial, cluster: Processes, store: Store | None, load_path: str) -> Generator:
+def _connect_clients(
+    trial: Trial, cluster: Processes, store: Store | None, load_path: str, stack: contextlib.ExitStack
+) -> Generator:
     addresses = [row["mqtt_address" if trial.is_mqtt else "client_address"] for row in cluster.connection_points()]
     if not trial.is_mqtt:
         load = msgspec.msgpack.decode(Path(load_path).read_bytes(), type=Load)
@@ -164,8 +166,17 @@ def _connect_clients(trial: Trial, cluster: Processes, store: Store | None, load
         cluster.call(partial(fill, load.forms, subscriber_keys(clients, trial.size)), matchers)
         return generator
     devices = Devices(trial.publishers * len(addresses), trial.subscribers, is_persistent=trial.workload == PERSISTENT)
+    pids = cluster.pids
+    if trial.consumer:
+        from bench.sweep.consumers import ConsumedDevices, SharedDevices  # a baseline lacks what it imports
+
+        if trial.consumer == "shared":
+            devices = SharedDevices(len(devices.publishers), trial.subscribers, is_persistent=True)
+        else:
+            devices = ConsumedDevices(trial, cluster, stack)
+            pids = pids | devices.pids
     before, count = _login_work(cluster, store), len(devices.everyone)
-    generator = Generator(trial, devices, addresses, cluster.pids)
+    generator = Generator(trial, devices, addresses, pids)
     work = _login_work(cluster, store) - before
     generator.logins = {"clients": count} | {name: total / count for name, total in work.items()}
     generator.prime()  # a device's first reading costs more, and gives the condition a key
@@ -211,7 +222,7 @@ def serve(load_path: str) -> None:
             else:
                 store = stack.enter_context(running_store()) if trial.has_store else None
                 cluster = stack.enter_context(contextlib.closing(_start_cluster(trial, directory, store)))
-                generator = _connect_clients(trial, cluster, store, load_path)
+                generator = _connect_clients(trial, cluster, store, load_path, stack)
                 stack.callback(generator.resume)  # a suspended server would not exit
             gc.disable()
             generator.prime()

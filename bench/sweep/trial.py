@@ -14,6 +14,7 @@ from cluster.config import Config, config_from
 from cluster.messages import MATCHER, SUBSCRIPTION_BITS, client_key
 
 MQTT, PERSISTENT = "mqtt", "mqtt-persistent"
+CONSUMERS = ("shared", "group", "sink")
 RAMP = 0.3
 """The initial fraction of a round that is ignored, because the queues are still filling."""
 _NEVER_MS = 3_600_000
@@ -35,6 +36,8 @@ class Trial(msgspec.Struct):
     profile: str | None = None
     is_mosquitto: bool = False
     has_store: bool = False
+    consumer: str = ""
+    """One of CONSUMERS, which then receives everything in place of the subscribers (`consumers.py`)."""
 
     @property
     def is_mqtt(self) -> bool:
@@ -89,7 +92,7 @@ def configure(trial: Trial, directory: str, store_url: str | None = None) -> Con
         # Avoid timeouts: clients are idle while other sizes are measured, and filling an index takes seconds.
         "timing": {"client_heartbeat_ms": _NEVER_MS, "role_lost_ms": _NEVER_MS},
     }
-    if hasattr(Config, "rebalancing") and not trial.follows_keys:  # a baseline may not have it
+    if hasattr(Config, "rebalancing") and not (trial.follows_keys or trial.consumer):  # a baseline may not have it
         document["rebalancing"] = {"automatic": False}  # the uneven load of the setup would move clients
     return config_from(document)
 
