@@ -87,7 +87,7 @@ class Member:
         self._has_left = False
         self._warning = ""  # the latest, which is not repeated
         channel.dependants.append(self._fail)
-        self._timer = self._loop.call_later(0, self._step)
+        self._schedule(0)
 
     # Delivery
 
@@ -236,15 +236,19 @@ class Member:
 
     # Heartbeats
 
+    def _schedule(self, delay_s: float) -> None:
+        self._step_s = self._loop.time() + delay_s  # uvloop's handle for a delay of 0 has no `when`
+        self._timer = self._loop.call_later(delay_s, self._step)
+
     def _step_within(self, delay_s: float) -> None:
-        if not self._has_left and self._timer.when() > self._loop.time() + delay_s:
+        if not self._has_left and self._step_s > self._loop.time() + delay_s:
             self._timer.cancel()
-            self._timer = self._loop.call_later(delay_s, self._step)
+            self._schedule(delay_s)
 
     def _step(self) -> None:
         now_s = self._loop.time()
         is_busy = self._draining or not self.joined.is_set()
-        self._timer = self._loop.call_later(STEP_S if is_busy else HEARTBEAT_S / 4, self._step)
+        self._schedule(STEP_S if is_busy else HEARTBEAT_S / 4)
         # The latest stay even if they are finished, because the application may still pass one to `ack(upto=True)`.
         for place in list(self._handed)[: -self._protocol.delivery.full_window]:
             if not _is_pending(self._handed[place][1]):

@@ -8,6 +8,7 @@ from collections import defaultdict
 from dataclasses import make_dataclass
 
 import pytest
+import uvloop
 
 from actors.clients.dead_letters import letters_of
 from actors.commands.status import group_lines
@@ -404,3 +405,14 @@ def test_a_blocking_member_acknowledges_only_what_it_has_returned():
         assert program.local.status()["durable_sessions"] == 0
         client.close()
         other.close()
+
+
+def test_a_member_runs_on_uvloop():
+    async def scenario():
+        async with LocalCluster() as local:
+            client, stream = await join(local)
+            await publish(local, range(8))
+            assert numbers(await take(stream, 8)) == list(range(8))
+            await client.close()
+
+    uvloop.run(scenario())
