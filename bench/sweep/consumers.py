@@ -14,6 +14,8 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import multiprocessing
+import os
+import signal
 import time
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
@@ -80,6 +82,8 @@ class ConsumedDevices(SharedDevices):
         forks = [cluster.fork(partial(self._consume, number)) for number in range(count)]
         self.pids = {Peer(trial.consumer, number): pid for number, (pid, _) in enumerate(forks)}
         self._pipes = [pipe for _, pipe in forks]
+        for pid, _ in forks:
+            stack.callback(os.kill, pid, signal.SIGKILL)  # before the cluster, whose end they would log
         list(map(answer_of, self._pipes))
         _wait_until_spread(cluster, count if self._database else PARTITIONS)
 

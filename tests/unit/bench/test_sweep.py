@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from bench.sweep.__main__ import main, options_of
 from bench.sweep.clients import FRAME, Clients, Load, SweepError
+from bench.sweep.consumers import check_streams
 from bench.sweep.devices import Devices
 from bench.sweep.plot import draw
 from bench.sweep.report import compare, summarise, table
@@ -216,3 +217,11 @@ def test_every_round_seals_and_the_work_is_counted(capsys):
     counts = json.loads(capsys.readouterr().out)["sizes"]["w2"]["counts"]
     for name in ("sealed_rows", "rounds", "lane_messages", "journal_batches", "rows", "syncs", "python_calls"):
         assert counts[name] > 0, name
+
+
+@pytest.mark.parametrize("wrong", [[(1, 1)], [(1, 2), (1, 1)], [(1, 1), (1, 2), (2, 1)]])
+def test_a_consumer_of_everything_must_get_each_reading_once_and_in_order(wrong):
+    due = [(1, 1), (2, 1), (1, 2)]
+    check_streams(due, [[(2, 1), (1, 1)], [(1, 2)]])
+    with pytest.raises(SweepError, match="missing, duplicate, reordered"):
+        check_streams(due, [wrong, [(2, 1)]])
