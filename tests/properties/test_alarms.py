@@ -1,7 +1,6 @@
 """After random edits, restarts, wills, mutes and login changes, the active alarms are those of a plain model.
 
 The mixed fleet reports to `kittiwake up`. The model is compared with the broker, the console and a webhook's receiver.
-A second scenario, in `alarm_routes.py`, follows each alarm to the people who must learn of it.
 """
 
 import argparse
@@ -27,7 +26,6 @@ from bench.common.servers import unused_port
 from bench.fleet.mixed import MixedFleet
 from cluster.config import load_config
 from cluster.users.secrets import stored_secret
-from tests.properties.alarm_routes import check_routes
 from tests.support.sinks import Receiver
 from tests.support.waiting import WAIT_LIMIT_S
 
@@ -172,19 +170,13 @@ def test_the_active_alarms_are_those_of_the_model(tmp_path):
     asyncio.run(check_seed(tmp_path, 0, rounds=1))
 
 
-@pytest.mark.slow
-def test_the_console_the_sinks_and_a_phone_agree_with_the_model(tmp_path):
-    asyncio.run(check_routes(tmp_path, 0, rounds=1))
-
-
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="Run random scenarios, and stop at the first that fails.")
     parser.add_argument("--seeds", type=int, default=5, help="how many")
     parser.add_argument("--first", type=int, default=1, help="the first one")
     arguments = parser.parse_args()
     for number in range(arguments.first, arguments.first + arguments.seeds):
-        for check in (check_seed, check_routes):
-            with tempfile.TemporaryDirectory() as directory:
-                print(f"\nseed {number}:", end=" ", flush=True)
-                asyncio.run(check(Path(directory), number, rounds=3))
+        with tempfile.TemporaryDirectory() as directory:
+            print(f"\nseed {number}:", end=" ", flush=True)
+            asyncio.run(check_seed(Path(directory), number, rounds=3))
     print(f"\n0 of {arguments.seeds} seeds failed")

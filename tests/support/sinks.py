@@ -7,6 +7,7 @@ import contextlib
 import json
 from typing import NamedTuple
 
+import aiohttp
 import msgspec
 import psycopg
 from aiohttp import web
@@ -15,7 +16,7 @@ from actors.sinks.sink import SinkRunner
 from actors.storage.session_stores import read_dead_letters
 from cluster.client import Notification, connect
 from cluster.wire.dead_letters import pending_letters
-from tests.support.waiting import until
+from tests.support.waiting import deadline, until
 
 FAST_RETRY_S = (0.01, 0.05)
 
@@ -79,6 +80,32 @@ async def running(broker, name, **changes):
     finally:
         task.cancel()
         await asyncio.wait([task])
+
+
+@contextlib.asynccontextmanager
+async def alertmanager(directory, port, pager=None, **route):
+    """Run a real Alertmanager, which notifies the URL `pager`."""
+    receiver = {"name": "pager", "webhook_configs": [{"url": pager}] if pager else []}
+    (directory / "am.yaml").write_text(json.dumps({"route": {"receiver": "pager", **route}, "receivers": [receiver]}))
+    options = "--config.file=am.yaml", "--storage.path=am", "--cluster.listen-address=", "--log.level=error"
+    address = f"--web.listen-address=127.0.0.1:{port}"
+    process = await asyncio.create_subprocess_exec("prometheus-alertmanager", *options, address, cwd=directory)
+    try:
+        await until_alerts(port, lambda _: True)
+        yield
+    finally:
+        process.terminate()  # it then saves what it has notified of
+        await process.wait()
+
+
+async def until_alerts(port, is_expected):
+    async with deadline(), aiohttp.ClientSession() as session:
+        while True:
+            with contextlib.suppress(aiohttp.ClientError):
+                async with session.get(f"http://127.0.0.1:{port}/api/v2/alerts") as response:
+                    if is_expected([one["labels"] for one in await response.json()]):
+                        return
+            await asyncio.sleep(0.05)
 
 
 async def publish(broker, readings, **login):

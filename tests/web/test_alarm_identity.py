@@ -14,9 +14,8 @@ from actors.web.console.alarms.acknowledgements import Acknowledgement, visible
 from actors.web.console.alarms.history import AlarmLedger, RecordedAlarm
 from actors.web.portal.alarm_log import AlarmResult
 from cluster.conditions.alarms import typed_key
-from tests.web.alarm_support import console_as
+from tests.web.alarm_support import console_as, until
 from tests.web.fleet_site import fleet_of
-from tests.web.test_alarm_records import until
 
 RULE = "temp is number then when temp > 8 per van"
 

@@ -15,8 +15,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from actors.web.portal.alarm_log import ENDS, STARTS
 from cluster.client import Client, Notification, Subscription
+from cluster.conditions.alarms import ENDS, STARTS
 from cluster.conditions.definition import subscription_text
 from cluster.errors import FilterError, RefusedError
 from cluster.helpers.turns import in_turns

@@ -25,15 +25,13 @@ from cluster.coordinator import mutes
 from cluster.errors import ConfigError, KittiwakeError, RefusedError
 from tests.integration.actors.sinks.alarms_support import (
     RULE,
-    alertmanager,
     broker_for,
     mute,
     report,
     sent,
-    until_alerts,
 )
 from tests.support.brokers.edge import edge_broker, edge_config, write_users
-from tests.support.sinks import Receiver, notification, running
+from tests.support.sinks import Receiver, alertmanager, notification, running, until_alerts
 from tests.support.waiting import until
 
 TEST = AttributePacker().pack({"test": True})

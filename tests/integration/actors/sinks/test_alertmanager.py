@@ -10,10 +10,10 @@ import time
 
 import pytest
 
-from tests.integration.actors.sinks.alarms_support import RULE, alertmanager, report, until_alerts
+from tests.integration.actors.sinks.alarms_support import RULE, report
 from tests.support.brokers.edge import edge_broker
 from tests.support.conversation import conversation
-from tests.support.sinks import Receiver, publish, running
+from tests.support.sinks import Receiver, alertmanager, publish, running, until_alerts
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

@@ -16,8 +16,7 @@ import pytest
 
 from bench.common.servers import unused_port
 from cluster.users.secrets import stored_secret
-from tests.integration.actors.sinks.test_alarms import alertmanager
-from tests.support.sinks import Receiver, running
+from tests.support.sinks import Receiver, alertmanager, running
 from tests.support.waiting import WAIT_LIMIT_S, deadline, until
 from tests.support.web.push import PushService, push_settings, register
 from tests.web.alarm_support import console_as
@@ -348,3 +347,9 @@ async def check_routes(folder, seed, rounds, actions=ACTIONS, trucks=(*PLAIN, *A
             print(action, end=" ", flush=True)
             async with asyncio.timeout(5 * limit_s):
                 await getattr(routes, action)()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(2))
+def test_the_console_the_sinks_and_a_phone_agree_with_the_model(tmp_path, seed):
+    asyncio.run(check_routes(tmp_path, seed, rounds=1))
