@@ -26,7 +26,7 @@ TYPICAL_WRITES = {
 }
 """The writes that a fault causes. Its ambush usually waits for these, and otherwise for any four kinds."""
 DELAYING = (
-    *("scale", "move", "moves", "ageing", "one-process", "workers", "conditions"),
+    *("scale", "move", "moves", "ageing", "one-process", "workers", "conditions", "placement"),
     *("cut", "stalled-lane", "roaming", "suspended-worker", "suspended-coordinator"),
 )
 """The faults, apart from crashes, that may delay ordinary traffic."""
@@ -66,7 +66,7 @@ class Faults:
             await asyncio.sleep(0.4)
             if "moves" in run.features:
                 group.create_task(run.moves.play())
-            for name in sorted(run.features & {"conditions", "one-process", "workers", "roaming"}) + names:
+            for name in sorted(run.features & {"conditions", "one-process", "workers", "roaming", "placement"}) + names:
                 run.note(f"fault: {name}")
                 self._begun.add(name)
                 if name == "aim" or run.sometimes("aim", 0.7 if name in TYPICAL_WRITES else 0.1):

@@ -34,6 +34,7 @@ SEPARATE |= {"workers": 0.25, "replay": 0.4, "no-fast-paths": 0.15, "roaming": 0
 SEPARATE |= {"saturated": 0.3}
 SEPARATE |= {"presence": 0.2, "suspended-worker": 0.6, "suspended-coordinator": 0.4, "slow-replacement": 0.3}
 SEPARATE |= {"worker-group": 0.1, "sink": 0.06}
+SEPARATE |= {"placement": 0.08}
 """These are drawn from a random stream of their own, so a run without them does not depend on them.
 
 Add a feature at the end, where it changes no seed's other features.
@@ -51,6 +52,10 @@ def draw(seed, rng, forced):
     features = {word for word in words if word in FEATURES} or features
     features |= {word[1:] for word in words if word[0] == "+"}
     features -= {word[1:] for word in words if word[0] == "-"}
+    if "-fleet" in words:
+        features.discard("placement")
+    elif "placement" in features:
+        features.add("fleet")
     if not features & {"conditions", "sources", "fleet", "roaming", "presence"}:
         features.add("traffic")
     for needed in (("sdk-publisher", "devices"), ("sdk-session", "mqtt-session", "clean-session", "group")):

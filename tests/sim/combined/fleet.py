@@ -25,6 +25,8 @@ ALL, SHARED, COUNTED = "fleet/+", "$share/all/fleet/+", "where/* then show count
 
 
 class Fleet:
+    keeps_publishing = False  # after the faults
+
     def __init__(self, run):
         self.run, self.messages, self.wills, self.shared = run, [], Counter(), Counter()
         self._replayed = set()
@@ -107,10 +109,10 @@ class Member(MqttClient):
 
     keep_alive_s = 3
 
-    def __init__(self, fleet, name):
+    def __init__(self, fleet, name, *, subscribes=True):
         super().__init__(run := fleet.run, name, BOSS, is_persistent=run.rng.random() < 0.5)
         self._fleet, self.is_plain, self._qos = fleet, run.sometimes("plain", 0.7), run.rng.randrange(3)
-        self.topics = run.rng.choice((None, None, ALL, ALL, ALL, SHARED, COUNTED))
+        self.topics = run.rng.choice((None, None, ALL, ALL, ALL, SHARED, COUNTED)) if subscribes else None
         self.since, self.got, self._last, self._count, self._quitted = inf, set(), {}, None, []
         run.note(f"{name}: plain {self.is_plain}, persistent {self.is_persistent}, QoS {self._qos}, {self.topics}")
 
@@ -128,7 +130,7 @@ class Member(MqttClient):
             if self.topics:
                 connection.send(packets.SubscribePacket(1, (packets.TopicRequest(self.topics, self._qos),)))
             while not connection.is_over and connection not in self._quitted:
-                if run.is_active:
+                if run.is_active or self._fleet.keeps_publishing:
                     self._publish(connection)
                 else:
                     connection.send(packets.PingreqPacket())

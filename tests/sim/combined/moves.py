@@ -24,7 +24,7 @@ class Moves:
         self._pair, self._steps, self._target, self._began = (), set(), 0, -1
         relocate = MqttEndpoint._relocate
         run.patch(MqttEndpoint, "_relocate", lambda *given: (self._relocating(given[0]), relocate(*given)))
-        if "moves" in run.features:
+        if run.features & {"moves", "placement"}:
             send = PeerChannel.send
             run.patch(PeerChannel, "send", lambda *given: (self._relayed(*given), send(*given)))
             self.network.on_instruction.append(self._instructed)
@@ -45,7 +45,7 @@ class Moves:
                     **{"workers" if "workers" in run.features else "connection_points": rng.choice((2, 3))}
                 )
             elif run.sometimes("move", 0.3):
-                self._aim(*rng.sample(serving, 2))
+                self.aim(*rng.sample(serving, 2))
                 run.faults.resize(replace=[[CONNECTION_POINT, self._pair[0].slot]])
             else:
                 for donor, taker in rng.sample([*permutations(serving, 2)], rng.choice((1, 1, 2))):
@@ -65,7 +65,7 @@ class Moves:
         able = [one for one in parts.table.sessions.values() if moves.disruption(one, taker.slot) is not None]
         if chosen := [one for one in able if self.rng.random() < share]:
             self.run.note(f"{[one.client_id for one in chosen]} move from {donor} to {taker}")
-            self._aim(donor, taker)
+            self.aim(donor, taker)
             moves.move(chosen, taker.slot, "" if "shared-port" in self.run.features else f"in-process:{taker.slot}")
             self.network.feed(donor, m.RoundEnded())
 
@@ -73,7 +73,7 @@ class Moves:
         """Record a connection whose socket is passed to its session, or whose session comes to its socket."""
         self.network.relocated.add(self.network.sockets.get(endpoint.connection.number))
 
-    def _aim(self, *pair):
+    def aim(self, *pair):
         self._pair, self._steps, self._target, self._began = pair, set(), self.rng.randint(1, STEPS), self.run.now
 
     def _relayed(self, channel, _, message):

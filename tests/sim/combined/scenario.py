@@ -28,6 +28,7 @@ from tests.sim.combined.groups import WorkerGroup
 from tests.sim.combined.messages import PAYLOAD_RULES
 from tests.sim.combined.moves import Moves
 from tests.sim.combined.network import DatedLoop, Network
+from tests.sim.combined.placement import Placement
 from tests.sim.combined.presence import ROLE_LOST_MS, Presence
 from tests.sim.combined.roaming import Roaming
 from tests.sim.combined.roles import BOSS, PASSWORD, Edition, History, Rights
@@ -73,7 +74,8 @@ class Run:
         self.is_active, self.has_faults, self.has_outages, self.pace_s = True, True, False, 1
         self.deliveries, self.crashes, self.upheavals = 0, 0, []
         self.history, self.token_s = History([Edition({"boss": Rights()}, {"boss": "boss"})]), rng.choice((4, 3600))
-        self._workloads = [workload(self) for name, workload in WORKLOADS.items() if name in features]
+        workloads = WORKLOADS | ({"fleet": Placement} if "placement" in features else {})
+        self._workloads = [workload(self) for name, workload in workloads.items() if name in features]
         self.patch(machine, "HOUSEKEEPING_MS", rng.choice((200, machine.HOUSEKEEPING_MS)))
         self.faults, self.moves = Faults(self, self._workloads), Moves(self)
 
@@ -95,7 +97,7 @@ class Run:
             transitions=config.Transitions(move_clients_ms=30_000 if "fleet" in features else rng.choice((500, 5000))),
             processes=config.ProcessSettings(split_after_s=0.01, merge_after_s=0.01),
             durable=config.Durable(publisher_away_s=10 if "ageing" in features else 3600),
-            folding=config.FoldingSettings(divide_keys=rng.choice((1, 8))),
+            folding=config.FoldingSettings(divide_keys=1 if "placement" in features else rng.choice((1, 8))),
             output=config.OutputSettings(path="output", all=True) if has_output else config.OutputSettings(),
         )
 
