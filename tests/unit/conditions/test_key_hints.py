@@ -16,18 +16,18 @@ from cluster.rules.bucket_homes import bucket_homes
 from cluster.rules.keys import ALL_BUCKETS
 from cluster.wire.columns import UINT32, pack
 
-HOME_OF_RETIRO, HOME_OF_1 = (bucket_homes(range(8))[bucket] for bucket in (42, 18))
+HOME_OF_RETIRO, HOME_OF_1 = (bucket_homes(range(48))[bucket] for bucket in (42, 18))
 READING = {"x": 1, "station": "Retiro", "zone": 1}
 
 
 class Point:
-    """A connection point of eight, with one device and a divided condition for each of `keys`."""
+    """A connection point of 48, with one device and a divided condition for each of `keys`."""
 
     def __init__(self, *keys):
         self.session, self.forwarder = Session(1, "device", 1, 1, None, NO_OUTBOX), Forwarder([])
         self.session.traffic.published = CLEAN_MESSAGES
         self.connection = SimpleNamespace(is_mqtt=True, is_passable=True, forwarded_by=None)
-        self.membership = SimpleNamespace(slot=0, others=range(1, 8), is_beside=lambda _: True)
+        self.membership = SimpleNamespace(slot=0, others=range(1, 48), is_beside=lambda _: True)
         self.divisions = SimpleNamespace()
         self.define(*keys)
         self.hints = KeyHints(self.membership, ClientTable({1: self.connection}), self.forwarder, self.divisions)
