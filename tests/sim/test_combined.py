@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.sim.combined.mutants import MUTANTS
+from tests.sim.combined.placement import FOLLOWS
 from tests.sim.combined.roaming import ALONE
 from tests.sim.combined.scenario import play
 from tests.support.selection import slow
@@ -85,7 +86,7 @@ RARE = (
 
 
 @pytest.mark.full(after=7)
-@pytest.mark.parametrize("seed", [*range(120), 46125127, 87200567, 87201021, 87201422, 88100494])
+@pytest.mark.parametrize("seed", [*range(120), 46125127, 87201021, 87201422, 88100494])
 def test_safety_and_liveness_hold(seed):
     assert play(seed).failure is None, f"python -m tests.sim.combined --replay {seed}"
 
@@ -93,6 +94,14 @@ def test_safety_and_liveness_hold(seed):
 @pytest.mark.full
 def test_a_seed_that_once_failed_holds_with_the_workloads_that_it_had():
     assert play(585713885, forced="-worker-group").failure is None
+    assert play(87200567, forced="-placement").failure is None
+
+
+@pytest.mark.full
+def test_devices_follow_their_keys_despite_crashes():
+    outcomes = [play(seed, forced="placement,plain,crash,aim-moves") for seed in range(2)]
+    assert [one.failure for one in outcomes] == [None, None]
+    assert any(" crashes" in "".join(one.trace).partition(FOLLOWS)[2] for one in outcomes)
 
 
 @pytest.mark.full
