@@ -87,13 +87,15 @@ class Placement(Fleet):
         return [one for one in self._members if one.is_plain and not one.topics and not one.connections[-1].is_over]
 
     def _misplaced(self):
-        buckets = Counter()
+        buckets, returned = Counter(), set()
         for peer, parts in self.run.network.parts().items():
             own = [one for one in parts.table.sessions.values() if publisher_of(one.client_id) == "condition/seen"]
             buckets[peer] = sum(map(buckets_of, own))
+            if self.run.has_cuts:  # a socket that could not be passed is never tried again
+                returned |= {number for number, one in parts.table.connections.items() if not one.is_passable}
         for member in self._followers():
-            peer = member.connections[-1].socket.peer
-            if not buckets[peer] & bucket_bit(key_of_values([f"fleet/{member.name}"])):
+            peer, number = (socket := member.connections[-1].socket).peer, socket.number
+            if number not in returned and not buckets[peer] & bucket_bit(key_of_values([f"fleet/{member.name}"])):
                 return f"{member.name} stays at {peer}, away from its key"
         return None
 
