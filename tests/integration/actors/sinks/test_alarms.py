@@ -336,7 +336,8 @@ def test_alertmanager_resolves_an_alarm_that_was_muted_while_the_sink_was_stoppe
 
 @pytest.mark.full
 def test_alertmanager_has_the_active_alarms_across_restarts_of_both_sides(tmp_path, monkeypatch):
-    monkeypatch.setattr("actors.sinks.alertmanager.time", SimpleNamespace(time=lambda: time.time() + 5))  # a fast clock
+    fast_clock = SimpleNamespace(time=lambda: time.time() + 5, monotonic=time.monotonic)
+    monkeypatch.setattr("actors.sinks.alertmanager.time", fast_clock)
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     own = {"url": f"http://127.0.0.1:{port}", "resend_s": 0.2, "labels": {"site": "x"}}
