@@ -15,12 +15,11 @@ from typing import Any
 
 import msgspec
 
-from actors.sinks.alarms import condition_of
+from actors.sinks.alarms import STARTS, condition_of
 from cluster.client import Notification
 from cluster.helpers.timestamps import iso_text
 from cluster.payloads.reading_time import reading_time_s
-from cluster.rules.carrying import SEVERITY_NOTE
-from cluster.wire.results import NOTE_ATTRIBUTE, SCOPE_ATTRIBUTE, SEVERITY_ATTRIBUTE
+from cluster.wire.results import NOTE_ATTRIBUTE, SCOPE_ATTRIBUTE, SEVERITY_ATTRIBUTE, SEVERITY_NOTE
 
 TEXT_BYTES = 4000
 """Longer messages are truncated, because chat services refuse them or turn them into attachments."""
@@ -113,7 +112,7 @@ def has_fixed_text(notification: Notification) -> bool:
 
 def _note_of(notification: Notification) -> object:
     is_brokers = notification.what == "retired" or condition_of(notification)
-    return notification.attributes.get(NOTE_ATTRIBUTE) if is_brokers else None
+    return notification.attributes.get(NOTE_ATTRIBUTE) if is_brokers and notification.what not in STARTS else None
 
 
 def is_bare_test(notification: Notification) -> bool:

@@ -38,6 +38,7 @@ from cluster.errors import ConfigError, FilterError, KittiwakeError, RefusedErro
 from cluster.language.replay_clauses import NOW, Past, split_past, with_past
 from cluster.rules.spans import zone_named
 from cluster.users.names import INTERNAL_USER, prefix_of
+from cluster.wire.results import ANY_SEVERITY
 from cluster.wire.sink_queues import ONLY_QUEUE, SinkQueue
 
 if TYPE_CHECKING:
@@ -346,6 +347,8 @@ def _parts(text: str) -> _Parts:
 def subscription_text(settings: Sink, config: Config, *, has_past: bool = False) -> str:
     """Return a sink's subscription. With an output, `since` makes a full queue fall back to the stored publications."""
     text, past = split_past(settings.subscription)
+    if settings.alertmanager:  # the severity is a label, so the sink must follow its changes
+        text = f"({text}) and {ANY_SEVERITY}"
     if past is not None and has_past and not past.is_warm:  # earlier queues have delivered it
         past = Past(NOW)
     if past is None and config.output.path is not None and settings.policy != "block" and not has_shared_rule(text):

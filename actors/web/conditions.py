@@ -33,8 +33,14 @@ from cluster.errors import FilterError, KittiwakeError, RefusedError
 from cluster.helpers.turns import in_turns
 from cluster.language import F
 from cluster.readings.reading import ReadingColumns, readings_of, station_name
-from cluster.rules.carrying import SEVERITY_NOTE
-from cluster.wire.results import NAME_ATTRIBUTE, NOTE_ATTRIBUTE, SEVERITIES, SEVERITY_ATTRIBUTE
+from cluster.wire.results import (
+    ANY_SEVERITY,
+    NAME_ATTRIBUTE,
+    NOTE_ATTRIBUTE,
+    SEVERITIES,
+    SEVERITY_ATTRIBUTE,
+    SEVERITY_NOTE,
+)
 
 log = logging.getLogger("kittiwake.web")
 
@@ -258,14 +264,14 @@ def shows_keys(settings: WebSettings, is_logged_in: bool) -> bool:
 def results_filter(names: list[str] | None = None) -> str:
     """Return the filter for the results that concern the alarms of these conditions, or of all."""
     named = F[NAME_ATTRIBUTE].is_string() if names is None else F[NAME_ATTRIBUTE].in_(names)
-    return str(named & F["what"].in_([*STARTS, *ENDS, *DISCARDS]))
+    return f"{named & F['what'].in_([*STARTS, *ENDS, *DISCARDS])} and {ANY_SEVERITY}"
 
 
 def result_of(one: Notification) -> AlarmResult | None:
     """Convert a notification that matches `results_filter`, or return None if it is not about an alarm."""
     if (name := condition_of(one)) is None or (one.what == "left" and "since" not in one.attributes):
         return None  # a `left` without `since` is about a ranking
-    if one.attributes.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE:
+    if one.what not in STARTS and one.attributes.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE:
         return None  # the alarm continues, and the start that follows has its new severity
     key, since_s = str(one.attributes.get("key", "")), one.since or one.at
     known = {"typed_key": typed_key(one.per), "severity": one.attributes.get(SEVERITY_ATTRIBUTE, "")}

@@ -8,13 +8,24 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Any
 
+import msgspec
+
 from cluster.errors import FilterError
 from cluster.language.context import NEVER_TRUE
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import read_filter
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.tree import And, Or, Tree
-from cluster.wire.results import NAME_ATTRIBUTE
+from cluster.wire.results import (
+    NAME_ATTRIBUTE,
+    NOTE_ATTRIBUTE,
+    PUBLISHER_PREFIX,
+    SEVERITY_ATTRIBUTE,
+    SEVERITY_NOTE,
+    SHARED_PREFIX,
+)
+
+_SEVERITY_BYTES, _NOTE_BYTES = SEVERITY_ATTRIBUTE.encode(), SEVERITY_NOTE.encode()
 
 
 @lru_cache(maxsize=1024)
@@ -24,6 +35,14 @@ def accepted_tree(spelling: str) -> Tree:
         return read_filter(spelling, WIDEST_LIMITS).tree
     except FilterError:
         return NEVER_TRUE  # the subscription was changed to a shared rule while the result was in flight
+
+
+def is_unasked_change(normal_form: bytes | None, publisher: str, payload: bytes) -> bool:
+    """Return whether a publication only changes an alarm's severity, which this encoded filter does not test."""
+    if _NOTE_BYTES not in payload or _SEVERITY_BYTES in (normal_form or b""):
+        return False
+    is_named = publisher.startswith(PUBLISHER_PREFIX) and not publisher.startswith(PUBLISHER_PREFIX + SHARED_PREFIX)
+    return is_named and msgspec.msgpack.decode(payload).get(NOTE_ATTRIBUTE) == SEVERITY_NOTE
 
 
 def asks_for(filter: Tree, result: dict[str, Any]) -> bool:

@@ -36,6 +36,7 @@ from cluster.wire.results import (
     NOTE_ATTRIBUTE,
     PER_ATTRIBUTE,
     SEVERITY_ATTRIBUTE,
+    SEVERITY_NOTE,
     STATE_NOTICES,
     fact_attributes,
     per_text,
@@ -94,7 +95,9 @@ class ResultWriter:
         if NOTE_ATTRIBUTE in reading and source and self._definition.kind != "shared":
             del reading[NOTE_ATTRIBUTE]  # only a change of this condition gives a note, not its input
         valid_for_ms = self._valid_for_ms(facts, accepted_us, now_us)
-        if facts.what == "retired" and NOTE_ATTRIBUTE in reading:
+        if not source and facts.what in ("left", "retired") and reading.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE:
+            valid_for_ms = 0  # the alarm stays retained until its new start replaces it
+        elif facts.what == "retired" and NOTE_ATTRIBUTE in reading:
             valid_for_ms = min(valid_for_ms, EVICTED_RETAINED_MS)
         key = self._replacing_key(facts, reading) if valid_for_ms else ""
         key_values = self._key_attributes(facts)

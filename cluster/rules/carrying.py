@@ -19,10 +19,7 @@ from cluster.rules.running import RunningRule
 from cluster.rules.silence import SilenceRow, WatchedRow
 from cluster.rules.table import AnyRow
 from cluster.rules.windows import NEVER
-from cluster.wire.results import NOTE_ATTRIBUTE
-
-SEVERITY_NOTE = "the severity was changed"
-"""The note in the end of an alarm that starts again at once, with its condition's new severity."""
+from cluster.wire.results import NOTE_ATTRIBUTE, SEVERITY_NOTE
 
 
 def can_carry(old: ParsedRule, new: ParsedRule) -> bool:
@@ -89,6 +86,8 @@ class CarriedState:
         before, after, now_us = self._former_alarms, _active_alarms(rule), self._now_us
         notes = {name: restates if name in after else note for name in before}
         ends = [_end_of(one, notes[name], now_us) for name, one in before.items() if notes[name]]
+        if restates == SEVERITY_NOTE:
+            after |= {name: _restated(one) for name, one in after.items() if name in before}
         starts = [one for name, one in after.items() if restates or name not in before]
         _number(rule, ends + starts, now_us)
         return ends, starts
@@ -139,10 +138,10 @@ class CarriedState:
             rule.adopt(row, None, needs_proof=True)
 
 
-def restate_alarms(rule: RunningRule, note: str, now_us: int) -> tuple[list[RuleResult], list[RuleResult]]:
-    """Return an end and a new start for each active alarm of an unchanged rule, numbered in that order."""
-    starts = [*_active_alarms(rule).values()] if rule.parsed.rule in ("when", "silent") else []
-    ends = [_end_of(one, note, now_us) for one in starts]
+def restate_alarms(rule: RunningRule, now_us: int) -> tuple[list[RuleResult], list[RuleResult]]:
+    """Return an end and a new start for each active alarm at a change of severity, numbered in that order."""
+    active = [*_active_alarms(rule).values()] if rule.parsed.rule in ("when", "silent") else []
+    ends, starts = [_end_of(one, SEVERITY_NOTE, now_us) for one in active], [*map(_restated, active)]
     _number(rule, ends + starts, now_us)
     return ends, starts
 
@@ -157,9 +156,18 @@ def _end_of(alarm: RuleResult, note: str, now_us: int) -> RuleResult:
     # A silence ends with "retired", because "back" would claim that the device has reported.
     what, added = ("left", {}) if alarm.what == "entered" else ("retired", {"state": "silent"})
     added[NOTE_ATTRIBUTE] = note
-    attributes = {} if alarm.arrival is None else decode_attributes(alarm.arrival.payload)
+    return RuleResult(what, now_us, key=alarm.key, since_us=now_us, values=_values(alarm, added))
+
+
+def _restated(alarm: RuleResult) -> RuleResult:
+    values = _values(alarm, {NOTE_ATTRIBUTE: SEVERITY_NOTE})
+    return RuleResult(alarm.what, alarm.at_us, key=alarm.key, since_us=alarm.since_us, values=values)
+
+
+def _values(alarm: RuleResult, added: dict[str, str]) -> dict[str, object]:
+    attributes = (alarm.values or {}) if alarm.arrival is None else decode_attributes(alarm.arrival.payload)
     # The added attributes come first, because the limit of a publication cuts off the last ones.
-    return RuleResult(what, now_us, key=alarm.key, since_us=now_us, values=added | attributes | added)
+    return {**added, **attributes, **added}
 
 
 def _active_alarms(rule: RunningRule) -> dict[tuple[Key | None, str], RuleResult]:

@@ -58,6 +58,10 @@ PLACES: Final = ("cluster", "gateways")
 SEVERITY_ATTRIBUTE: Final = "condition_severity"
 """The name of the attribute with the severity that the condition had when it published the result, if any."""
 SEVERITIES: Final = ("info", "warning", "critical")
+SEVERITY_NOTE: Final = "the severity was changed"
+"""The note in the end and the new start with which an active alarm takes its condition's new severity."""
+ANY_SEVERITY: Final = f"not {SEVERITY_ATTRIBUTE} is number"
+"""A filter that is true for every result. Only a subscription that tests the severity gets those with SEVERITY_NOTE."""
 EXPIRED: Final = {"code": "expired", "reason": "the lifetime is over", "limit": None}
 """The payload of the "ended" result of a subscription or condition whose `lifetime` is over."""
 KEY_PREFIX: Final = HIDDEN + PUBLISHER_PREFIX  # starts the replacing keys of results; clients may not use it

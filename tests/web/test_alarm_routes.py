@@ -107,7 +107,7 @@ class Routes:
             await stack.enter_async_context(server)
         manager = {"url": f"http://127.0.0.1:{self.port}", "resend_s": 0.2}
         sinks = {
-            "chat": {"filter": "exists condition", "webhook": {"url": self.chat.url}},
+            "chat": {"filter": "exists condition and exists condition_severity", "webhook": {"url": self.chat.url}},
             "pager": {"filter": CRITICAL, "webhook": {"url": self.pager.url}},
             "manager": {"filter": "exists condition", "alertmanager": manager},
         }

@@ -40,8 +40,7 @@ from cluster.health.verdict import PUSH_SINK
 from cluster.helpers.failure_policy import FailurePolicy
 from cluster.helpers.quota import Quota, with_reserve
 from cluster.helpers.turns import Turn, in_turns
-from cluster.rules.carrying import SEVERITY_NOTE
-from cluster.wire.results import NOTE_ATTRIBUTE
+from cluster.wire.results import NOTE_ATTRIBUTE, SEVERITY_NOTE
 
 PHONES_MAX = 10_000
 ALARMS_MAX = 10_000

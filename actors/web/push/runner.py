@@ -105,6 +105,8 @@ class PushRunner:
             await client.set_context({SESSION_VARIABLE: secrets.token_hex(8)})
         held = [await client.take_up(number) for number in client.held]
         subscription = held[0] if held else await client.subscribe(results_filter(), policy="drop_oldest", wakes=False)
+        if subscription.filter != results_filter():  # an earlier release has subscribed
+            await subscription.update(results_filter())
         config, secret, gate = self._config, await ngsi_key(self._config), await self._users.gate()
         if self._users.are_unknown:  # nobody would be permitted, and the waiting alarms would be discarded
             raise KittiwakeError("the users cannot be read")

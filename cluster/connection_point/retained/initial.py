@@ -26,6 +26,7 @@ from types import MappingProxyType
 import msgspec
 import numpy as np
 
+from cluster.conditions.asking import is_unasked_change
 from cluster.config import ClientLimits
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.retained.store import OVERHEAD_BYTES, EntryId
@@ -177,7 +178,7 @@ class Initial:
                     continue
                 if is_contested:
                     self._newest[first.key] = first.version
-            if self._arrives_live(entry_id):
+            if self._arrives_live(entry_id) and not is_unasked_change(self.normal_form, first.publisher, first.payload):
                 skipped.append(first)
                 continue
             if wanted is not None and not wanted(first):

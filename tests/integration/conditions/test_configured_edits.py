@@ -28,8 +28,8 @@ async def test_a_reload_applies_a_severity_and_warns_only_of_a_restart(tmp_path,
         await take(results, 1)
         assert not await reload({"filter": HIGH.replace("5", "3"), "severity": "critical"})
         await client.publish({"station": 2, "x": 4})
-        found = [(one.what, one.per, one.attributes.get("condition_severity")) for one in await take(results, 3)]
-        assert found == [("left", 1, None), ("entered", 1, "critical"), ("entered", 2, "critical")]
+        (alarm,) = await take(results, 1)
+        assert (alarm.what, alarm.per, alarm.attributes["condition_severity"]) == ("entered", 2, "critical")
         assert await reload(f"{HIGH}, line")
         assert (await client.conditions())[0].severity == ""
 

@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 import random
 
+import msgspec
 import pytest
 
 from cluster.conditions.recipients import sink_hints
 from cluster.config import Config, FoldingSettings, Layers
+from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.rules.conditions import edits
-from cluster.messages import Definition
+from cluster.messages import Definition, RetainedPublication
 from cluster.testing import LocalCluster
-from cluster.wire.results import SEVERITIES, SEVERITY_ATTRIBUTE
+from cluster.wire.results import ANY_SEVERITY, SEVERITIES, SEVERITY_ATTRIBUTE
 from tests.support.conversation import simulated
 from tests.support.rules.conditions import HIGH, rest, take, valid
 from tests.support.waiting import deadline
@@ -29,7 +31,7 @@ async def test_an_end_has_the_severity_of_its_start_although_results_are_in_flig
 
     async with LocalCluster() as cluster, cluster.connect() as client, cluster.connect() as device:
         await client.define("c", HIGH)
-        results = await client.subscribe("condition == 'c'")
+        results = await client.subscribe(f"{ANY_SEVERITY} and condition == 'c'")
         for severity in rng.choices(("", *SEVERITIES), k=10):
             text = HIGH.replace("5", rng.choice("56"))
             await asyncio.gather(flood(), client.define("c", text, replace=True, severity=severity))
@@ -40,12 +42,38 @@ async def test_an_end_has_the_severity_of_its_start_although_results_are_in_flig
             assert active == {one.per: severity for one in await valid(client, "c") if one.what == "entered"}
 
 
+@pytest.mark.parametrize("text", [HIGH, HIGH.replace("5", "6")])
+@simulated
+async def test_a_subscriber_or_chain_that_does_not_test_the_severity_sees_no_change(text):
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        await client.define("c", HIGH)
+        await client.define("chain", "exists what then when what == 'entered' per key", of=["c"])
+        results = await client.subscribe("exists condition")
+        await client.publish({"station": 1, "x": 9})
+        await take(results, 2)
+        await client.define("c", text, replace=True, severity="critical")
+        assert await rest(results) == []
+        (alarm,) = await valid(client, "c")
+        assert (alarm.what, alarm.attributes["x"], alarm.attributes[SEVERITY_ATTRIBUTE]) == ("entered", 9, "critical")
+        await client.publish({"station": 1, "x": 1, "condition_note": "the severity was changed"})
+        assert [one.what for one in await rest(results)] == ["left", "left"]
+
+
+def test_a_new_subscriber_gets_the_retained_start_that_is_not_sent_to_it_live():
+    payload = msgspec.msgpack.encode({"what": "entered", "condition_note": "the severity was changed"})
+    start, initial = RetainedPublication("condition/c", 1, 5, 0, None, None, True, payload), Initial(1, b"")
+    initial.ask([0])
+    initial.came_live(("condition/c", 1), 3)
+    initial.add_page(0, [start], None, ended=True)
+    assert initial.take(10, 1000) == ([start], [])
+
+
 @simulated
 async def test_a_new_severity_keeps_the_since_of_more_alarms_than_an_edit_converts(monkeypatch):
     monkeypatch.setattr(edits, "KEYS_AT_ONCE", 1)
     async with LocalCluster() as cluster, cluster.connect() as client:
         await client.define("c", HIGH)
-        results = await client.subscribe("condition == 'c' and what == 'entered'")
+        results = await client.subscribe(f"{ANY_SEVERITY} and condition == 'c' and what == 'entered'")
         await client.publish_many({"station": one, "x": 9} for one in (1, 2))
         before = await take(results, 2)
         assert not (await client.define("c", HIGH, replace=True, severity="critical")).warning
@@ -58,7 +86,7 @@ async def test_every_part_of_a_divided_silence_follows_the_severity():
     text = "exists station then silent 1s per station"
     async with LocalCluster(config=config) as cluster, cluster.connect() as client:
         await client.define("c", text, severity="info")
-        results = await client.subscribe("condition == 'c'")
+        results = await client.subscribe(f"{ANY_SEVERITY} and condition == 'c'")
         await client.publish_many({"station": one} for one in range(20))
         await take(results, 20)
         async with deadline():

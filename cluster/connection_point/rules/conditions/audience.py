@@ -8,6 +8,9 @@ readings twice, and a condition would consume its own results. So a result is de
 * the subscriptions to the shared rule that produced it;
 * a condition defined with `of`, which receives nothing but results, whatever attributes clients publish.
 
+The end and the start at a change of severity go only to subscriptions that test the severity. Others would take them
+for an all-clear and a new alarm. As a retained message, that start is for all, because it has replaced the first one.
+
 The NGSI server's own records, and its internal attributes in an entity, are delivered only to that server.
 A gateway's summary is delivered only to the report for which it was computed.
 """
@@ -22,7 +25,7 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
-from cluster.conditions.asking import accepted_tree, asks_for
+from cluster.conditions.asking import accepted_tree, asks_for, is_unasked_change
 from cluster.conditions.placement import report_id
 from cluster.conditions.runner import OF_RESULTS, generation_of
 from cluster.config.ngsi import SERVER_CLIENT_ID
@@ -118,7 +121,7 @@ def addressed(session: Session, chunk: Chunk) -> Chunk:
         return chunk
     numbers = iter(columns.unpack(UINT32, chunk.numbers))
     kept = [
-        _is_for(session, next(numbers), chunk.runs[run][0], payload)
+        _is_for(session, next(numbers), chunk.runs[run][0], payload, is_live=True)
         for run, payload, matches in zip(
             columns.unpack(UINT32, chunk.run),
             columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths)),
@@ -154,15 +157,17 @@ def _public_part(publisher: str, payload: bytes) -> bytes:
     return _encode({name: one for name, one in attributes.items() if name not in CHANGE_ATTRIBUTES})
 
 
-def _is_for(session: Session, number: int, publisher: str, payload: bytes) -> bool:
+def _is_for(session: Session, number: int, publisher: str, payload: bytes, *, is_live: bool = False) -> bool:
     """Return whether subscription `number` receives a publication that it matches. See the module docstring."""
     is_result = publisher.startswith(PUBLISHER_PREFIX)
     is_shared = publisher.startswith(SHARED_PREFIX, len(PUBLISHER_PREFIX))
+    held = session.subscriptions.held.get(number)
+    if is_result and is_live and held is not None and is_unasked_change(held.normal_form, publisher, payload):
+        return False
     if session.is_condition:
         return (is_result and not is_shared) if number == OF_RESULTS else not is_result
     if not is_result:
         return True
-    held = session.subscriptions.held.get(number)
     if held is None or held.normal_form is None or _NAME_BYTES not in held.normal_form:
         return False
     if session.permission.names_conditions and not is_shared:

@@ -36,12 +36,13 @@ from cluster.language.filter import read_filter
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.replay_clauses import split_past
 from cluster.messages import Definition
-from cluster.rules.carrying import SEVERITY_NOTE, CarriedState, can_carry, restate_alarms
+from cluster.rules.carrying import CarriedState, can_carry, restate_alarms
 from cluster.rules.needs import combines_devices
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.rows import RuleResult
 from cluster.rules.subscription import read_subscription
 from cluster.rules.windows import NEVER
+from cluster.wire.results import SEVERITY_NOTE
 
 KEYS_AT_ONCE = 50_000
 """The most keys that are converted in one round. Twice as many can take longer than `timing.role_lost_ms`."""
@@ -141,7 +142,7 @@ class ConditionEdits:
             if converts:
                 subscription = self._apply(subscription, definition, filter, parsed)
             else:
-                self._emit(subscription, definition, *restate_alarms(rule, SEVERITY_NOTE, self._clock.time_us))
+                self._emit(subscription, definition, *restate_alarms(rule, self._clock.time_us))
         # After a change of filter, every reading is rechecked until the matchers have confirmed the new one.
         if subscription.edits.recheck_until_us == NEVER:
             if session.subscriptions.unanswered:
