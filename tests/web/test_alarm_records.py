@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from actors.cli import main
-from actors.web.console.alarms import acknowledgements, history, records, rules, screen
+from actors.web.console.alarms import acknowledgements, editor, history, records, rules, screen
 from actors.web.console.alarms.muting import MuteRights
 from actors.web.console.sharing import SharedAnswers
 from actors.web.portal.alarm_log import ActiveAlarms, AlarmLog, AlarmResult
@@ -217,7 +217,7 @@ async def test_a_draft_names_its_sinks_only_to_operators(tmp_path):
 @pytest.mark.full
 async def test_only_its_user_sees_the_progress_of_a_trial(tmp_path, monkeypatch):
     finished = asyncio.get_running_loop().create_future()
-    monkeypatch.setattr(screen.Trial, "run", lambda *_: finished)
+    monkeypatch.setattr(editor.Trial, "run", lambda *_: finished)
     async with fleet_of(tmp_path) as fleet:
         acme, bolt = [await console_as(fleet, user) for user in ("acme", "bolt")]
         trial = asyncio.create_task(acme("condition-trial", name="warm", text=WARM))

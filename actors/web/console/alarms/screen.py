@@ -12,58 +12,45 @@ import contextlib
 import heapq
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Annotated, Any, Final, TypeVar
 from zoneinfo import ZoneInfo
 
 import msgspec
-import yaml
 
 from actors.web.conditions import ConditionAlarms
 from actors.web.console.access import Caller, Forbidden, Unavailable
 from actors.web.console.alarms import history, past
 from actors.web.console.alarms.acknowledgements import Acknowledgements, Records, visible
+from actors.web.console.alarms.changes import Changes, answer_in_time
+from actors.web.console.alarms.editor import ConditionEditor
 from actors.web.console.alarms.muting import MuteRights, device_in
 from actors.web.console.alarms.records import RecordStore
 from actors.web.console.alarms.rules import key_of, parsed, rule_text, tested_by, thresholds_of, values_of
 from actors.web.console.alarms.selections import Selections
-from actors.web.console.alarms.trial import KEY_CHARACTERS, Trial
+from actors.web.console.alarms.trial import KEY_CHARACTERS
 from actors.web.console.devices.screen import DeviceAlarm, DeviceAlarms, DevicesScreen
 from actors.web.console.requests import Body, Name, Route
 from actors.web.console.sharing import UserViews
 from actors.web.console.watch import ClusterWatch
 from actors.web.portal.alarm_log import AlarmResult
 from actors.web.site import Site
-from cluster.admin import Admin
-from cluster.client import Client
 from cluster.conditions.alarms import severity_rank
-from cluster.conditions.definition import per_attributes, read_definition, scope_of
+from cluster.conditions.definition import per_attributes, scope_of
 from cluster.conditions.mutes import Mute, MuteLogin, MuteState, has_values
-from cluster.conditions.placement import check_place
-from cluster.conditions.recipients import sinks_of
 from cluster.errors import FilterError, KittiwakeError, RefusedError, RejectedError
 from cluster.helpers.turns import in_turns
 from cluster.messages import Definition
 from cluster.messages.documents import Document
 from cluster.readings.reading import ReadingColumns
-from cluster.rules.hints import subscription_hints
-from cluster.users.names import INTERNAL_USER, owner_of, prefix_of
 from cluster.wire.results import SEVERITIES, SEVERITY_ATTRIBUTE
 
 SHOWN: Final = 100
 SUMMARISED: Final = 5
 ALARMS_FRESH_S = 0.9
-CONDITIONS_FRESH_S = 5.0
-ANSWER_S = 20.0
 DETAILS_S = 1.0
 """How long a list of alarms waits for the coordinator's conditions or mutes."""
-TRIALS_MAX: Final = 3
-"""Maximum concurrent trials. One more is allowed for an operator, and each restricted user may run one."""
-LISTED: Final = (
-    *("name", "text", "of", "kind", "user", "state", "reason"),
-    *("severity", "revision", "skipped", "skipped_reason", "place"),
-)
 STATE_NOTES: Final = {
     "live": "",
     "loading": "The alarms are still loading.",
@@ -95,27 +82,6 @@ class _Past(_PastSearch):
     grouped: bool = False
     """Whether the newest of an alarm's repeats stands for all."""
     before_s: float | None = None
-
-
-class _Named(Body):
-    name: Name
-
-
-class _Draft(_Named):
-    text: str
-    of: list[Name] = msgspec.field(default_factory=list)
-    severity: Name | None = None
-    place: Name = "cluster"
-    """The stored condition's place, for the check. Saving keeps the place."""
-
-
-class _Tried(_Draft):
-    period_s: Annotated[int, msgspec.Meta(ge=1, le=31 * 86400)] = 7 * 86400
-
-
-class _Saved(_Draft):
-    replace: bool = False
-    revision: Name | None = None
 
 
 class _Acknowledged(Body):
@@ -153,11 +119,7 @@ class AlarmsScreen:
         self._acknowledgements = Acknowledgements(store, watch.answers)
         self._history = history.AlarmHistory(site.config, watch, store)
         self._selections = Selections()
-        self._trial_users: dict[Trial, str] = {}
-        """The user of each running trial."""
-        self._hinting = asyncio.Lock()
-        self._change_count = 0
-        """Part of the keys of cached answers, so that a change outdates those of all users."""
+        self._changes = Changes()
         self.routes = {
             "alarms": Route(self._cached(self._alarms), _Search, for_all=True),
             "alarm-history": Route(self._cached(self._ended_alarms), _Past, for_all=True),
@@ -166,12 +128,7 @@ class AlarmsScreen:
             "alarm-mute": Route(self._mute, _Muted, for_all=True, changes=True),
             "alarm-unmute": Route(self._unmute, _Unmuted, for_all=True, changes=True),
             "alarm-acknowledge": Route(self._acknowledge, _Acknowledged, for_all=True, changes=True),
-            "conditions": Route(self._conditions, for_all=True),
-            "condition-check": Route(self._check, _Draft, for_all=True),
-            "condition-trial": Route(self._try, _Tried, for_all=True),
-            "condition-trial-progress": Route(self._progress, for_all=True),
-            "condition-save": Route(self._save, _Saved, for_all=True, changes=True),
-            "condition-remove": Route(self._remove, _Named, for_all=True, changes=True),
+            **ConditionEditor(site, watch, self._changes, self._definitions).routes,
         }
 
     async def run(self, *, records: bool = True) -> None:
@@ -183,7 +140,7 @@ class AlarmsScreen:
 
     async def loaded(self, caller: Caller) -> None:
         """Wait for the caller's alarms, for a command that cannot ask again as the page does."""
-        async with _time_limit():
+        async with answer_in_time():
             while (await self._views.of(caller).active())[0] == "loading":
                 pass  # `active` has waited
 
@@ -201,7 +158,7 @@ class AlarmsScreen:
 
     def _cached(self, ask: Callable[[Caller, Any], Awaitable[T]]) -> Callable[[Caller, Any], Awaitable[T]]:
         return lambda caller, body: self._watch.answers.get(
-            (repr(body), caller.scope, self._change_count), lambda: ask(caller, body), ALARMS_FRESH_S
+            (repr(body), caller.scope, self._changes.count), lambda: ask(caller, body), ALARMS_FRESH_S
         )
 
     async def _alarms(self, caller: Caller, body: _Search) -> Document:
@@ -395,7 +352,7 @@ class AlarmsScreen:
             known = await self._active(replace(caller, session=None)) + [one.first for one in recorded]  # all users
         scope = scope_of(caller.permission.receives)
         severities = {one: _severity(one, definitions) async for one in in_turns(chosen)}
-        async with self._changing():
+        async with self._changes.applying():
             count = await self._acknowledgements.add(severities, caller.name, scope, body.note, known)
         return {"acknowledged": count, "ended": ended}
 
@@ -409,7 +366,7 @@ class AlarmsScreen:
 
     async def _mutes(self) -> MuteState:
         ask = self._watch.admin()._mute_state
-        return await self._watch.answers.get(("mutes", self._change_count), ask, ALARMS_FRESH_S)
+        return await self._watch.answers.get(("mutes", self._changes.count), ask, ALARMS_FRESH_S)
 
     async def _other_keys(self, caller: Caller, condition: str, device: Document) -> dict[str, Document]:
         """Return the conditions' keys that only this device has, if a fallback such as its topic names it."""
@@ -451,7 +408,7 @@ class AlarmsScreen:
         terms: Document = {"until_s": body.until_s, "by": caller.name, "note": body.note, "scope": scope}
         login = caller.session and MuteLogin(caller.name, permission.identity, caller.session.login.guest)
         terms |= {"exact": is_alarm, "login": login}
-        async with self._changing():
+        async with self._changes.applying():
             await asyncio.gather(*(mute(*one, **terms) for one in targets.items()))
         return {}
 
@@ -459,7 +416,7 @@ class AlarmsScreen:
         _check_right(caller)
         if not any(one.id == body.id and _is_own(one, caller) for one in (await self._mutes()).in_force(time.time())):
             raise RejectedError("this mute has already ended")  # another tenant's mute gets the same answer
-        async with self._changing():
+        async with self._changes.applying():
             await self._watch.admin().unmute(body.id)
         return {}
 
@@ -479,123 +436,13 @@ class AlarmsScreen:
                 if one["kind"] != "shared"
             }
 
-        return await self._watch.answers.get(("definitions", self._change_count), load, ALARMS_FRESH_S)
+        return await self._watch.answers.get(("definitions", self._changes.count), load, ALARMS_FRESH_S)
 
     async def _definitions_if_known(self) -> dict[str, Definition]:
         with contextlib.suppress(KittiwakeError, TimeoutError):  # the severities of the starts will do
             async with asyncio.timeout(DETAILS_S):
                 return await self._definitions()
         return {}
-
-    async def _conditions(self, caller: Caller, _: Body) -> Document:
-        key, permission = ("conditions", caller.scope, self._change_count), caller.permission
-        found = await self._watch.answers.get(key, lambda: self._list_conditions(caller), CONDITIONS_FRESH_S)
-        mutable = MuteRights(permission).targets((await self._definitions()).values(), {})
-        rows = [{name: one[name] for name in LISTED} for one in found if one["kind"] != "shared"]
-        return {
-            "conditions": [one | {"may_mute": one["name"] in mutable} for one in rows],
-            "prefix": f"{prefix_of(permission.user)}/" if permission.defines == "own" else "",
-            "per": ", ".join(self._config.device_keys),
-        }
-
-    async def _list_conditions(self, caller: Caller) -> list[Document]:
-        async with _time_limit():
-            if caller.session is None:
-                return await self._watch.admin().conditions()
-            async with caller.connect() as client:
-                return [msgspec.structs.asdict(one) for one in await client.conditions()]
-
-    def _definition(self, draft: _Draft) -> Definition:
-        return read_definition(draft.name, draft.text, draft.of, self._config.filter_limits)
-
-    async def _check(self, caller: Caller, draft: _Draft) -> Document:
-        """Validate a draft, and return the warnings about it, its sinks, and its entry for the configuration file."""
-        definition = msgspec.structs.replace(self._definition(draft), severity=draft.severity or "", place=draft.place)
-        check_place(definition)
-        optional = {"of": list(definition.of), "severity": definition.severity}
-        options = {name: value for name, value in optional.items() if value}
-        options |= {"place": definition.place} if definition.is_placed else {}
-        entry = options | {"filter": definition.text} if options else definition.text
-        section = {"conditions": {definition.name: entry}}
-        text = yaml.safe_dump(section, allow_unicode=True, sort_keys=False, width=math.inf)
-        async with self._hinting:  # the hints of a large rule take over 100 ms, too long for the event loop
-            hints = await asyncio.to_thread(subscription_hints, draft.text)
-        return {"hints": hints, "yaml": text} | await self._receiving_sinks(caller, definition)
-
-    async def _receiving_sinks(self, caller: Caller, definition: Definition) -> Document:
-        try:
-            status = await self._watch.status()
-        except KittiwakeError:  # a draft can be checked while the cluster is down
-            return {"sinks": [], "has_sink": None}
-        rows = {name: row for name, row in status.get("sinks", {}).items() if row["state"] != "disabled"}
-        sinks, filters = [], {name: row["filter"] for name, row in rows.items() if "filter" in row}
-        for name, is_certain in sinks_of(definition, filters).items():
-            row = rows[name]
-            # A sink with another user's login gets only what that user may receive, and may be another tenant's.
-            is_ours = owner_of(row["client_id"]) in (INTERNAL_USER, caller.permission.user)
-            if is_ours or caller.is_operator:
-                is_certain = is_certain and is_ours
-                sinks.append({"name": name, "kind": row["kind"], "state": row["state"], "certain": is_certain})
-        is_unknown = not sinks and len(filters) < len(rows)
-        has_sink = None if is_unknown else bool(sinks)  # a sink reports its filter once it has started
-        return {"sinks": sinks if caller.is_operator else [], "has_sink": has_sink}
-
-    async def _try(self, caller: Caller, draft: _Tried) -> Document:
-        permission = caller.permission
-        permission.check_past(0)
-        trial = Trial(self._definition(draft), min(draft.period_s, permission.past_us / 1e6))
-        has_own_trial = not caller.is_operator and permission.user in self._trial_users.values()
-        if has_own_trial or len(self._trial_users) >= TRIALS_MAX + caller.is_operator:
-            raise Unavailable("other trials are running; try again in a few seconds")
-        self._trial_users[trial] = permission.user
-        try:
-            return await trial.run(caller.connect())
-        finally:
-            del self._trial_users[trial]
-
-    async def _progress(self, caller: Caller, _: Body) -> Document:
-        own = [trial for trial, user in self._trial_users.items() if user == caller.permission.user]
-        return own[-1].progress() if own else {"share": 0}
-
-    async def _save(self, caller: Caller, draft: _Saved) -> Document:
-        self._definition(draft)  # the coordinator's refusal would lack the position of the error
-        options: Document = {"replace": draft.replace, "severity": draft.severity, "if_revision": draft.revision}
-        try:
-            async with self._changing(), self._definer(caller) as definer:
-                saved = await definer.define(draft.name, draft.text, of=draft.of, **options)
-        except RefusedError as error:
-            for one in (await self._conditions(caller, draft))["conditions"] if error.code == "changed" else ():
-                if one["name"] == draft.name:
-                    return {"changed": one}
-            raise
-        warning = saved.get("warning") if isinstance(saved, dict) else saved.warning
-        return {"warning": warning} if warning else {}
-
-    async def _remove(self, caller: Caller, body: _Named) -> Document:
-        async with self._changing(), self._definer(caller) as definer:
-            await definer.undefine(body.name)
-        return {}
-
-    def _definer(self, caller: Caller) -> contextlib.AbstractAsyncContextManager[Admin | Client]:
-        return contextlib.nullcontext(self._watch.admin()) if caller.session is None else caller.connect()
-
-    @contextlib.asynccontextmanager
-    async def _changing(self) -> AsyncIterator[None]:
-        try:
-            async with _time_limit("; the change may still take effect"):
-                yield
-        finally:
-            self._change_count += 1
-
-
-@contextlib.asynccontextmanager
-async def _time_limit(consequence: str = "") -> AsyncIterator[None]:
-    """Limit the time of a request, because a client waits for as long as the cluster is down."""
-    try:
-        async with asyncio.timeout(ANSWER_S):
-            yield
-    except TimeoutError as error:
-        raise Unavailable(f"the cluster has not answered within {ANSWER_S:g} s{consequence}") from error
 
 
 def _check_right(caller: Caller) -> None:
