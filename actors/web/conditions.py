@@ -23,6 +23,7 @@ from aiohttp import web
 
 from actors.sinks.alarms import condition_of
 from actors.web import users
+from actors.web.files import StaticBody
 from actors.web.portal.alarm_log import DISCARDS, PERIOD_S, ActiveAlarms, AlarmLog, AlarmResult, alarms_of
 from actors.web.site import Site
 from actors.web.users import Visitor
@@ -82,7 +83,7 @@ class ConditionAlarms:
     def _clear(self) -> None:
         self._active, self._log = ActiveAlarms(), AlarmLog()
         self._state, self._past = "loading", "loading"  # see `active`; the past becomes "partial" or "complete"
-        self._bodies: dict[bool, tuple[float, bytes]] = {}  # when each was made, by whether it is the brief one
+        self._bodies: dict[bool, tuple[float, StaticBody]] = {}  # with their times, by whether they are brief
         self._answered.clear()
 
     async def active(self) -> tuple[str, Collection[AlarmResult]]:
@@ -98,13 +99,11 @@ class ConditionAlarms:
         if not (is_brief := "brief" in request.query):
             self._past_wanted.set()
         await self.active()
-        made_s, body = self._bodies.get(is_brief, (-math.inf, b""))
-        if time.monotonic() - made_s > FRESH_S:
-            body = self._brief() if is_brief else self._document()
+        made_s, body = self._bodies.get(is_brief, (0, None))
+        if body is None or time.monotonic() - made_s > FRESH_S:
+            body = StaticBody(self._brief() if is_brief else self._document(), "application/json")
             self._bodies[is_brief] = time.monotonic(), body
-        response = web.Response(body=body, content_type="application/json", headers={"Cache-Control": "no-store"})
-        response.enable_compression()
-        return response
+        return body.response(request, "no-store")
 
     def _brief(self) -> bytes:
         ranked = [(severity_rank(one.severity), one.station or "") for one in self._active.starts.values()]
