@@ -119,6 +119,7 @@ class Lanes:
         self._loop = asyncio.get_running_loop()
         self._owners: dict[LaneProtocol, PeerLink] = {}  # the link that each established connection carries
         self._dirty: dict[Peer, PeerLink] = {}  # the links that may have something to write at the next `flush`
+        self._heard: dict[Peer, PeerLink] = {}  # those that may owe an acknowledgement
         self._gone: dict[Peer, int] = {}
         """The incarnation in which each peer was declared gone. Only a higher one may connect again."""
         self._muted: dict[Peer, int] = {}  # the highest incarnation of each peer whose messages are discarded
@@ -156,10 +157,11 @@ class Lanes:
         return task
 
     def tick(self, now_ms: int) -> None:
-        for peer, link in self.links.items():
-            if link.outgoing is None:
-                link.lane.tick(now_ms)
-                self._dirty[peer] = link
+        """Send the acknowledgements that are due. Most lanes of a large cluster are silent, and are not visited."""
+        for peer, link in list(self._heard.items()):
+            link.lane.tick(now_ms)
+            if not link.lane.owes_ack:
+                self._dirty[peer] = self._heard.pop(peer)
 
     def backlogs(self) -> list[Backlog]:
         """Return each peer's backlog of unacknowledged messages, as its minimum since the previous call."""
@@ -301,6 +303,7 @@ class Lanes:
     def _drop(self, link: PeerLink, reason: str) -> None:
         self.links.pop(link.peer, None)
         self._dirty.pop(link.peer, None)
+        self._heard.pop(link.peer, None)
         self._close_direct(link)
         if link.dialling is not None:
             link.dialling.cancel()
@@ -383,6 +386,7 @@ class Lanes:
                 message = link.lane.receive(body)
                 if message is None:  # an acknowledgement, or a frame out of sequence
                     continue
+                self._heard[peer] = link
                 first_ns = first_ns or began_ns
                 if self._turn_ends_ns is None and self.turn_ns is not None:
                     self._turn_ends_ns = began_ns + self.turn_ns
@@ -435,7 +439,7 @@ class Lanes:
         link.lane.disconnect()
         log.debug("%s: lane to %s is down: %s", self._own.peer, link.peer, reason)
         if link.identity.layer == OPERATOR:  # an admin client, whose lane ends with its connection
-            self.links.pop(link.peer, None)
+            self._drop(link, reason)
             return
         self._dispatch(LaneDown(link.peer))
         if link.member is not None and not self._owner.is_stopped:

@@ -125,6 +125,8 @@ class PeerChannel:
     def tick(self) -> None:
         """Retransmit overdue segments, and send the acknowledgements that were not piggybacked on data."""
         for stream in self._streams.values():
+            if not (stream.in_flight or stream.unsent or stream.bytes_to_acknowledge):
+                continue
             if self._clock.now_ms >= stream.retransmit_ms:
                 self._probe(stream)
             self._fill_window(stream)

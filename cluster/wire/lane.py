@@ -213,6 +213,11 @@ class Lane:
             self._send_ack()
         return body[HEADER_BYTES:] if len(body) < COPIED_BYTES else memoryview(body)[HEADER_BYTES:]
 
+    @property
+    def owes_ack(self) -> bool:
+        """Whether a received message is unacknowledged. Without `resend_ms`, only such a lane needs `tick`."""
+        return self._ack_sent < self._received
+
     def _send_ack(self) -> None:
         self._ack_sent = self._received
         self._bytes_since_ack = 0
@@ -222,7 +227,7 @@ class Lane:
         """Send an acknowledgement if one is due, and retransmit if `resend_ms` has elapsed without progress."""
         if not self.connected:
             return
-        if self._ack_sent < self._received:
+        if self.owes_ack:
             if now_ms >= self._ack_due_ms or self._received == self._received_at_tick:
                 self._ack_due_ms = now_ms + self._ack_every_ms
                 self._send_ack()

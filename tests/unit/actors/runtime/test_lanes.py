@@ -1,14 +1,16 @@
-"""The lanes of a process release what they hold for a peer that is gone."""
+"""The lanes of a process release what they hold for a peer that is gone, and cost nothing while they are silent."""
 
 import asyncio
 import gc
 import weakref
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 from actors.runtime.lanes import Lanes
 from actors.runtime.local_lanes import LocalLanes
 from actors.runtime.transport import Identity
 from cluster.messages import ACCESS_POINT, MATCHER, Delivered, Member
+from cluster.wire.codec import encode_message
+from cluster.wire.lane import Lane
 
 
 def test_the_messages_for_a_dead_peer_are_freed_without_a_garbage_collection():
@@ -34,3 +36,23 @@ def test_the_messages_for_a_dead_peer_are_freed_without_a_garbage_collection():
         asyncio.run(play())
     finally:
         gc.enable()
+
+
+def test_a_tick_visits_only_the_lanes_that_owe_an_acknowledgement():
+    async def play():
+        lanes = Lanes(Identity(MATCHER, 0, 1), b"secret", Mock(), turn_ns=None, ack_every_ms=200, handover=LocalLanes())
+        sockets, sender = [Mock() for _ in range(32)], Lane()
+        for slot, socket in enumerate(sockets):
+            lanes._up(socket, Identity(ACCESS_POINT, slot, 1), 0)
+        sender.connect(0)
+        with patch.object(Lane, "tick", autospec=True, side_effect=Lane.tick) as tick:
+            for now_ms in range(0, 500, 50):
+                if now_ms < 100:
+                    sender.send(encode_message(Delivered([1])))
+                    lanes._frames(sockets[7], [b"".join(sender.poll())[4:]])
+                lanes.tick(now_ms)
+                lanes.flush()
+        sender.receive(b"".join(*sockets[7].write.call_args.args)[4:])
+        assert (tick.call_count, sender.held_bytes) == (3, 0)
+
+    asyncio.run(play())
