@@ -141,6 +141,8 @@ class FoundKeys(msgspec.Struct, frozen=True, array_like=True, tag_field="content
     """
     is_watched: bool = False
     """Whether the sender knows of an uplink that needs notices of removed publications."""
+    claimed: list[str] = []
+    """The requested keys under which the sender has an incomplete replacement of its own."""
 
 
 class ReplaceRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=17, gc=False):

@@ -371,6 +371,7 @@ class PublicationIntake:
             login=permission.user,
             is_mqtt=publications.is_mqtt or is_whole,
             older=older,
+            connection=session.connection,
         )
         publications.not_kept += not_kept
         self._counters["refused_valid"] += len(not_kept) if permission.user else 0

@@ -8,6 +8,7 @@ in_flight         delays a page that could overtake an older live publication wi
 initial           merges and deduplicates all connection points' results for one new subscription
 initial_delivery  writes the merged results to the client or its durable queue
 replacing         keeps one retained message per replacing key across the cluster
+exclusive_keys    tracks the keys that can be replaced without asking the peers
 peers             numbers and sends the requests to other connection points
 searches          requests and produces the pages for new subscriptions
 handover          moves the publications of a departing connection point to a peer

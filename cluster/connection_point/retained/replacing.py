@@ -12,6 +12,8 @@ A *claim* takes a batch of publications through three states. Withdrawing a key 
                 delete lower versions. Peers reply once the deletion is on disk.
     complete    All peers have replied, and the publication can be acknowledged.
 
+A claim asks no peer if its connection is the only writer of its keys (`exclusive_keys.py`).
+
 Why exactly one publication wins, and the right one:
 
 * Versions are unique (a counter and the slot), and only a higher version removes a publication. A delayed claim finds
@@ -45,6 +47,7 @@ from functools import partial
 
 import msgspec
 
+from cluster.connection_point.retained.exclusive_keys import ExclusiveKeys
 from cluster.connection_point.retained.store import EntryId, RetainedStore, precedes
 from cluster.messages import AboutRetained, FindKeys, FoundKeys, KeyHolder, ReplacedRetained, ReplaceRetained
 
@@ -77,6 +80,7 @@ class KeyClaim:
     deny: Deny | None = None
     done: Callable[[], None] | None = None  # only for a withdrawal
     fits: Fits | None = None
+    connection: int | None = None  # the publisher's, if the keys may become exclusive to it
     query: int = 0
     """The id of the pending request; 0 before the first request and during a disk write."""
     asked_ms: int = 0
@@ -135,6 +139,7 @@ class Replacing:
         # By (key, publisher, instance), the numbers of the incomplete claims, except handovers.
         self._pending: dict[tuple[str, str, int], set[int]] = {}
         self._callbacks: dict[int, list[Callable[[], None]]] = {}  # by the number of the claim they wait for
+        self._exclusive = ExclusiveKeys()
         self.now_ms = 0
         self.last = 0  # the number of the latest claim
         self.has_handed_over = False
@@ -169,6 +174,7 @@ class Replacing:
         deny: Deny | None = None,
         done: Callable[[], None] | None = None,
         fits: Fits | None = None,
+        connection: int | None = None,
     ) -> int:
         """Start replacing the retained messages under these keys; return the claim's number for `when`.
 
@@ -176,7 +182,7 @@ class Replacing:
             done: Called when the claim is complete, even after a recovery.
         """
         number = self.last = self._number()
-        claim = KeyClaim(number, keys, source, permits, deny, done, fits)
+        claim = KeyClaim(number, keys, source, permits, deny, done, fits, connection if self._others else None)
         self._add(claim)
         self.withdrawals += done is not None  # only withdrawals have `done`
         for key in keys if permits is not None else ():
@@ -210,6 +216,7 @@ class Replacing:
     def restart_queries(self, others: Iterable[int]) -> None:
         """Set the peers, and resend the current request of every incomplete claim."""
         self._others = tuple(others)
+        self._exclusive.revoke_all()
         for claim in list(self._claims.values()):
             if not claim.is_decided:
                 self._find(claim)
@@ -227,6 +234,7 @@ class Replacing:
 
     def _add(self, claim: KeyClaim) -> None:
         self._claims[claim.number] = claim
+        self._exclusive.begin(claim.keys, claim.connection)
         for origin in _origins(claim):
             self._pending.setdefault(origin, set()).add(claim.number)
 
@@ -245,10 +253,10 @@ class Replacing:
             self._complete(claim)
 
     def _start_request(self, claim: KeyClaim) -> bool:
-        """Send a claim's current request to all peers under a new id; return False if there are no peers."""
+        """Send a claim's current request to all peers under a new id; return False if none needs it."""
         self._queries.pop(claim.query, None)
         claim.query = self._number()
-        claim.unanswered = set(self._others)
+        claim.unanswered = set(() if self._exclusive.belong_to(claim.keys, claim.connection) else self._others)
         if claim.unanswered:
             self._queries[claim.query] = claim
             self._ask(claim)
@@ -348,6 +356,7 @@ class Replacing:
     def _complete(self, claim: KeyClaim) -> None:
         self._queries.pop(claim.query, None)
         del self._claims[claim.number]
+        self._exclusive.complete(claim.keys, claim.versions, claim.connection, len(self._store))
         for key, version in claim.versions.items():  # an older publication may have been handed over meanwhile
             self._store.remove_replaced(key, version, claim.keys[key])
         for origin in _origins(claim):
@@ -374,8 +383,12 @@ class Replacing:
                     holders = [(key, msgspec.structs.replace(holder, payload=b"")) for key, holder in holders]
                 contested = self._contest(keys, ids) if ids else []
                 highest = self._version_counter << SLOT_BITS
-                self._send([sender], FoundKeys(query, highest, holders, contested, self.is_watched))
-            case FoundKeys(query, version, holders, contested, is_watched):
+                self._exclusive.revoke(keys)
+                claimed = [key for key in keys if key in self._exclusive.claimed]
+                self._send([sender], FoundKeys(query, highest, holders, contested, self.is_watched, claimed))
+            case FoundKeys(query, version, holders, contested, is_watched, claimed):
+                # A holder may outlast this claim: a peer keeps its copy of a publication that was retransmitted here.
+                self._exclusive.revoke([*claimed, *(key for key, _ in holders)])
                 self.is_watched |= is_watched
                 # Even a stale reply counts, because the next version assigned here must exceed all that the peer knows.
                 self._observe_version(version)

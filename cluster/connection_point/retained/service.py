@@ -157,6 +157,7 @@ class RetainedService:
         login: str = "",
         is_mqtt: bool = False,
         older: Mapping[int, Sequence[int]] = NO_DICT,
+        connection: int | None = None,
     ) -> list[tuple[int, str]]:
         """Retain a batch of publications; return (sequence, reason) for each one that exceeds a limit.
 
@@ -168,6 +169,7 @@ class RetainedService:
             login: The publisher's user, or "" in a cluster without users.
             is_mqtt: Allows any lifetime, because MQTT requires a retained message to replace the previous one.
             older: By sequence, the sequences of that key's values that may still arrive live (`RecentValues.add`).
+            connection: The number of the publisher's connection, if it has one.
         """
         until_us: int | None = None
         expires_ms: int | None = None
@@ -220,7 +222,8 @@ class RetainedService:
         # of those replies.
         claim_size = len(claims) if permits is None else AUTHORISED_AT_ONCE
         for first in range(0, len(claims), claim_size or 1):
-            self.replacing.claim(dict(claims[first : first + claim_size]), permits=permits, deny=deny, fits=fits)
+            some = dict(claims[first : first + claim_size])
+            self.replacing.claim(some, permits=permits, deny=deny, fits=fits, connection=connection)
         has_returned = True
         return sorted(not_kept)
 
