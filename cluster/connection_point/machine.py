@@ -36,6 +36,7 @@ from cluster.connection_point.rules.conditions.running import RunningConditions
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.messages import (
     COORDINATOR_PEER,
+    Acknowledge,
     Again,
     Authenticated,
     ClientBytes,
@@ -72,14 +73,6 @@ from cluster.users.permission import Permission
 
 HOUSEKEEPING_MS = 1000
 MQTT = "mqtt"
-
-
-def _may_overtake_deliveries(event: Event) -> bool:
-    """Return whether an event may be handled before the gathered Deliver messages, which came in the same round.
-
-    The lanes could have delayed them as much. The events here are those that arrive between the reads of the lanes.
-    """
-    return type(event.message) is Deliver if type(event) is Received else type(event) in (ClientBytes, Stored)
 
 
 class ConnectionPoint:
@@ -171,7 +164,7 @@ class ConnectionPoint:
     def handle(self, event: Event) -> list[Instruction]:
         """Handle one event, and return the resulting instructions in order."""
         parts = self.parts
-        if parts.notification_intake.gathered and not _may_overtake_deliveries(event):
+        if parts.notification_intake.gathered and not self._may_overtake_deliveries(event):
             parts.notification_intake.deliver_gathered()
         match event:
             case RoundEnded():  # the first five are hot, and patterns with arguments are slow
@@ -265,6 +258,18 @@ class ConnectionPoint:
             parts.forwarder.send_changes()
         return self._out.take()
 
+    def _may_overtake_deliveries(self, event: Event) -> bool:
+        """Return whether an event may be handled before the gathered Deliver messages.
+
+        The lanes could have delayed them as much, and an Acknowledge never concerns an unconfirmed delivery. A
+        saturated process keeps gathering beyond the round, so that its rules, queues and commits get larger batches.
+        """
+        if type(event) is Received:
+            return type(event.message) in (Deliver, Acknowledge)
+        if type(event) is RoundEnded:
+            return event.is_saturated and self.parts.notification_intake.awaits_readings and self._is_stable()
+        return type(event) in (ClientBytes, ClientReads, Stored)
+
     def _connected(self, event: ClientConnected) -> None:
         connections = self.parts.connections
         endpoint: MqttEndpoint | SdkEndpoint
@@ -339,6 +344,7 @@ class ConnectionPoint:
             self._peer_messages.report_closed()
 
         # Exit points: send the acknowledgements that were waiting for space in the clients' queues.
+        parts.run_tokens.is_saturated = is_saturated
         parts.run_tokens.flush()
         self._client_names.flush(self._out, parts.replays.queues, parts.replays.queue_changes)
         if parts.retained.searches.busy:
@@ -349,8 +355,10 @@ class ConnectionPoint:
 
         A process that may exit soon must not hold one, because it writes only the batches that it has closed.
         """
-        journal, is_stable = self.parts.journal, self._membership.next is None and not self._peer_messages.is_closing
-        return bool(journal.pending) and not journal.gate_batch and is_stable and self._may_publish_events()
+        return bool(self.parts.journal.pending) and not self.parts.journal.gate_batch and self._is_stable()
+
+    def _is_stable(self) -> bool:
+        return self._membership.next is None and not self._peer_messages.is_closing and self._may_publish_events()
 
     def _may_publish_events(self) -> bool:
         view = self._membership.view

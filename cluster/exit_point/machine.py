@@ -11,6 +11,9 @@ while the originals are in flight. Both reach the same exit point (`view/routing
 ordered and has no gaps, so the last released sequence per publisher instance identifies duplicates. Duplicates are
 acknowledged but not delivered. A batch that holds only device readings needs no state per publisher (`rounds.py`).
 
+Pacing: a release costs two lane messages for each receiving connection point. While one of these is saturated, rounds
+of readings wait until there are READINGS_PER_RECEIVER for each further receiver, but only until the next tick.
+
 View changes: a *stream* is the traffic from one access point in one epoch. A stream of the new epoch is buffered until
 nothing that precedes it can still arrive:
 
@@ -94,6 +97,7 @@ from cluster.messages import (
     StreamEnd,
     SyncClock,
     SyncOutputClock,
+    Tick,
     WritesWait,
 )
 from cluster.view import View, view_of
@@ -102,6 +106,8 @@ from cluster.wire.rounds import are_readings, unpacked
 
 PUBLISHERS_MAX = 1_000_000
 """The limit above which idle publishers' deduplication state is evicted; about 1 KB per publisher."""
+READINGS_PER_RECEIVER = 24
+PACED_FROM = 2  # a lone reading does not wait, because its publisher may be waiting to send the next
 
 
 @dataclass(slots=True)
@@ -130,6 +136,8 @@ class ExitPoint:
         self._publishers: OrderedDict[PublisherKey, Publisher] = OrderedDict()  # least recently active first
         self._homes: set[int | None] = set()  # the values of `Run.home` that have occurred in the keys of `_publishers`
         self._gathered: list[BatchShare] = []  # complete and in order, to be released together
+        self._receivers: list[int] = []  # the connection points that the last round of several readings went to
+        self._saturated: set[int] = set()  # those whose last confirmation has reported saturation
         # The epoch of the last Install or Recover. Messages from earlier epochs are ignored.
         self._oldest_epoch = 0
         self._settlement = Settlement(incarnation)
@@ -150,18 +158,21 @@ class ExitPoint:
             if isinstance(event.message, Result):
                 self._join(event.peer, event.message)
             elif isinstance(event.message, Delivered):
+                (self._saturated.add if event.message.is_saturated else self._saturated.discard)(event.peer.slot)
                 tokens = event.message.tokens
                 self._delivered(self._rounds.confirm(tokens) if self._rounds.by_token else tokens)
             else:
                 self._release_gathered()
                 self._received(event.peer, event.message)
         elif isinstance(event, RoundEnded):
-            if self._gathered:
+            if self._gathered and not self._awaits_readings():
                 self._release_gathered()
             if self._handover is not None and self._handover.step(self._out):
                 self._out.append(Again())
             if self._settlement.acknowledgements:
                 self._send_acknowledgements()
+        elif isinstance(event, Tick) and self._gathered:
+            self._release_gathered()
         elif isinstance(event, Stored | NotStored | OutputMarks | OutputSealed | OutputState):
             self._handle_output_event(event)
         elif isinstance(event, OutputCut):
@@ -285,10 +296,20 @@ class ExitPoint:
             del stream.shares[stream.next]
             stream.next += head.count
             # A view change and a cut take everything before `stream.next` as released.
-            if len(self._streams) > 1 and self._handover is None and not self._cuts.pending:
+            if (len(self._streams) > 1 or self._saturated) and self._handover is None and not self._cuts.pending:
+                if self._gathered and not are_readings(head.runs) and self._awaits_readings():
+                    self._release_gathered()  # in a mixed batch, each of the readings would need its own state
                 self._gathered.append(head)
             else:
                 self._release(head)
+
+    def _awaits_readings(self) -> bool:
+        """Return whether the gathered batches are rounds that should grow."""
+        if self._saturated.isdisjoint(self._receivers):
+            return False
+        count = sum([one.count for one in self._gathered])
+        is_small = PACED_FROM <= count < READINGS_PER_RECEIVER * (len(self._receivers) - 1)
+        return is_small and all(are_readings(one.runs) for one in self._gathered)
 
     def _release_gathered(self) -> None:
         gathered, self._gathered = self._gathered, []
@@ -375,7 +396,9 @@ class ExitPoint:
         if self._written is not None and (append := self._written.append_round(runs, results)):
             self._out.append(append)
             write, rows = append.number if append.sync else 0, append.matched.rows
-        matched, _ = merged = joined(runs, results, ())
+        matched, parts = merged = joined(runs, results, ())
+        if len(runs) >= PACED_FROM:
+            self._receivers = [part.slot for part in parts]
         self.counters["released"] += len(runs)
         self.counters["matched"] += len(matched)
         if len(matched) < len(runs):
@@ -596,7 +619,8 @@ class ExitPoint:
         stream = self._streams[message.epoch, message.access_point]
         stream.end = message.sequence
         stream.ended.add(matcher.slot)
-        self._advance_view_change()
+        if self._is_stream_finished(message.epoch, message.access_point):  # the next call visits all streams
+            self._advance_view_change()
 
     def _advance_view_change(self) -> None:
         """Hand over publishers, release the new view's waiting batches and report EpochDone, as far as possible."""

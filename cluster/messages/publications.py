@@ -158,6 +158,8 @@ class Delivered(Message, frozen=True, array_like=True, tag=5, gc=False):
     """Connection point to exit point: the notifications with these delivery ids are queued, or dropped by a policy."""
 
     tokens: list[int]
+    is_saturated: bool = False
+    """Whether the sender has no idle time, and so asks for fewer, larger messages."""
 
 
 class Acknowledge(Message, frozen=True, array_like=True, tag=6, gc=False):

@@ -46,6 +46,8 @@ LONG_RUN = 32
 """The average batch size from which deduplication works on whole batches of publications."""
 GATHERED_MAX = 32
 """The most small messages that are handled as one, which bounds the time of that step."""
+PACED_READINGS = 192
+"""A saturated connection point gathers this many readings from the exit points, unless a tick comes first."""
 
 _publisher = itemgetter(0)
 _without_token = itemgetter(0, 1, 2)
@@ -101,8 +103,14 @@ class NotificationIntake:
             self.deliver_gathered()
             self._deliver(message, tokens_of(exit_point, message))
 
+    @property
+    def awaits_readings(self) -> bool:
+        """Whether the gathered messages are a few readings of different publishers, and so worth adding to."""
+        count = len(self._gathered_tokens)
+        return len(self.gathered) < count < PACED_READINGS and 4 * count == sum([len(one.run) for one in self.gathered])
+
     def deliver_gathered(self) -> None:
-        """Handle the gathered messages. Call this before any other message from a peer, and when a round ends."""
+        """Handle the gathered messages. Call this before any event that must not overtake them."""
         if self.gathered:
             messages, tokens, self.gathered, self._gathered_tokens = self.gathered, self._gathered_tokens, [], []
             self._deliver(merged(messages), tokens)

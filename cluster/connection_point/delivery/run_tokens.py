@@ -39,6 +39,7 @@ class RunTokens:
         self._unstored: set[Token] = set()  # those of `hold_until_stored`
         self._ready: defaultdict[int, list[int]] = defaultdict(list)  # by exit point
         self._is_due = False  # whether the ready tokens are sent in this round rather than after the next tick
+        self.is_saturated = False  # reported to the exit points
         self._recoveries = 0  # a recovery invalidates all earlier tokens
 
     def hold_until_admitted(self, session: Session, position: Position, tokens: list[Token]) -> None:
@@ -98,7 +99,7 @@ class RunTokens:
         if self._is_due:
             self._is_due = False
             for exit_point, tokens in self._ready.items():
-                self._out.append(Send(Peer(EXIT_POINT, exit_point), Delivered(tokens)))
+                self._out.append(Send(Peer(EXIT_POINT, exit_point), Delivered(tokens, self.is_saturated)))
             self._ready.clear()
 
     def reset(self) -> None:

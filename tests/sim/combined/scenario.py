@@ -15,6 +15,7 @@ import msgspec
 from cluster import config
 from cluster.config.sections import ClientLimits
 from cluster.connection_point import machine
+from cluster.exit_point import machine as exit_point
 from cluster.helpers import fast_paths
 from cluster.messages import CONNECTION_POINT, EXIT_POINT
 from cluster.testing.assembly import Assembly
@@ -67,6 +68,8 @@ class Run:
         self.network = Network(self._config(), rng, SharingAssembly if features & {"one-process", "workers"} else kind)
         self.network.assembly.checks_messages = bool(features & {"references", "one-process"})  # it is slow
         self.network.assembly.is_saturated = "saturated" in features
+        if "paced" in features:  # the few devices of a run hardly ever form a round
+            self.patch(exit_point, "PACED_FROM", 1)
         if "skew" in features:
             # Tokens, retained messages and the other workloads' checks need the connection points' clocks to agree.
             is_alone = features & {*WORKLOADS, "users"} == {"roaming"}

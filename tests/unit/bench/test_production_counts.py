@@ -7,15 +7,19 @@ above the count. Raise one only with a benchmark that shows why.
 import cProfile
 import re
 from contextlib import ExitStack, closing
+from unittest.mock import patch
 
 import msgspec
 import pytest
 
 from actors.storage import session_store
 from actors.storage.session_stores import open_sessions
+from bench.sweep import devices
 from bench.sweep.devices import USERS, Devices
+from bench.sweep.generator import AT_ONCE
 from bench.sweep.size import parse_size
 from bench.sweep.trial import PERSISTENT, Trial, configure
+from cluster.exit_point.machine import ExitPoint
 from cluster.messages import COORDINATOR_PEER, ClientBytes, ClientConnected, ClientReads, OperatorRequest, Store, Tick
 from cluster.testing.assembly import Assembly
 from cluster.users.document import encode, users_from
@@ -25,8 +29,9 @@ LIMITS = {"lane messages": 0.105, "commits": 0.017, "journal writes": 0.32, "row
 
 
 class Workers:
-    def __init__(self, config):
-        self.devices = Devices(WORKERS * ROUND, 16, is_persistent=True)
+    def __init__(self, config, each=ROUND):
+        self.count = config.layers.connection_points
+        self.devices = Devices(self.count * each, 16, is_persistent=True)
         self.lane_messages, self.now_ms, self.replies, self.batches = 0, 1000, [], []
         self.assembly = Assembly(config, self._write, self.now_us)
         self.assembly.instruct = self._record
@@ -35,9 +40,10 @@ class Workers:
         self.assembly.request(OperatorRequest("users", msgspec.json.encode({"document": users})))
         self.tick()
         self.points = self.assembly.connection_points()
-        for client in self.devices.everyone:
-            self.assembly.feed(self.points[client % WORKERS], ClientConnected(client, protocol="mqtt"))
-        self.send([(client, self.devices.hello(client)) for client in self.devices.everyone])
+        for first in self.devices.everyone[::AT_ONCE]:
+            for client in (clients := self.devices.everyone[first : first + AT_ONCE]):
+                self.assembly.feed(self.points[client % self.count], ClientConnected(client, protocol="mqtt"))
+            self.send([(client, self.devices.hello(client)) for client in clients])
 
     def now_us(self):
         return 1_800_000_000_000_000 + 1000 * self.now_ms
@@ -51,9 +57,9 @@ class Workers:
 
     def send(self, reads):
         """Send each client's bytes, and then the clients' replies, until the cluster is idle."""
-        while reads:
+        while reads or self.replies:
             for slot, peer in enumerate(self.points):
-                own = [ClientBytes(client, data, self.now_us()) for client, data in reads if client % WORKERS == slot]
+                own = [ClientBytes(one, data, self.now_us()) for one, data in reads if one % self.count == slot]
                 self.assembly.feed(peer, ClientReads(own))
             self.settle()
             replies, self.replies = self.replies, []
@@ -72,8 +78,8 @@ class Workers:
             for peer in assembly.unsynced():
                 assembly.sync(peer)
 
-    def tick(self):
-        self.now_ms += 250
+    def tick(self, elapsed_ms=250):
+        self.now_ms += elapsed_ms
         for peer in (COORDINATOR_PEER, *self.assembly.roles):
             self.assembly.feed(peer, Tick(self.now_ms))
         self.settle()
@@ -127,3 +133,47 @@ def test_the_work_per_publication_stays_within_its_limits(tmp_path, monkeypatch)
     }
     each = {name: counts[name] / (ROUNDS * ROUND * WORKERS) for name in LIMITS}
     assert {name: count for name, count in each.items() if not 0 < count <= LIMITS[name]} == {}
+
+
+def divided(count, each, directory):
+    workers = Workers(configure(Trial(parse_size(f"w{count}"), PERSISTENT, 8, 16, 1, 1, True), directory), each)
+    workers.round()
+    for _ in range(120):
+        workers.tick()
+        if all(workers.keys()):
+            return workers
+    pytest.fail("the condition is not divided")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("count", [4, 8])
+def test_the_lane_messages_per_reading_of_saturated_workers_do_not_grow_with_their_number(count, tmp_path, monkeypatch):
+    """Each worker reads 24 readings at a time, which alone would take `2 * (count - 1)` messages."""
+    monkeypatch.setattr(devices, "FLAPPING", 10**6)
+    workers = divided(count, 24 * (count - 1), str(tmp_path))
+    workers.assembly.is_saturated, publishers = True, workers.devices.publishers
+    for _ in range(2):  # the first reports the saturation
+        workers.lane_messages = 0
+        for first in range(0, len(publishers), 24 * count):
+            workers.send([(client, workers.devices.publish(client)) for client in publishers[first:][: 24 * count]])
+        for _ in range(3):
+            workers.tick(50)
+            workers.send([])
+    assert 0 < workers.lane_messages / len(publishers) <= 0.1
+    workers.devices.check()
+
+
+@pytest.mark.full
+def test_an_alarm_and_a_view_change_do_not_involve_all_pairs_of_workers(tmp_path, monkeypatch):
+    monkeypatch.setattr(devices, "FLAPPING", 50)
+    original = ExitPoint._advance_view_change
+    with patch.object(ExitPoint, "_advance_view_change", autospec=True, side_effect=original) as advance:
+        workers = divided(8, 8, str(tmp_path))
+    view_changes = workers.assembly.roles[workers.points[0]].gauges()["view_epoch"] - 1
+    assert 0 < advance.call_count / (8 * view_changes) <= 20, "a matcher's every StreamEnd would make it 72"
+    for _ in range(4):  # the first ones find that the alarm's key has no other writer
+        workers.tick()
+        workers.lane_messages = 0
+        workers.send([(50, workers.devices.publish(50))])
+    assert 0 < workers.lane_messages <= 8, "asking the peers would add 28"
+    workers.devices.check()

@@ -8,10 +8,12 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
+from cluster.exit_point.machine import READINGS_PER_RECEIVER
 from cluster.exit_point.marks import WrittenMarks
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
+    MATCHER,
     Acknowledge,
     AppendOutput,
     Deliver,
@@ -25,6 +27,7 @@ from cluster.messages import (
     RoundEnded,
     Run,
     Stored,
+    Tick,
     client_key,
 )
 from cluster.wire.rounds import packed
@@ -188,3 +191,37 @@ def test_a_reading_with_a_home_is_not_acknowledged_while_its_row_waits_for_space
     assert acknowledged_devices(bench) == [2]
     bench.feed(Stored(append.number))
     assert acknowledged_devices(bench) == [0, 2]
+
+
+def with_a_waiting_round():
+    bench = Bench()
+    bench.join(result([reading(0), reading(1)], {0: {HERE: [1]}, 1: {THERE: [1]}}))
+    bench.feed(Received(Peer(CONNECTION_POINT, 1), Delivered([], is_saturated=True)))
+    bench.join(result([reading(2)], {0: {THERE: [1]}}, sequence=3))
+    assert len(bench.handed()) == 3, "a lone reading does not wait"
+    bench.join(result([reading(3), reading(4)], {0: {HERE: [1]}, 1: {THERE: [1]}}, sequence=4))
+    assert bench.handed() == []
+    return bench
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        Tick(1000),
+        Received(Peer(CONNECTION_POINT, 1), Delivered([])),
+        Received(COORDINATOR_PEER, prepare(view(epoch=2, exit_points=range(2)))),
+        Received(Peer(MATCHER, 0), result([reading(5 + n) for n in range(READINGS_PER_RECEIVER)], sequence=6)),
+    ],
+    ids=["tick", "end of saturation", "view change", "enough readings"],
+)
+def test_a_round_for_a_saturated_receiver_waits_until(event):
+    bench = with_a_waiting_round()
+    bench.feed(event)
+    assert [name for _, _, name, *_ in bench.handed()] == ["d3", "d4"]
+
+
+def test_another_publication_neither_waits_nor_overtakes_nor_splits_a_waiting_round():
+    bench = with_a_waiting_round()
+    bench.join(result([replace(reading(9), is_single_reading=False)], {0: {THERE: [1]}}, sequence=6))
+    assert [name for _, _, name, *_ in bench.handed()] == ["d3", "d4", "d9"]
+    assert bench.machine.gauges()["publishers"] == 1

@@ -19,6 +19,8 @@ from cluster.messages import (
     DisconnectClients,
     Peer,
     Received,
+    RoundEnded,
+    Tick,
 )
 from cluster.wire import frames
 from tests.support.cluster.connection_point import NOW_US, Edge, deliver, publish, small_config
@@ -554,3 +556,16 @@ def test_a_publisher_may_listen_to_itself() -> None:
     edge.drain()
     edge.acknowledge(edge.key(connection), 1)
     assert [type(frame) for frame in edge.heard(connection)] == [frames.Notify, frames.Acknowledged]
+
+
+def test_a_saturated_process_gathers_rounds_until_the_tick_but_no_lone_message() -> None:
+    edge = Edge()
+    connection, session = listening(edge, receive_window=10)
+    for exit_point, numbers in enumerate([(1,), (2,), (3, 4), (5, 6)]):
+        edge.feed(Received(Peer(EXIT_POINT, exit_point), deliver(*rows(session, *numbers))))
+        edge.feed(RoundEnded(is_saturated=True))
+    assert sequences_of(edge, connection) == [1, 2]
+    assert [message for _, message in edge.to_peers()] == [Delivered([1], True), Delivered([2], True)]
+    edge.feed(Tick(edge.now_ms + 50))
+    edge.feed(RoundEnded(is_saturated=True))
+    assert sequences_of(edge, connection) == [3, 4, 5, 6]
