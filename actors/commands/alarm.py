@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import getpass
 import json
+import shlex
 import sys
 import time
 from datetime import date, datetime, timedelta
@@ -14,7 +15,7 @@ import click
 import msgspec
 
 from actors.commands.choosing import chosen_config
-from actors.commands.condition import _ask, _attribute, _cell
+from actors.commands.condition import _ask, _attribute, _cell, _device
 from actors.commands.duration import DurationType
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
@@ -103,7 +104,7 @@ def acknowledge(condition: str, keys: tuple[str, ...], note: str, config_path: s
     chosen = [one for one in active if not keys or one["key"] in keys]
     missing = set(keys) - {one["key"] for one in chosen}
     if keys and not chosen and all("=" in one[1:] for one in keys):
-        values = dict(map(_attribute, keys))
+        values = _device(keys)
         chosen = _with_values(active, values, exact=True) or _with_values(active, values, exact=False)
         missing = set() if chosen else {" ".join(keys)}
     if missing or not chosen:
@@ -142,7 +143,7 @@ def mute(
 
     if (for_s is None) == (until is None) or not (device or condition):
         raise click.UsageError("give a device or --condition, and either --for or --until")
-    values, until_s = dict(map(_attribute, device)), until.timestamp() if until else time.time() + (for_s or 0)
+    values, until_s = _device(device), until.timestamp() if until else time.time() + (for_s or 0)
     exact = bool(values) and is_listed(chosen_config(config_path), values)
     if not exact and any(type(_attribute(f"_={one}")[1]) in (int, float) for one in values.values()):
         with contextlib.suppress(KittiwakeError):
@@ -248,6 +249,6 @@ def _text(column: str, value: Any) -> str:
 
 
 def _argument(name: str, value: object) -> str:
-    """Return the NAME=VALUE that a command reads as this value. Text that looks like a number is quoted."""
-    plain = f"{name}={value}"
-    return plain if _attribute(f"_={value}")[1] == value else f"{name}={json.dumps(value)}"
+    """Return the NAME=VALUE that a command reads as this value, quoted for a shell."""
+    text = str(value) if _attribute(f"_={value}")[1] == value else json.dumps(value)
+    return f"{shlex.quote(name)}={shlex.quote(text)}"

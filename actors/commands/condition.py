@@ -160,7 +160,7 @@ def retire(device: tuple[str, ...], name: str, config_path: str | None) -> None:
     """
     from actors.web.console.devices.directory import is_listed
 
-    values = dict(map(_attribute, device))
+    values = _device(device)
     had_row = not name and is_listed(chosen_config(config_path), values)
     rules = _ask(config_path, lambda admin: admin.retire(values, condition=name))
     if not rules and not had_row:
@@ -175,6 +175,14 @@ def _runs_on(found: dict[str, Any]) -> str:
     if cores and found.get("place") == "gateways":
         return f"1 core, {found['summarising_gateways']} of {found['gateways']} gateways"
     return f"{cores} cores" if cores > 1 else f"1 core ({found['undivided']})" if cores else ""
+
+
+def _device(arguments: tuple[str, ...]) -> dict[str, bool | int | float | str]:
+    values: dict[str, bool | int | float | str] = {}
+    for name, value in map(_attribute, arguments):
+        if values.setdefault(name, value) != value:
+            raise click.BadParameter(f"{name!r} has several values; run the command once for each device")
+    return values
 
 
 def _attribute(argument: str) -> tuple[str, bool | int | float | str]:

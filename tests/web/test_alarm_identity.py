@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shlex
 import time
 
 import msgspec
@@ -54,13 +55,15 @@ async def test_the_commands_name_a_key_alike_and_with_its_type(tmp_path, monkeyp
     async with fleet_of(tmp_path, {"conditions": {"c": RULE}}) as fleet:
         await fleet.boss.publish_many({"van": one, "temp": 9} for one in (55, "55", "7"))
         await until(await console_as(fleet), "alarms", lambda found: found["active"] == 3)
-        assert {"KIND", "when", "van=55", 'van="55"'} <= set((await alarm("list")).split())
+        assert {"KIND", "when", "van=55", 'van="55"'} <= set(shlex.split(await alarm("list")))
         for words in ('acknowledge c van="55"', "acknowledge c van=7", "mute van=55 --for 1h", "mute van=7 --for 1h"):
             await alarm(words)
         rows = json.loads(await alarm("list --json"))
         assert {one["per"]["van"] for one in rows if one["acknowledged"]} == {"55", "7"}
         assert {one["per"]["van"] for one in rows if one["muted_until_s"]} == {55, "7"}
         assert "no active alarm for 'van=9'" in await alarm("acknowledge c van=9")
+        for words in ("acknowledge c van=55 van=7", "mute van=55 van=7 --for 1h"):
+            assert "'van' has several values" in await alarm(words)
 
 
 @pytest.mark.slow
