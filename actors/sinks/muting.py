@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from typing import Any
 
@@ -28,13 +29,15 @@ from cluster.conditions.mutes import CACHED_S, HeldAlarm, Mute, MuteState
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
 from cluster.payloads.reading_time import first_accepted_s
-from cluster.wire.results import STATE_NOTICES, fact_attributes
+from cluster.wire.results import NOTE_ATTRIBUTE, SEVERITY_NOTE, STATE_NOTICES, fact_attributes
 
 POLL_S = 0.5
 ASK_S, ASK_AGAIN_S = 2.0, 5.0
 """How long an alarm waits for the list of mutes, and for how long the previous list is used if there is no reply."""
 RELEASE_AGAIN_S = 900.0
 """How long a start is held again after the consumer has given up on it."""
+CONTINUED_MAX = 50_000
+"""How many alarms can wait for their start with a new severity. A sink that selects by severity may never get it."""
 
 
 class MutingDestination(Destination):
@@ -61,6 +64,8 @@ class MutingDestination(Destination):
         self._next_save_s = -math.inf
         self._released: dict[str, Notification] = {}
         """The held starts that are back in the consumer's queue."""
+        self._continued = OrderedDict[str, float]()
+        """The times of the ends that were sent for a change of severity. The real end is owed, even during a mute."""
         self._compared_mutes: list[Mute] | None = None
         """The mutes with which all held alarms were last compared. None forces a new comparison."""
         self._asking, self._saving = asyncio.Lock(), asyncio.Lock()
@@ -88,6 +93,10 @@ class MutingDestination(Destination):
         count = await self._inner.write(batch)
         if name and self._released.get(name) is notification:
             self._discard(name)
+        if name and notification.what not in STARTS and notification.attributes.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE:
+            self._continued[name] = notification.at
+            if len(self._continued) > CONTINUED_MAX:
+                self._continued.popitem(last=False)
         return count
 
     async def outdated_by(self, probe: Notification, earlier: Iterable[Notification]) -> list[Notification] | None:
@@ -111,6 +120,7 @@ class MutingDestination(Destination):
         if result.what not in STARTS:
             return name in self.held and await self._end_held(name, result)
         await self._refresh_mutes()
+        continues = self._continued.pop(name, None) == result.at
         # An alarm is held already after a redelivery, or after an end that the sink's filter does not select.
         if (held := self.held.get(name)) is None:
             if not self._was_muted(result, result):
@@ -119,7 +129,7 @@ class MutingDestination(Destination):
                 self._report("a muted alarm was sent, because the space for held alarms is full; end some mutes")
                 return False
         payload = result.payload if result.content is None and self._source.has_rule else result._payload
-        may_be_sent = held.may_be_sent if held else result.redelivered
+        may_be_sent = held.may_be_sent if held else result.redelivered or continues
         self._hold(name, HeldAlarm(result._run, result.sequence, payload, result._rule_facts, may_be_sent))
         if held or self._compared_mutes != self._current_mutes() or not self._mutes_of(result):
             self._hold_again(name)  # an earlier comparison does not cover this start

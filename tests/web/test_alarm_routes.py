@@ -45,6 +45,7 @@ QUICK = {
 class Alarm:
     about: dict
     is_sent: bool = False
+    was_sent: bool = False  # with any severity
     acknowledged: int = -1  # the highest severity at which it was
 
 
@@ -76,13 +77,15 @@ class Model:
     def send_starts(self):
         for name, alarm in self.active.items():
             if not alarm.is_sent and not self.is_muted(name):
-                alarm.is_sent = True
+                alarm.is_sent = alarm.was_sent = True
                 self.messages[name].append(("start", self.severity[name[0]]))
 
     def send_end(self, name):
         if self.active[name].is_sent:
             self.active[name].is_sent = False
             self.messages[name].append(("end", self.severity[name[0]]))
+        elif self.active[name].was_sent:  # a mute holds the start with the new severity
+            self.messages[name].append(("end", self.severity[name[0]], *SEVERITIES))  # only for a sink of them all
 
     def rank(self, name):
         return SEVERITIES.index(self.severity[name[0]])
@@ -146,7 +149,9 @@ class Routes:
             key = (one["key_1"], one["key_2"]) if "key_1" in one else (one["key"],)
             name = one["condition"], key, "when" if one["what"] in ("entered", "left") else "silent"
             found[name].append(("start" if one["what"] in ("entered", "silent") else "end", one["condition_severity"]))
-        expected = {name: [one for one in sent if one[1] in severities] for name, sent in self.model.messages.items()}
+        expected = {
+            name: [one[:2] for one in sent if {*one[1:]} <= {*severities}] for name, sent in self.model.messages.items()
+        }
         return [{(name, *sent) for name, sent in each.items() if sent} for each in (found, expected)]
 
     async def in_chat(self):
@@ -268,6 +273,9 @@ class Routes:
         name = "warm", truck, "when"
         async with self.muted("warm", self.model.active[name].about, activation=await self.activation_of(name)):
             await self.measure_or_acknowledge()
+            await self.set_severity("warm", SEVERITIES[self.model.rank(name) - 1])
+            await self.report("warm", 1, *truck)
+            await self.check()
 
     async def fall_silent(self):
         await self.report("door", 9, "bolt", truck := self.new_truck())

@@ -41,3 +41,28 @@ def test_only_the_alarms_that_outlasted_a_mute_are_sent_after_an_outage(tmp_path
 
     ends = [] if "entered" in filter else [("longer", "left")]
     assert sorted(asyncio.run(scenario())) == [*((one, "entered") for one in ("active", "first", "longer")), *ends]
+
+
+@pytest.mark.full
+def test_an_alarm_that_began_before_a_mute_gets_its_end_after_a_change_of_severity(tmp_path):
+    async def scenario():
+        async with (
+            Receiver() as receiver,
+            broker_for(tmp_path, receiver, "condition == 'c' and condition_severity != 'info'") as broker,
+            running(broker, "a") as sink,
+        ):
+            await broker.admin.define("c", RULE, severity="warning")
+            await report(broker, 9, "before")
+            await until(lambda: receiver.accepted)
+            for truck in ("before", "within"):
+                await mute(broker, "c", {"truck": truck})
+            await report(broker, 9, "within")
+            await broker.admin.define("c", RULE, replace=True, severity="critical")
+            await until(lambda: sink.report()["held"] == 2)
+            await report(broker, 1, "before", "within")
+            await report(broker, 9, "last")
+            await until(lambda: ("last", "entered") in sent(receiver))
+        assert sent(receiver)[:-1] == [("before", "entered"), ("before", "left"), ("before", "left")]
+        assert ["condition_note" in one.attributes for one in receiver.accepted[1:3]] == [True, False]
+
+    asyncio.run(scenario())
