@@ -23,6 +23,7 @@ _KEY_NAMES = {name for name in reserved_names("") if name.startswith("key")}
 
 Subject = tuple[str, ...]
 """The attributes that all readings behind one alarm have in common. Its others are those of the last reading."""
+PER_PUBLISHER = "publisher()"  # in a Subject: the key is a client id
 
 
 class MuteLogin(msgspec.Struct, frozen=True):
@@ -68,6 +69,10 @@ class Mute(msgspec.Struct, frozen=True):
         common = {*subject, *filter(None, str(attributes.get(PER_ATTRIBUTE, "")).split(PER_SEPARATOR))}
         if self.scope not in ("all", attributes.get(SCOPE_ATTRIBUTE)):
             return bool(self.device) and named <= common  # two tenants' devices can have the same name
+        # A topic or a client id can be a gateway's, so it stands for the device only if it has the device's name.
+        path = attributes.get("key") if PER_PUBLISHER in common else "topic" in common and attributes.get("topic")
+        levels = str(path).split("/") if path else []
+        common.update(name for name in (*named, device_key) if name in attributes and str(attributes[name]) in levels)
         return named <= common or device_key in common
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from cluster.conditions.mutes import Subject
+from cluster.conditions.mutes import PER_PUBLISHER, Subject
 from cluster.language.filter import read_filter
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import OneOf
-from cluster.rules.keys import AttributeKey
+from cluster.rules.keys import AttributeKey, PublisherKey
 from cluster.rules.subscription import read_subscription
 
 
@@ -22,4 +22,6 @@ def subject_of(subscription: str) -> Subject:
     ]
     parts = rule.per.parts if rule and rule.per else ()
     names = [part.name for part in parts if isinstance(part, AttributeKey)]
+    if len(parts) == 1 and isinstance(parts[0], PublisherKey):
+        names = [PER_PUBLISHER]
     return (*names, *sorted(one.attribute for one in set.intersection(*fixed or [set()])))
