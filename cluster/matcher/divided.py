@@ -9,13 +9,16 @@ matcher may hold the part.
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Any
 from zlib import crc32
 
 import msgspec
 import numpy as np
 
+from cluster.helpers import fast_paths
 from cluster.index import Hits, Index
 from cluster.messages import SUBSCRIPTION_BITS, Batch
 from cluster.rules.keys import BUCKETS, Per, PublisherKey
@@ -26,6 +29,8 @@ from cluster.wire.rounds import unpacked
 
 FIRST_FAMILY = 1 << 63
 """The ids of families in the index are above this one, and those of subscriptions are below it."""
+PLAIN_HITS_MAX = 64
+"""Up to this many hits in a batch, plain Python is faster than numpy."""
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
@@ -75,23 +80,47 @@ class DividedSubscriptions:
 
     def resolve(self, hits: Hits, batch: Batch) -> Hits:
         """Replace the hits of families with those of their parts."""
+        if fast_paths.ENABLED and hits.count <= PLAIN_HITS_MAX:
+            return self._resolve_few(hits, batch)
         is_family = hits.subscription >= np.uint64(FIRST_FAMILY)
         if not is_family.any():
             return hits
-        matched: defaultdict[int, list[int]] = defaultdict(list)  # positions in the batch, by family
-        for id_, place in zip(hits.subscription[is_family].tolist(), hits.publication[is_family].tolist(), strict=True):
-            matched[id_].append(place)
-        buckets, places, chosen = _Buckets(batch), list[int](), list[int]()
-        for id_, own in matched.items():
-            family = self._families[id_]
-            known = buckets.of(family.per, own)
-            places += [place for place in own for _ in family.parts[known[place]]]
-            chosen += [part for place in own for part in family.parts[known[place]]]
+        found = zip(hits.publication[is_family].tolist(), hits.subscription[is_family].tolist(), strict=True)
+        places, chosen = self._choose(found, batch)
         publication = np.concatenate([hits.publication[~is_family], np.array(places, U32)])
         subscription = np.concatenate([hits.subscription[~is_family], np.array(chosen, U64)])
         order = np.lexsort((subscription, publication))
         subscription = subscription[order]
         return Hits.of(publication[order], subscription.astype(np.int64) >> SUBSCRIPTION_BITS, subscription)
+
+    def _resolve_few(self, hits: Hits, batch: Batch) -> Hits:
+        ids = hits.ids().tolist()
+        if max(ids) < FIRST_FAMILY:
+            return hits
+        spans = pairwise([*hits.runs.tolist(), (0, 0, len(ids))])
+        found = [(place, id_) for (place, _, first), (_, _, end) in spans for id_ in ids[first:end]]
+        chosen = zip(*self._choose([one for one in found if one[1] >= FIRST_FAMILY], batch), strict=True)
+        found = sorted([*chosen, *[one for one in found if one[1] < FIRST_FAMILY]])
+        firsts: dict[tuple[int, int], int] = {}  # by (position in the batch, client)
+        for at, (place, id_) in enumerate(found):
+            firsts.setdefault((place, id_ >> SUBSCRIPTION_BITS), at)
+        runs = np.array([(*run, at) for run, at in firsts.items()], np.int64).reshape(-1, 3)
+        return Hits(np.array([id_ for _, id_ in found], U64), runs)
+
+    def _choose(self, found: Iterable[tuple[int, int]], batch: Batch) -> tuple[list[int], list[int]]:
+        """Convert pairs of a position in the batch and a family to a column of positions and one of parts."""
+        matched: defaultdict[int, list[int]] = defaultdict(list)
+        for place, id_ in found:
+            matched[id_].append(place)
+        buckets = _Buckets(batch)
+        places: list[int] = []
+        chosen: list[int] = []
+        for id_, own in matched.items():
+            family = self._families[id_]
+            known = buckets.of(family.per, own)
+            places += [place for place in own for _ in family.parts[known[place]]]
+            chosen += [part for place in own for part in family.parts[known[place]]]
+        return places, chosen
 
 
 class _Buckets:

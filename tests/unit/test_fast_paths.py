@@ -22,7 +22,7 @@ from cluster.exit_point.marks import WrittenMarks
 from cluster.exit_point.matched import merge
 from cluster.helpers import fast_paths
 from cluster.language.queue_policy import Policy
-from cluster.messages import Deliver, Matched, MatchedRun, MatcherHits
+from cluster.messages import Batch, Deliver, GroupMember, Matched, MatchedRun, MatcherHits, Run, SubscriptionChange
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import PublishPacket, SubscribePacket, TopicRequest
 from cluster.mqtt.payloads import PayloadReader
@@ -32,6 +32,7 @@ from cluster.wire.columns import UINT32, UINT64, pack
 from tests.support.cluster.connection_point import Edge
 from tests.support.mqtt.many_devices import Fleet
 from tests.support.mqtt.steps import acknowledge, publish, with_persistent_subscriber
+from tests.unit.matcher.changes_support import AP4, FORM, Bench
 
 ROOT = Path(__file__).parents[2]
 POINT = "cluster/connection_point"
@@ -56,6 +57,7 @@ PATHS = {
     "packed round": ("cluster/wire/rounds.py", "readings = _encode(runs)"),
     "numbers for one exit point": ("cluster/access_point/machine.py", "return [key[1]] * len(runs), sequences"),
     "result for one exit point": ("cluster/matcher/machine.py", "return [_Part(batch.exit_points[0]"),
+    "few hits of parts": ("cluster/matcher/divided.py", "return self._resolve_few("),
     "released round": ("cluster/exit_point/machine.py", "self._release_round(share.runs, results)"),
     "small join": ("cluster/exit_point/small_join.py", "if len(answers) == 1 and"),
     "merge for one client": ("cluster/exit_point/matched.py", "merged[place] = payload, {"),
@@ -125,6 +127,12 @@ def several_exit_points():
         edge.machine.parts.notification_intake.deliver(slot, Deliver([], *[b""] * 9))
 
 
+def divided_condition():
+    bench = Bench()
+    bench.change(SubscriptionChange(1, 1 << 20, FORM, GroupMember(0, 0, True, per="a", buckets=1)))
+    bench.tell(AP4, Batch(1, [0], 1, [Run("p", 1, 1, 1, 1, 0)], [0], [1], pack(UINT32, [4]), b"\x81\xa1a\x01"))
+
+
 def slow_consumer():
     queue = MemoryQueue(window=1, flight_bytes=1000, queue_messages=1, queue_bytes=1000, frame_bytes=1000)
     queue.set_policy(0, Policy("drop_oldest"))
@@ -160,6 +168,7 @@ WORKLOADS = (
     devices_and_clean_subscribers,
     persistent_subscriber,
     several_exit_points,
+    divided_condition,
     slow_consumer,
     stored_data,
     sdk_publication,

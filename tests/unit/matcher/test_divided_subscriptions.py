@@ -5,8 +5,10 @@ from __future__ import annotations
 import random
 
 import msgspec
+import pytest
 
 from cluster import parse
+from cluster.helpers import fast_paths
 from cluster.language import encode_normal
 from cluster.language.holds import normal_matches
 from cluster.messages import Batch, GroupMember, Run, SubscriptionChange
@@ -42,7 +44,9 @@ def takes(form, member, run, reading):
     return member.buckets & (1 if key is None else bucket_bit(key))
 
 
-def test_hits_are_those_of_separate_subscriptions():
+@pytest.mark.parametrize("is_fast", [False, True])
+def test_hits_are_those_of_separate_subscriptions(monkeypatch, is_fast):
+    monkeypatch.setattr(fast_paths, "ENABLED", is_fast)
     rng, bench, held = random.Random(1), Bench(), {}
     for number in range(1, 300):
         id_, form = rng.choice((1, 2, 3, 2047 << 32)) << 20 | rng.randrange(4), rng.choice([None, *FORMS])
