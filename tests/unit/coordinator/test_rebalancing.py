@@ -171,6 +171,16 @@ def test_idle_devices_spread_after_growth_at_the_configured_pace():
     assert not model.machine.observed().rebalancing
 
 
+@pytest.mark.usefixtures("_watched")
+def test_the_members_of_a_shared_subscription_spread_while_devices_stay_at_their_keys():
+    model = fleet((0, 1, 2))
+    model.run(15)
+    members = model.add(6, rate=sum(model.rates) / 6)
+    model.run(90)
+    assert [len(one.table.sessions.keys() & members) for one in model.points[:3]] == [2, 2, 2]
+    assert not strays(model)
+
+
 def test_a_saturated_donor_is_relieved_until_the_demand_is_even():
     model = Model(2, capacity=1000)
     model.add(48, 40)
@@ -450,7 +460,7 @@ def fleet(homes, size=3, disruption=UNNOTICED, **settings):
 
 
 def strays(model):
-    return sum(model.homes[key] != one.slot for one in model.points for key in one.table.sessions)
+    return sum(model.homes.get(key, one.slot) != one.slot for one in model.points for key in one.table.sessions)
 
 
 @pytest.mark.usefixtures("_watched")
