@@ -45,8 +45,8 @@ class DeliveryProgress:
 
     __slots__ = (
         "_config", "_connection", "_frame_bytes", "_freed", "_freed_bytes", "_opens", "_queue", "_refused", "_used",
-        "_used_bytes", "delayed", "deliveries", "flight", "flight_max", "flow", "has_unsaved_counts", "inherited_upto",
-        "is_open", "ready", "sent", "window",
+        "_used_bytes", "delayed", "deliveries", "flight", "flow", "has_unsaved_counts", "inherited_upto", "is_open",
+        "ready", "sent", "window",
     )  # fmt: skip
 
     def __init__(self, queue: UnsettledQueue, config: Durable, flow: Flow, frame_bytes: int) -> None:
@@ -56,7 +56,6 @@ class DeliveryProgress:
         # Reserve half of each frame for the names of its runs, which is enough for the worst case.
         self._frame_bytes = frame_bytes // 2
         self.window = 0  # the client's receive window in notifications; 0 while it is disconnected
-        self.flight_max = 0  # how many of these may be unacknowledged; less than `window` after `widen`
         self.is_open = False
         """Whether the connection is recorded on disk, so that notifications may be sent."""
         self.sent = 0
@@ -90,24 +89,11 @@ class DeliveryProgress:
 
     def attach(self, window: int) -> None:
         """Start a connection, on which all unacknowledged notifications will be sent."""
-        self.window = self.flight_max = window
+        self.window = window
         self._connection += 1
         self.is_open = False
         self._opens = True
         self.ready = deque(self._queue.entries) or NO_DEQUE
-
-    def widen(self, window: int) -> bool:
-        """Enlarge the window, but not `flight_max`, if notifications wait for the disk rather than for the client.
-
-        Return whether the session must be saved. The new slots are free only then, because a restart flags one window.
-        """
-        added = min(window, self.flow.receive_window) - self.window
-        if added <= 0 or not self.ready or 2 * self._freed < self.window:
-            return False
-        self.window += added
-        self._used += added
-        self._freed += added
-        return True
 
     def recall_unread(self) -> None:
         """Before `detach`: treat what has not reached the application as unsent, so that it is not flagged."""
@@ -129,8 +115,7 @@ class DeliveryProgress:
 
     @property
     def has_credit(self) -> bool:
-        has_slot = self._used < self.window and len(self.flight) < self.flight_max
-        return has_slot and (not self.flight or self._used_bytes < self.flow.flight_bytes)
+        return self._used < self.window and (not self.flight or self._used_bytes < self.flow.flight_bytes)
 
     @property
     def is_half_free(self) -> bool:
@@ -168,8 +153,7 @@ class DeliveryProgress:
         # Every gap in the acknowledgements is stored. At the limit only redeliveries go out, since they close gaps.
         if len(queue.settled) and queue.settled.below(self.sent) >= self._config.unsettled_ranges:
             end = min(end, self.sent)
-        used_max = min(self.window, self._used + self.flight_max - len(flight))
-        while ready and self._used < used_max:
+        while ready and self._used < self.window:
             position = ready[0]
             entry = queue.entries.get(position)
             if entry is None:  # acknowledged or removed since it was queued for sending
@@ -285,7 +269,7 @@ class DeliveryProgress:
         assert all(position in queue.entries for position in self.flight)
         assert all(position in queue.entries for position in self.deliveries)
         assert self.delayed.keys() <= self.flight.keys()
-        assert len(self.flight) <= min(self._used, self.window, self.flight_max)
+        assert len(self.flight) <= min(self._used, self.window)
         assert all(position <= queue.stored for position in self.flight), "sent and not stored"
         assert not queue.unstored.intersection(self.flight), "sent and not stored"
 

@@ -34,7 +34,6 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.errors import NotPermittedError
 from cluster.helpers import fast_paths
 from cluster.messages.sessions import LoginNotice
-from cluster.mqtt.exchanges import IN_FLIGHT_MAX
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
 from cluster.users.permission import Permission
@@ -47,12 +46,6 @@ RETURNING_MAX_MS = 600_000
 """For how long after a start returning devices can prolong the hold of the other devices' wills."""
 
 Stored = TypeVar("Stored")
-
-FAST_WINDOW = 500
-"""The window of a fast QoS 1 subscriber: IN_FLIGHT_MAX unacknowledged messages, and PUBACKs that are not on disk yet.
-
-MQTT 3 cannot ask for more in flight, and would otherwise get only IN_FLIGHT_MAX messages per commit.
-"""
 
 
 def unhindered_session(connection: Connection) -> DurableSession | None:
@@ -201,8 +194,6 @@ class MqttSessions:
         for packet_id in positions:
             durable.mqtt.sent.pop(packet_id, None)
         durable.mqtt.sent = durable.mqtt.sent or {}  # frees the hash table
-        if durable.progress.window == IN_FLIGHT_MAX and durable.progress.widen(FAST_WINDOW):
-            durable.save()
         durable.journal.changed(durable, can_wait=durable.progress.is_half_free)
         session = self._table.sessions[durable.number]
         session.stalled_ms = None

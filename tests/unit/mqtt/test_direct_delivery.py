@@ -209,20 +209,3 @@ def test_identifiers_from_queue_positions_wrap_and_avoid_those_of_an_earlier_con
         exchanges.send(position, {"": PublishPacket("air", b"1", 1)})
     packets = PacketReader(1000, version=5).feed(b"".join(link.to_client))
     assert [packet.packet_id for packet in packets] == [65_534, 65_535, 3, 4]
-
-
-@pytest.mark.parametrize(
-    ("receive_maximum", "commits", "windows"), [(None, 1, 5), (None, 0, 1), (20, 1, 1)], ids=["fast", "unsaved", "own"]
-)
-def test_a_fast_subscriber_runs_ahead_of_the_disk_by_what_a_restart_would_flag(receive_maximum, commits, windows):
-    fleet, _ = with_persistent_subscriber(20, receive_maximum)
-    for _ in range(35):
-        publish(fleet, range(1, 21), 1)
-    settled = sum(acknowledge(fleet) for _ in range(commits))
-    fleet.assembly.unsynced = list
-    counts = list(iter(lambda: acknowledge(fleet), 0))
-    assert counts == [receive_maximum or 100] * windows
-    fleet.assembly.spawn(fleet.peer, 9)
-    restored = fleet.assembly.roles[fleet.peer].machine.parts.resident_sessions.find("persistent")
-    assert len(restored.queue.entries) == 700 - settled
-    assert list(restored.progress.deliveries) == list(restored.queue.entries)[: sum(counts)]
