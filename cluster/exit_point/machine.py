@@ -296,7 +296,8 @@ class ExitPoint:
             del stream.shares[stream.next]
             stream.next += head.count
             # A view change and a cut take everything before `stream.next` as released.
-            if (len(self._streams) > 1 or self._saturated) and self._handover is None and not self._cuts.pending:
+            is_gathering = self._gathered or self._saturated or len(self._streams) > 1  # no batch may overtake
+            if is_gathering and self._handover is None and not self._cuts.pending:
                 if self._gathered and not are_readings(head.runs) and self._awaits_readings():
                     self._release_gathered()  # in a mixed batch, each of the readings would need its own state
                 self._gathered.append(head)

@@ -225,3 +225,13 @@ def test_another_publication_neither_waits_nor_overtakes_nor_splits_a_waiting_ro
     bench.join(result([replace(reading(9), is_single_reading=False)], {0: {THERE: [1]}}, sequence=6))
     assert [name for _, _, name, *_ in bench.handed()] == ["d3", "d4", "d9"]
     assert bench.machine.gauges()["publishers"] == 1
+
+
+@pytest.mark.parametrize("is_reading", [False, True])
+def test_the_end_of_saturation_lets_no_batch_overtake_a_waiting_one(is_reading):
+    bench = Bench()
+    for sequence in (1, 2):
+        bench.feed(Received(Peer(CONNECTION_POINT, 0), Delivered([], is_saturated=sequence == 1)))
+        run = replace(reading(0, sequence), is_single_reading=is_reading)
+        bench.join(result([run], {0: {HERE: [1]}}, sequence=sequence))
+    assert [sequence for _, _, _, sequence, *_ in bench.handed()] == [1, 2]
