@@ -63,7 +63,7 @@ FORMAT = 9
 _OPEN = """
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
-PRAGMA secure_delete = FAST; -- Debian's default zeroes each freed page, and so writes the log twice
+PRAGMA secure_delete = ON; -- or delivered messages would stay in free pages, which backups copy
 CREATE TABLE IF NOT EXISTS sessions (session INTEGER PRIMARY KEY, state BLOB NOT NULL, deliveries BLOB);
 CREATE TABLE IF NOT EXISTS marks (
     session INTEGER NOT NULL, publisher TEXT NOT NULL, instance BLOB NOT NULL, sequence INTEGER NOT NULL,

@@ -49,6 +49,14 @@ def test_a_new_file_holds_nothing_and_is_private(tmp_path: Path) -> None:
     assert stat.S_IMODE((tmp_path / "new").stat().st_mode) == 0o700
 
 
+def test_delivered_messages_do_not_stay_in_free_pages(tmp_path: Path) -> None:
+    for writes in ([SaveSession(7, b"one"), Append(7, 1, 1, 20_000 * b"anna")], [Discard(7, 1)]):
+        store = opened(tmp_path)
+        store.write(writes)
+        store.close()
+    assert [path for path in tmp_path.rglob("*") if path.is_file() and b"anna" in path.read_bytes()] == []
+
+
 def test_a_session_is_read_as_it_was_written(tmp_path: Path) -> None:
     store = opened(tmp_path)
     subscription = SaveSubscription(7, 0, "a > 1", "block", b"normal")
