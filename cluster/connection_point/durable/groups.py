@@ -67,11 +67,13 @@ class GroupRelay:
                 self._sessions.end(session)
 
     def sessions_for(self, slots: Mapping[str, int]) -> list[tuple[Session, int]]:
-        """Return the partitions that are to move, each with its slot."""
-        partitions = [one for one in self._resident.partitions.values() if one not in self._retiring]
-        return [
-            (self._table.sessions[one.number], slots[one.client_id]) for one in partitions if one.client_id in slots
-        ]
+        """Return the partitions that are to move, each with its slot.
+
+        One near its quota stays, because `block` does not prevent drops while the reader reconnects.
+        """
+        wanted = filter(None, map(self._resident.partitions.get, slots))
+        able = [one for one in wanted if one.queue.half_empty and one not in self._retiring]
+        return [(self._table.sessions[one.number], slots[one.client_id]) for one in able]
 
     def report(self) -> None:
         partitions, sessions = self._resident.partitions, self._table.sessions

@@ -8,6 +8,7 @@ from collections import Counter
 
 import pytest
 
+from cluster.config import Config, Durable, Flow
 from cluster.coordinator.partition_homes import plan_homes
 from cluster.rules.bucket_homes import bucket_homes
 from cluster.testing import LocalCluster
@@ -55,3 +56,20 @@ async def test_a_working_group_spreads_from_one_address_and_follows_growth():
         epoch = local.status()["epoch"]
         await asyncio.sleep(5)
         assert local.status()["epoch"] == epoch
+
+
+@pytest.mark.full
+@simulated
+async def test_a_partition_stays_while_only_its_connection_keeps_it_from_dropping():
+    config = Config(durable=Durable(queue_messages=20), flow=Flow(receive_window=4))
+    async with LocalCluster(config=config) as local, local.connect() as client:
+        stream = await client.subscribe("exists n", group="g", per="n", partitions=2)
+        await client.publish_many({"n": n} for n in range(100))
+        await local.admin.scale(connection_points=2)
+        for n in range(100, 120):
+            await client.publish({"n": n})
+            await asyncio.sleep(0.25)
+        assert not stream.dropped
+        assert {one.attributes["n"] for one in await take(stream, 120)} == set(range(120))
+        await asyncio.sleep(5)
+        assert [len(machine_of(local, one).parts.resident_sessions) for one in connection_points_of(local)] == [1, 1]
