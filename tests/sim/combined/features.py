@@ -35,7 +35,7 @@ SEPARATE |= {"saturated": 0.3}
 SEPARATE |= {"presence": 0.2, "suspended-worker": 0.6, "suspended-coordinator": 0.4, "slow-replacement": 0.3}
 SEPARATE |= {"worker-group": 0.1, "sink": 0.06}
 SEPARATE |= {"placement": 0.08}
-SEPARATE |= {"paced": 0.7}
+SEPARATE |= {"paced": 0.7, "bursts": 0.5}
 """These are drawn from a random stream of their own, so a run without them does not depend on them.
 
 Add a feature at the end, where it changes no seed's other features.

@@ -68,6 +68,9 @@ class Run:
         self.network = Network(self._config(), rng, SharingAssembly if features & {"one-process", "workers"} else kind)
         self.network.assembly.checks_messages = bool(features & {"references", "one-process"})  # it is slow
         self.network.assembly.is_saturated = "saturated" in features
+        if {"saturated", "bursts"} <= features:
+            assembly, own = self.network.assembly, random.Random(f"bursts {seed}")
+            self.network.on_instruction.append(lambda *_: setattr(assembly, "is_saturated", own.random() < 0.5))
         if "paced" in features:  # the few devices of a run hardly ever form a round
             self.patch(exit_point, "PACED_FROM", 1)
         if "skew" in features:
