@@ -23,6 +23,7 @@ from pathlib import Path
 
 import msgspec
 
+from actors.storage.output_lock import join_output
 from actors.supervision.processes import prepare_process
 from bench.common.process import rss_mb
 from bench.common.servers import find_program, serving, unused_port
@@ -136,6 +137,8 @@ def _start_cluster(trial: Trial, directory: str, store: Store | None) -> Process
     prepare_process()
     users = encode(users_from(msgspec.json.encode(USERS), "users", ROOT)) if trial.workload == PERSISTENT else b""
     config = configure(trial, directory, store.url if store else None)
+    if store:  # as the launcher does, or the exit points would race to register the output
+        join_output(config).close()
     cluster = Processes(config, has_workers=trial.size.has_workers, users=users)
     if trial.factor > 1:
         cluster.call(_pace, cluster.pids)
