@@ -29,6 +29,7 @@ from cluster.messages import (
     BirthsDeclared,
     BrokerMetrics,
     CancelMove,
+    CancelSocket,
     Changed,
     ChangeSessions,
     ClientBegan,
@@ -356,7 +357,7 @@ class PeerMessages:
             case AboutHandover():
                 if not parts.divisions.received(content):
                     parts.session_sender.received(sender, content)
-            case PrepareMove() | TransferSession() | CancelMove():
+            case PrepareMove() | TransferSession() | CancelMove() | CancelSocket():
                 parts.session_receiver.received(sender, content)
             case _:
                 parts.retained.received(sender, content, leaving=parts.client_departure.is_closed)

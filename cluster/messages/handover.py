@@ -76,6 +76,12 @@ class CancelMove(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     client_id: str
 
 
+class CancelSocket(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=76, gc=False):
+    """The socket that a TransferSession has announced could not be passed, so the receiver must not wait for it."""
+
+    client_id: str
+
+
 class TransferRules(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=30, gc=False):
     """Transfers the state of a migrating client's subscription rules to its new session.
 
@@ -116,4 +122,4 @@ class ExpectClients(msgspec.Struct, frozen=True, array_like=True, tag_field="con
     addresses: list[str]
 
 
-AboutSession = TransferRules | RulesTaken | PrepareMove | TransferSession | AboutHandover | CancelMove
+AboutSession = TransferRules | RulesTaken | PrepareMove | TransferSession | AboutHandover | CancelMove | CancelSocket

@@ -98,6 +98,11 @@ def test_a_seed_that_once_failed_holds_with_the_workloads_that_it_had():
 
 
 @pytest.mark.full
+def test_logins_do_not_wait_for_a_socket_that_could_not_be_passed():
+    assert play(91039, forced="+saturated,+paced,+fleet,+retained,+devices,+moves,+crash,-placement").failure is None
+
+
+@pytest.mark.full
 def test_devices_follow_their_keys_despite_crashes():
     outcomes = [play(seed, forced="placement,plain,crash,aim-moves") for seed in range(2)]
     assert [one.failure for one in outcomes] == [None, None]

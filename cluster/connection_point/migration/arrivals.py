@@ -5,6 +5,7 @@ A clean one is opened in advance, on a *stand-in*: a connection record without a
 its login, because its session is here, just continues the login.
 
 If the session does not come, or the client has connected again meanwhile, the connection is closed and its will held.
+So is a socket that returns because it could not be passed.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from cluster.connection_point.parts import Parts
 from cluster.connection_point.records import Connection, Refusal, Session
 from cluster.connection_point.rules.session_rules import REMEMBERED_MS, ComingState, Sequences
 from cluster.helpers.empty import NO_DICT
-from cluster.messages.handover import AboutOffer, OfferClient
+from cluster.messages.handover import AboutOffer, CancelSocket, OfferClient
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire.frames import Done, Refused, ServerFrame
 
@@ -129,7 +130,17 @@ class ConnectionArrivals:
             except Refusal as refusal:
                 parts.connections.refuse(endpoint.connection, refusal.bye)
             del self._waiting[endpoint]
+            if arrival.slot != parts.membership.slot:
+                self._report_return(endpoint, arrival)
         self._review_stand_ins()
+
+    def _report_return(self, endpoint: MqttEndpoint, arrival: MovedConnection) -> None:
+        """End the receiver's wait for a socket that could not be passed. Logins and further moves wait behind it."""
+        if arrival.session:
+            _, number = msgspec.msgpack.decode(arrival.session, type=CleanSession).offer
+            self._parts.channel.send(arrival.slot, OfferClient(number, b""))
+        elif endpoint.mqtt.login.is_in:
+            self._parts.channel.send(arrival.slot, CancelSocket(arrival.login.hello.client_id))
 
     def _review_stand_ins(self) -> None:
         """Answer the offers. A socket may be on its way, so a stand-in is closed only at twice the usual limits."""

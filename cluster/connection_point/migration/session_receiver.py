@@ -46,6 +46,7 @@ from cluster.messages import (
     COORDINATOR_PEER,
     AboutHandover,
     CancelMove,
+    CancelSocket,
     DurableMoved,
     HomeFound,
     Peer,
@@ -134,7 +135,7 @@ class SessionReceiver:
             self._arrivals[durable.client_id] = ArrivingSession(*durable.arriving, self._table.sessions[durable.number])
         self._opening = dict(self._arrivals)
 
-    def received(self, sender: int, content: PrepareMove | TransferSession | CancelMove) -> None:
+    def received(self, sender: int, content: PrepareMove | TransferSession | CancelMove | CancelSocket) -> None:
         match content:
             case PrepareMove():
                 self._prepare(sender, content)
@@ -144,6 +145,9 @@ class SessionReceiver:
                 arrival = self._arrivals.get(client_id)
                 if arrival is not None and arrival.handover == handover and not arrival.finishing:
                     self._discard(client_id, arrival)
+            case CancelSocket(client_id):
+                if (durable := self._resident_sessions.find_any(client_id)) is not None:
+                    self._table.sessions[durable.number].awaits_socket = False
 
     def _answer(self, slot: int, handover: int, client_id: str, word: str) -> None:
         self._channel.send(slot, AboutHandover(handover, client_id, word))

@@ -116,11 +116,18 @@ async def test_a_device_whose_socket_cannot_be_passed_reconnects_without_a_will(
     def refuse(*_):
         raise error("refused by the test")
 
+    def sessions():
+        roles = [role for peer, role in cluster.roles.items() if peer.layer == CONNECTION_POINT]
+        return [one for role in roles for one in role.machine.parts.table.sessions.values()]
+
+    for module in ("arrivals", "connection_sender", "session_receiver"):  # no timeout ends the wait for the socket
+        monkeypatch.setattr(f"cluster.connection_point.migration.{module}.STEP_MS", 10**9)
     monkeypatch.setattr(SocketPassing, "_connect", refuse)
     async with shared_cluster(1) as cluster, connect(cluster.doors[0], client_id="watcher") as watcher:
         seen, device = await watcher.subscribe('topic starts_with "gone/"'), await device_of(cluster, **kind)
         replacing = asyncio.create_task(replace(cluster))
         assert (await device.get(DisconnectPacket)).reason == Reason.USE_ANOTHER_SERVER
+        await until(lambda: not any(one.awaits_socket for one in sessions()))
         device = await device_of(cluster, **kind)
         await replacing
         device.send(PublishPacket("gone/nobody", b"1"))
