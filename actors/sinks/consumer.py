@@ -250,6 +250,8 @@ class Consumer:
         self.resumed_s = 0.0  # what was queued before this time can precede the expected gap
         self._last_written_s: dict[int, float] = {}
         """For each subscription, when the cluster accepted its notification that was written last."""
+        self._behind_s = -math.inf
+        """When an old notification of a subscription was last written, on the monotonic clock."""
 
     async def run(self) -> None:
         """Deliver notifications until the client is closed.
@@ -339,6 +341,8 @@ class Consumer:
         begun_s = time.time()
         has_passed = False  # whether a notification of this subscription from after `begun_s` has been written
         idle_periods, needed = 0, 1
+        if time.monotonic() - self._behind_s > PAST_IDLE_PERIODS * IDLE_S:
+            self._last_written_s = {}  # what was written in time, or long ago, is no sign of a backlog
         while idle_periods < needed:
             await asyncio.sleep(IDLE_S)
             written, self._last_written_s = self._last_written_s, {}
@@ -496,6 +500,8 @@ class Consumer:
         self._advanced_s[lane] = time.monotonic()
         for number in latest.subscription_ids:
             self._last_written_s[number] = latest.time or latest.at
+            if self._last_written_s[number] < time.time() - IDLE_S:
+                self._behind_s = time.monotonic()
         if delivered:
             progress.delivered += delivered
             progress.last_success = time.time()

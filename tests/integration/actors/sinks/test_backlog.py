@@ -203,3 +203,15 @@ async def test_an_earlier_subscription_stays_open_while_its_backlog_cannot_be_re
     assert not catching_up.done()
     backlog.clear()
     await catching_up
+
+
+@pytest.mark.parametrize(("lag_s", "quiet_s", "periods"), [(0, 1, 1), (60, 60, 1), (60, 1, 10)])
+@simulated
+async def test_only_a_recent_backlog_prolongs_catching_up(monkeypatch, lag_s, quiet_s, periods):
+    now_s, checks = asyncio.get_running_loop().time, []
+    monkeypatch.setattr(consumer, "time", SimpleNamespace(time=lambda: 1000 + now_s(), monotonic=now_s))
+    idle = consumer.Consumer("a", SimpleNamespace(connected=True), SimpleNamespace(vanished=0))
+    idle._record_progress(0, SimpleNamespace(subscription_ids=[1], time=1000 + now_s() - lag_s), 1)
+    await asyncio.sleep(quiet_s)
+    await idle.catch_up(SimpleNamespace(id=1, filter="exists n since now"), lambda: checks.append(1))
+    assert len(checks) == periods
