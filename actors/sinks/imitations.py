@@ -20,11 +20,12 @@ from cluster.errors import KittiwakeError
 from cluster.payloads.reading_time import EDGE_TIME
 from cluster.users.names import INTERNAL_USER
 from cluster.wire.results import (
+    FROM_DEVICE,
     NAME_ATTRIBUTE,
     NOTE_ATTRIBUTE,
     PUBLISHER_PREFIX,
+    RESULT_SIGNS,
     SCOPE_ATTRIBUTE,
-    SEVERITY_ATTRIBUTE,
     reserved_names,
 )
 
@@ -32,7 +33,7 @@ ASK_S, CACHED_S = 2.0, 5.0
 """How long a reading waits for the names of the conditions, and how long those are reused."""
 
 _FIELDS = reserved_names("") | {NOTE_ATTRIBUTE}
-_TELLING = frozenset(("what", SEVERITY_ATTRIBUTE, NOTE_ATTRIBUTE))
+_TELLING = RESULT_SIGNS - {NAME_ATTRIBUTE}
 
 
 class Imitations:
@@ -71,5 +72,5 @@ def _is_from_broker(one: Notification) -> bool:
         return True  # this edge has received the result from upstream
     # A gateway forwards its results as readings. Only a role with `carry` can publish its stamps.
     if (source := one.attributes.get("edge.publisher")) is None:  # privacy rules may hide it
-        return EDGE_TIME in one.attributes
+        return EDGE_TIME in one.attributes and FROM_DEVICE not in one.attributes
     return str(source).startswith(PUBLISHER_PREFIX)

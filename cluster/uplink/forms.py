@@ -23,6 +23,7 @@ from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.wire.content import content_attributes, take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 from cluster.wire.reserved import RECORD_ATTRIBUTES
+from cluster.wire.results import FROM_DEVICE, PUBLISHER_PREFIX, RESULT_SIGNS
 from cluster.wire.retention import REMOVALS, WITHDRAWALS, WITHDRAWN_BY, retention_of, take_removal
 
 TOPIC = "topic"
@@ -76,6 +77,7 @@ class Route:
         """Return the form in which a reading leaves, or None if it has expired. `raw` is changed."""
         if raw.is_notice:
             return Withheld(NOTICE if raw.key or isinstance(privacy.apply(raw), Withheld) else KEYLESS)
+        is_result = raw.publisher.startswith(PUBLISHER_PREFIX)
         verdict = privacy.apply(raw)
         if isinstance(verdict, Withheld):
             return verdict
@@ -89,6 +91,10 @@ class Route:
             reading.key = retained_key(reading.key.lstrip("\0"))  # a broker refuses long keys, and those of conditions
         if self.stamp is not None:
             self.stamp(reading)
+            if is_result:  # it repeats its reading, whose device must not be able to discredit it
+                reading.attributes.pop(FROM_DEVICE, None)
+            elif not (reading.publisher or RESULT_SIGNS.isdisjoint(reading.attributes)):
+                reading.attributes[FROM_DEVICE] = True
         return verdict
 
     def _deduct_age(self, reading: Reading, age_ms: int) -> bool:

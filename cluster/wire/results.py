@@ -57,6 +57,9 @@ PLACES: Final = ("cluster", "gateways")
 """Where a condition's readings can be aggregated."""
 SEVERITY_ATTRIBUTE: Final = "condition_severity"
 """The name of the attribute with the severity that the condition had when it published the result, if any."""
+FROM_DEVICE: Final = "edge.from_device"
+"""A gateway that hides a reading's publisher adds this if the reading has any of RESULT_SIGNS, but is no result."""
+RESULT_SIGNS: Final = frozenset((NAME_ATTRIBUTE, "what", SEVERITY_ATTRIBUTE, NOTE_ATTRIBUTE))
 SEVERITIES: Final = ("info", "warning", "critical")
 SEVERITY_NOTE: Final = "the severity was changed"
 """The note in the end and the new start with which an active alarm takes its condition's new severity."""
@@ -130,3 +133,9 @@ def take_facts(publisher: str, sequence: int, attributes: dict[str, Any]) -> Fac
     key = key_in(values) or None
     at_us, since_us = round(values["at"] * 1e6), round(values.get("since", 0) * 1e6)
     return Facts(sequence, values["what"], key, at_us, since_us, values.get("rank", 0), values.get("late", False))
+
+
+def with_severity(result: dict[str, Any], severity: str) -> dict[str, Any]:
+    """Return a copy of a result's attributes with this severity, or without one for ""."""
+    others = {name: value for name, value in result.items() if name != SEVERITY_ATTRIBUTE}
+    return others | {SEVERITY_ATTRIBUTE: severity} if severity else others

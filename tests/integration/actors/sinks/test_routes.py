@@ -6,8 +6,14 @@ import json
 
 import pytest
 
+from cluster.config import config_from, settings_from
+from cluster.uplink.privacy.results import definitions_of
+from cluster.uplink.privacy.rules import Privacy
+from cluster.uplink.privacy.settings import PrivacySettings
+from cluster.uplink.reading import Reading
 from tests.integration.actors.sinks.alarms_support import RULE, broker_for, report
 from tests.support.brokers.edge import edge_broker
+from tests.support.cluster.uplink import GATEWAY
 from tests.support.conversation import conversation
 from tests.support.sinks import Receiver, publish, running
 from tests.support.waiting import until
@@ -96,3 +102,20 @@ async def test_strict_order_sends_no_probe(tmp_path):
         await publish(broker, [{"n": one} for one in range(3)])
         await until(lambda: sink.progress.delivered == 3)
     assert [one.attributes["n"] for one in receiver.requests] == [0] * 9 + [1, 2]
+
+
+@conversation
+async def test_a_gateway_that_hides_the_publishers_lets_no_device_pass_for_its_condition(tmp_path):
+    rules = {"without": ["edge.publisher"], "results": ["warm"]}
+    privacy = Privacy(settings_from(rules, PrivacySettings, "privacy"), b"salt")
+    (warm,) = definitions_of(config_from({"conditions": {"warm": RULE}})).values()
+    claims = FORGED | {"edge.from_device": False}
+    readings = [
+        Reading(dict(claims), publisher="condition/warm", computed_by=(warm,)),
+        Reading(dict(FORGED), publisher="truck"),
+        Reading(claims | {"edge.publisher": "condition/warm"}, publisher="truck"),
+    ]
+    async with Receiver() as receiver, broker_for(tmp_path, receiver) as broker, running(broker, "a"):
+        await publish(broker, [GATEWAY.outgoing(one, privacy, 0).reading.attributes for one in readings])
+        await until(lambda: len(receiver.accepted) == 3)
+    assert ["kittiwake.imitation" in one.attributes for one in receiver.accepted] == [False, True, True]
