@@ -10,7 +10,18 @@ from cluster.uplink.status import UplinkStatus
 
 _Reader = Callable[[UplinkStatus], float | Mapping[str, int]]
 _NO_DROPS = dict.fromkeys(
-    ("full_unwanted", "full", "age", "expired", "source", "damaged", "refused", "obsolete_summary"), 0
+    (
+        "full_unwanted",
+        "full",
+        "age",
+        "expired",
+        "source",
+        "damaged",
+        "refused",
+        "obsolete_summary",
+        "superseded_summary",
+    ),
+    0,
 )
 """Prometheus detects the first loss as an increase only if the counter was exported as 0 before."""
 

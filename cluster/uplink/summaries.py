@@ -115,7 +115,7 @@ class Summaries:
 
     def count_discarded(self, cause: str) -> None:
         if cause == SUPERSEDED:  # no loss, because the cluster has discarded the rest of that period too
-            self._outbox.count(DROPPED + OBSOLETE)
+            self._outbox.count(DROPPED + SUPERSEDED)
         else:
             text = "summaries were discarded, because the privacy rules or the gateway's role have changed"
             self._outbox.count_loss(DROPPED + OBSOLETE, text)

@@ -578,9 +578,9 @@ groups:
             A full outbox drops readings. Restore the connection to the destination, or raise outbox.bytes. If the
             uplink is connected, it is slower than the readings arrive.
       # An uplink is meant to deliver every wanted reading. Drops of expired and unwanted readings are intended,
-      # and summaries become obsolete through an operator's edit.
+      # as are those of summaries whose report was removed or restarted.
       - alert: KittiwakeOutboxDrops
-        expr: increase(kittiwake_outbox_dropped_total{reason!~"expired|full_unwanted|obsolete_summary"}[15m]) > 0
+        expr: increase(kittiwake_outbox_dropped_total{reason!~"expired|full_unwanted|superseded_summary"}[15m]) > 0
         labels: {severity: ticket}
         annotations:
           summary: "the outbox of {{ $labels.cluster }} has lost readings ({{ $labels.reason }})"

@@ -44,6 +44,19 @@ tests:
           - labels: 'ALERTS{alertname="KittiwakeOutboxDrops", alertstate="firing", reason="full", severity="ticket"}'
             value: 1
 
+  - name: an edit supersedes a summary, and a running report loses another
+    interval: 1m
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x90'}
+      - {series: 'kittiwake_outbox_dropped_total{reason="superseded_summary"}', values: '0x10 1x20'}
+      - {series: 'kittiwake_outbox_dropped_total{reason="obsolete_summary"}', values: '0x10 1x20'}
+    promql_expr_test:
+      - expr: 'ALERTS'
+        eval_time: 13m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KittiwakeOutboxDrops", alertstate="firing", reason="obsolete_summary", severity="ticket"}'
+            value: 1
+
   - name: refused readings stay at one edge, and a problem ends at another
     interval: 1m
     input_series:

@@ -71,7 +71,7 @@ def test_a_change_discards_the_unsent_summaries(change, is_numbered):
     gateway.restart()
     gateway.is_cut = False
     assert sums(fleet) == ([1] if change == "privacy" else [])
-    assert gateway.status.dropped == {"obsolete_summary": 1}
+    assert gateway.status.dropped == {"obsolete_summary" if change == "privacy" else "superseded_summary": 1}
     assert bool(gateway.status.last_loss) == (change == "privacy")
     assert not gateway.machine.recent
 
