@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from actors.clients.admin_client import open_admin
 from cluster.admin import Admin
@@ -16,9 +16,10 @@ from cluster.config import Config
 from cluster.config.sinks import Sink
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
+from cluster.language.evaluate import evaluate
 from cluster.language.printer import text_of
 from cluster.language.tree import attributes_of
-from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SHARED_PREFIX
+from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SEVERITIES, SHARED_PREFIX, with_severity
 
 SEARCH_S = 30.0
 
@@ -69,6 +70,11 @@ class AlarmSource:
 
     def expect_missing_ends(self) -> None:
         self.misses_ends = not self.has_rule  # `active` does not list the alarms of the sink's own rule
+
+    def selects_other_severity(self, result: dict[str, Any]) -> bool:
+        """Return whether the filter would also select a result if it had some other severity, or none."""
+        others = (with_severity(result, one) for one in ("", *SEVERITIES))
+        return any(evaluate(self._filter, one) for one in others if one != result)
 
     async def admin(self) -> Admin:
         self._admin = self._admin or await asyncio.to_thread(open_admin, self._config)

@@ -66,6 +66,7 @@ class MutingDestination(Destination):
         """The held starts that are back in the consumer's queue."""
         self._continued = OrderedDict[str, float]()
         """The times of the ends that were sent for a change of severity. The real end is owed, even during a mute."""
+        self._started_s = time.time()
         self._compared_mutes: list[Mute] | None = None
         """The mutes with which all held alarms were last compared. None forces a new comparison."""
         self._asking, self._saving = asyncio.Lock(), asyncio.Lock()
@@ -129,11 +130,19 @@ class MutingDestination(Destination):
                 self._report("a muted alarm was sent, because the space for held alarms is full; end some mutes")
                 return False
         payload = result.payload if result.content is None and self._source.has_rule else result._payload
-        may_be_sent = held.may_be_sent if held else result.redelivered or continues
+        may_be_sent = held.may_be_sent if held else result.redelivered or continues or self._may_continue(result)
         self._hold(name, HeldAlarm(result._run, result.sequence, payload, result._rule_facts, may_be_sent))
         if held or self._compared_mutes != self._current_mutes() or not self._mutes_of(result):
             self._hold_again(name)  # an earlier comparison does not cover this start
         return True
+
+    def _may_continue(self, start: Notification) -> bool:
+        """Return whether an earlier run may have sent the end that precedes this start at a change of severity."""
+        if start.at > self._started_s or start.attributes.get(NOTE_ATTRIBUTE) != SEVERITY_NOTE:
+            return False
+        attributes = self._attributes(start)
+        was_held = self._state.was_muted(attributes, start.since or start.at, start.at, self._source.subject)
+        return not was_held and self._source.selects_other_severity(attributes)
 
     async def _end_held(self, name: str, end: Notification) -> bool:
         """Send a held start if the alarm has outlasted its mutes, and return whether to withhold the end."""

@@ -303,6 +303,23 @@ async def test_a_change_of_severity_rings_again_without_an_all_clear(tmp_path):
 
 
 @full
+async def test_the_end_follows_a_change_of_severity_during_a_mute(tmp_path, monkeypatch):
+    monkeypatch.setattr(outbox, "BURST", 100)
+    async with pushing(tmp_path) as (fleet, service):
+        await add(fleet, service, "a", "acme")
+        await fleet.boss.publish(truck("acme-1", 9))
+        messages = service.messages["a"]
+        await until(lambda: messages)
+        await fleet.broker.admin.mute("warm", until_s=time.time() + 3600)
+        await fleet.boss.define("warm", WARM, replace=True, severity="critical")
+        await row_when(fleet, lambda row: row["held"] and row["delivered"] == 2)
+        await fleet.boss.publish(truck("acme-1", 4))
+        await until(lambda: messages[2:])
+        assert messages[1]["body"] == "Its severity has changed." != messages[2]["body"]
+        assert (messages[2]["tag"], messages[2]["ended"]) == (messages[0]["tag"], True)
+
+
+@full
 async def test_failing_phones_are_a_count_and_a_refusing_service_is_a_fault(tmp_path):
     async with pushing(tmp_path) as (fleet, service):
         for name, station in {"stale": None, "down": "city-1", "old": "city-2", "good": "city-2"}.items():

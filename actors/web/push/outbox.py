@@ -256,12 +256,15 @@ class PushOutbox(Destination):
         """Queue the message about a result, and return whether any phone is concerned."""
         former = self._alarms.get(tag)
         is_start = result.what in STARTS
-        active = former.start if former and not former.ended_s else None
+        is_regraded = not is_start and result.attributes.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE
+        was_regraded = former is not None and former.is_regraded
+        active = former.start if former and not former.is_over else None
         start = self.audience.start_of(result) if is_start else active
         if start is None:
             return False  # a ranking, or the end of an unknown alarm
-        if is_start and active and (active.occurrence, active.severity) == (start.occurrence, start.severity):
-            return False  # a repeated start
+        is_same = active is not None and (active.occurrence, active.severity) == (start.occurrence, start.severity)
+        if is_regraded if was_regraded else is_start and is_same:
+            return False  # the message would repeat the former one
         selects = self.audience.selector(start, result) if is_start else lambda _: False
         # A phone that shows the former message, or has yet to get it, needs the one that replaces it.
         needs_update = (WAITING, SENT) if active else (WAITING,)
@@ -281,8 +284,7 @@ class PushOutbox(Destination):
         for recipient in chosen:
             states[recipient.phone.place] = WAITING
             recipient.waiting, recipient.queued_s = recipient.waiting + 1, time.monotonic()
-        alarm = PushedAlarm(tag, start, None if is_start else result.at, states, next(self._serials))
-        alarm.is_regraded = not is_start and result.attributes.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE
+        alarm = PushedAlarm(tag, start, None if is_start else result.at, states, next(self._serials), is_regraded)
         self._alarms[tag] = self.records.unsaved[PushedAlarm][tag] = alarm
         async for recipient in in_turns(chosen):
             if recipient.renewal is None or recipient.allowance.admits(alarm):
@@ -315,7 +317,7 @@ class PushOutbox(Destination):
     def _set_state(self, alarm: PushedAlarm, place: int, state: int) -> None:
         alarm.states[place] = state
         self.records.unsaved[PushedAlarm][alarm.tag] = alarm
-        if alarm.ended_s and WAITING not in alarm.states:
+        if alarm.is_over and WAITING not in alarm.states:
             self._discard(alarm.tag)
 
     def _record_loss(self, reason: str, messages: int = 1) -> None:

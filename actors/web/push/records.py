@@ -84,6 +84,10 @@ class PushedAlarm(msgspec.Struct):
     """Whether it has ended only to start with another severity. A mute can hold that start, so the end is sent."""
 
     @property
+    def is_over(self) -> bool:
+        return bool(self.ended_s) and not self.is_regraded
+
+    @property
     def severity(self) -> int:
         return severity_rank(self.start.severity)
 
