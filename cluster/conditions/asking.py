@@ -14,7 +14,9 @@ from cluster.errors import FilterError
 from cluster.language.context import NEVER_TRUE
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import read_filter
+from cluster.language.holds import normal_matches
 from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.normal import NormalForm
 from cluster.language.tree import And, Or, Tree
 from cluster.wire.results import (
     NAME_ATTRIBUTE,
@@ -23,6 +25,7 @@ from cluster.wire.results import (
     SEVERITY_ATTRIBUTE,
     SEVERITY_NOTE,
     SHARED_PREFIX,
+    with_severity,
 )
 
 _SEVERITY_BYTES, _NOTE_BYTES = SEVERITY_ATTRIBUTE.encode(), SEVERITY_NOTE.encode()
@@ -43,6 +46,17 @@ def is_unasked_change(normal_form: bytes | None, publisher: str, payload: bytes)
         return False
     is_named = publisher.startswith(PUBLISHER_PREFIX) and not publisher.startswith(PUBLISHER_PREFIX + SHARED_PREFIX)
     return is_named and msgspec.msgpack.decode(payload).get(NOTE_ATTRIBUTE) == SEVERITY_NOTE
+
+
+def leaves_filter(form: NormalForm, retained: bytes, severity: str) -> bool:
+    """Return whether a result starts an alarm that a filter no longer selects with its condition's present severity.
+
+    During a change, that start stays retained after its end was sent. A new subscriber would never get another end.
+    """
+    result = msgspec.msgpack.decode(retained)
+    if result.get(SEVERITY_ATTRIBUTE, "") == severity or "since" not in result:  # a ranking has no `since`
+        return False
+    return result.get("what") in ("entered", "silent") and not normal_matches(form, with_severity(result, severity))
 
 
 def asks_for(filter: Tree, result: dict[str, Any]) -> bool:

@@ -27,7 +27,7 @@ class RetainedSearch:
     def __init__(
         self, form: NormalForm, after: EntryId | None, *, most: int, most_bytes: int, most_looked_at: int, cost: int
     ) -> None:
-        self._form = form
+        self.form = form
         self.cost = cost
         """The cost of evaluating the filter once, relative to a small filter."""
         self.after = after  # the id of the last candidate tested
@@ -72,9 +72,9 @@ class RetainedSearch:
             if READINGS in attributes:
                 readings = readings_in(attributes)
                 count += len(readings)
-                is_match = any(normal_matches(self._form, reading) for reading in readings)
+                is_match = any(normal_matches(self.form, reading) for reading in readings)
             else:
-                is_match = normal_matches(self._form, attributes)
+                is_match = normal_matches(self.form, attributes)
             if is_match:
                 self.found.append(outward(entry_id, entry, now_ms))
                 publisher, _, _ = entry_id
@@ -85,7 +85,7 @@ class RetainedSearch:
 
     def _select(self, store: RetainedStore, now_ms: int) -> int:
         """Look up the candidates in the index, and return the work done."""
-        self._sets = store.index.candidates(self._form, now_ms)
+        self._sets = store.index.candidates(self.form, now_ms)
         if self._sets is None:
             return 0
         if len(self._sets[0]) <= SORTED_MAX:

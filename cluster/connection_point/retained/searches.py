@@ -10,6 +10,7 @@ from functools import partial
 
 import msgspec
 
+from cluster.conditions.asking import leaves_filter
 from cluster.connection_point.retained.in_flight import InFlight
 from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.retained.peers import RetainedPeers
@@ -18,7 +19,7 @@ from cluster.connection_point.retained.search import RetainedSearch
 from cluster.connection_point.retained.store import EntryId, RetainedStore
 from cluster.errors import CodecError
 from cluster.language import decode_normal
-from cluster.messages import FindRetained, FoundRetained
+from cluster.messages import FindRetained, FoundRetained, RetainedPublication
 from cluster.messages.retained import RetainedSearches
 
 LOOKS = 200  # the budget of one round
@@ -46,6 +47,7 @@ class Searches:
         self._replacing = replacing
         self._in_flight = in_flight
         self.now_ms = 0
+        self.severities: dict[str, str] = {}  # of the named conditions, by publisher
         self._queries: dict[int, tuple[Asker, Initial, int]] = {}  # by request id; the int is the peer's slot
         self._asking: dict[Asker, Initial] = {}  # the local subscriptions whose search has started
         self._running: dict[tuple[int, int], RetainedSearch] = {}  # by (requester's slot, request id)
@@ -103,7 +105,7 @@ class Searches:
                 if self._direct_looks > 0:
                     self._direct_looks -= search.step(self._store, self.now_ms, max(DIRECT_LOOKS // search.cost, 1))
                 if search.ended and not any(map(self._in_flight.includes, search.awaited)):
-                    initial.add_page(slot, search.found, search.after, ended=True)
+                    initial.add_page(slot, self._page_of(search), search.after, ended=True)
                     self._raise_floor(slot, self._replacing.floor)
                     is_ready = True
                     continue
@@ -159,11 +161,20 @@ class Searches:
                 (self._blocked if search.is_blocked else self._running)[key] = search  # requeue at the back
                 continue
             sender, query = key
-            answer = FoundRetained(query, search.found, search.after, search.ended, self._replacing.floor)
+            answer = FoundRetained(query, self._page_of(search), search.after, search.ended, self._replacing.floor)
             self._in_flight.when_delivered(search.awaited, partial(self._answer, sender, answer, self.now_ms))
         while self._unsent:
             slot, messages = self._unsent.popitem()
             self._peers.send_all([slot], messages[0] if len(messages) == 1 else RetainedSearches(messages))
+
+    def _page_of(self, search: RetainedSearch) -> list[RetainedPublication]:
+        # The requester cannot apply this test, because it may not yet know the severity of a new start.
+        severities = self.severities
+        return [
+            one
+            for one in search.found
+            if one.publisher not in severities or not leaves_filter(search.form, one.payload, severities[one.publisher])
+        ]
 
     def _answer(self, requester: int, answer: FoundRetained, found_ms: int) -> None:
         answer = msgspec.structs.replace(answer, waited_ms=self.now_ms - found_ms)

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from cluster.conditions.recipients import sink_hints
+from cluster.conditions.runner import ConditionRunner
 from cluster.config import Config, FoldingSettings, Layers
 from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.rules.conditions import edits
@@ -57,6 +58,26 @@ async def test_a_subscriber_or_chain_that_does_not_test_the_severity_sees_no_cha
         assert (alarm.what, alarm.attributes["x"], alarm.attributes[SEVERITY_ATTRIBUTE]) == ("entered", 9, "critical")
         await client.publish({"station": 1, "x": 1, "condition_note": "the severity was changed"})
         assert [one.what for one in await rest(results)] == ["left", "left"]
+
+
+@pytest.mark.parametrize("connection_points", [1, 2])
+@simulated
+async def test_a_subscriber_that_joins_within_a_change_gets_no_start_that_would_never_end(
+    monkeypatch, connection_points
+):
+    config = Config(layers=Layers(connection_points=connection_points))
+    async with LocalCluster(config=config) as cluster, cluster.connect() as client, cluster.connect() as other:
+        await client.define("c", HIGH, severity="critical")
+        results = await client.subscribe(f"{ANY_SEVERITY} and condition == 'c'")
+        await client.publish({"station": 1, "x": 9})
+        await take(results, 1)
+        monkeypatch.setattr(ConditionRunner, "_has_credit", lambda self, _: not self._waiting[0].publication.key)
+        await client.define("c", HIGH, replace=True, severity="info")
+        assert [one.what for one in await take(results, 1) + await rest(results)] == ["left"]
+        for test, count in {"condition_severity == 'critical'": 0, ANY_SEVERITY: 1, "what == 'entered'": 1}.items():
+            for joining in (client, other):
+                joined = await joining.subscribe(f"{test} and condition == 'c'", initial="valid")
+                assert len(await joined.caught_up()) == count
 
 
 def test_a_new_subscriber_gets_the_retained_start_that_is_not_sent_to_it_live():

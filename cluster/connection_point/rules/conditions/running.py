@@ -157,6 +157,9 @@ class RunningConditions:
             self._public_conditions |= {
                 one.name: one for one in message.definitions if one.kind != "shared" and one.receives == UNRESTRICTED
             }
+            self._retained.searches.severities = {
+                PUBLISHER_PREFIX + one.name: one.severity for one in message.definitions if one.kind != "shared"
+            }
             self._is_unconfirmed = True
             self._look()
             return
