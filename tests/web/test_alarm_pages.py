@@ -186,3 +186,14 @@ async def test_a_critical_alarm_among_many_is_found_on_a_phone(tmp_path, browser
         await expect(page.locator(".conditions.active li", has_text="critical")).to_be_in_viewport()
         await expect(page.locator(".disc[data-severity=critical]")).to_have_attribute("data-station", "acme-77")
         assert await accessibility_findings(page) == []
+
+
+@pytest.mark.slow
+async def test_the_console_calls_a_zone_without_an_offset_utc(tmp_path, browser):
+    async with (
+        fleet_of(tmp_path, SECTIONS) as fleet,
+        opened(browser, f"{fleet.url}/cluster#/alarms", 390, 844, timezone_id="Africa/Abidjan") as page,
+    ):
+        await fleet.boss.publish(truck("acme-1", 9))
+        await log_in(page, "acme")
+        await expect(page.locator(".alarm-rows > li")).to_contain_text(" UTC,")

@@ -120,7 +120,7 @@ export function boundsText({ low, value }) {
  */
 export function timeText(time, form) {
   timeFormats[form] ??= new Intl.DateTimeFormat(locale, { ...TIME_FORMS[form], timeZone });
-  return timeFormats[form].format(1000 * time);
+  return timeFormats[form].format(1000 * time).replace(/GMT(\+0)?$/, "UTC"); // as in the console
 }
 
 /**

@@ -44,7 +44,7 @@ export const zoneName = () => timeFormat().resolvedOptions().timeZone;
 export function clock(seconds) {
   const date = new Date(seconds * 1000);
   if (Number.isNaN(date.getTime())) return "an invalid time";
-  return `${isToday(seconds) ? "" : `${date.toLocaleDateString("en-GB", { dateStyle: "medium" })}, `}${timeFormat().format(date)}`;
+  return `${isToday(seconds) ? "" : `${date.toLocaleDateString("en-GB", { dateStyle: "medium" })}, `}${timeFormat().format(date).replace(/GMT(\+0)?$/, "UTC")}`;
 }
 
 /** Return a range of times. An end without a date would seem to be on the day of the start. @param {number} from_s @param {number} to_s */
