@@ -139,6 +139,10 @@ class Destination(abc.ABC):
         """Store what must outlast the acknowledgement of the single notifications so far. Raises KittiwakeError."""
         return
 
+    async def before_dead_letter(self, notification: Notification) -> None:
+        """Store what must be known if the notification is resent. A DeliveryError ends the consumer."""
+        return
+
     def take_back(self, notification: Notification) -> None:
         """Keep an undeliverable notification that has no position (`Consumer.add`), and thus gets no dead letter."""
         return
@@ -437,6 +441,7 @@ class Consumer:
         reason = str(error) if isinstance(error, UndeliverableError) else f"gave up: {error}"
         if is_in_session := bool(head.position):
             self._outdated.discard(head.position)
+            await self._destination.before_dead_letter(head)
             await head.reject(reason)
             self.progress.dead_letters += 1
         else:

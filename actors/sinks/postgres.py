@@ -10,10 +10,11 @@ No state outlives a transaction on the server, so a pooler may give each transac
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -100,20 +101,32 @@ class PostgresDestination(Destination):
         self._committed = 0
         """The highest position that this process has seen committed."""
 
-    def share(self, successors_s: float, *, has_predecessors: bool) -> None:
+    def share(self, next_generation: int, skips_from: Callable[[], object]) -> None:
         """Prepare for other queues of the sink; see `Overlap`."""
         from actors.sinks.postgres_overlap import Overlap  # loads numpy
 
-        self._overlap = Overlap(self._sink, successors_s, has_predecessors=has_predecessors)
+        self._overlap = Overlap(self._sink, next_generation, skips_from)
 
     async def write(self, batch: Sequence[Notification]) -> int:
+        async with self._connected() as (connection, timer):
+            await self._commit(connection, batch, timer)
+        return len(batch)
+
+    async def before_dead_letter(self, notification: Notification) -> None:
+        if (overlap := self._overlap) and overlap.next_generation:
+            async with self._connected() as (connection, _), connection.transaction():
+                await overlap.record_dead_letter(connection, (await self._begin(connection)).ledger, notification)
+
+    @contextlib.asynccontextmanager
+    async def _connected(self) -> AsyncIterator[tuple[Connection, asyncio.TimerHandle]]:
+        """Yield the connection, and the timer that closes it if the block hangs. Raises DeliveryError."""
         try:
             if self._connection is None:
                 self._connection = await Connection.connect(autocommit=True, prepare_threshold=None, **self._parameters)
                 self._connection.add_notice_handler(lambda notice: self._notices.append(notice.source_function))
             timer = asyncio.get_running_loop().call_later(WRITE_S, hang_up, self._connection)
             try:
-                await self._commit(self._connection, batch, timer)
+                yield self._connection, timer
             finally:
                 timer.cancel()
         except (UndeliverableError, UnclearError):
@@ -121,15 +134,17 @@ class PostgresDestination(Destination):
         except (psycopg.Error, DeliveryError) as error:
             await self.close()
             raise error if isinstance(error, DeliveryError) else DeliveryError(describe_error(error)) from None
-        return len(batch)
+
+    async def _begin(self, connection: Connection) -> Table:
+        await connection.execute(TRANSACTION_SETTINGS)
+        if self._overlap:
+            await self._overlap.lock(connection, is_first=self._table is None)
+        return self._table or await prepare_table(connection, self._table_name, self._columns)
 
     async def _commit(self, connection: Connection, batch: Sequence[Notification], timer: asyncio.TimerHandle) -> None:
         self._notices.clear()
         async with connection.transaction(force_rollback=self._is_trial):
-            await connection.execute(TRANSACTION_SETTINGS)
-            if overlap := self._overlap:
-                await overlap.lock(connection, is_first=self._table is None)
-            table = self._table or await prepare_table(connection, self._table_name, self._columns)
+            table, overlap = await self._begin(connection), self._overlap
             if table.unfilled and not self._has_warned:
                 self._has_warned, names = True, ", ".join(table.unfilled)
                 log.warning("sink %s leaves these columns null, because `columns` omits them: %s", self._sink, names)

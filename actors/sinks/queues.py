@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any
 
 from actors.sinks.consumer import RETRY_S, Consumer, Destination
-from actors.sinks.sink import PAST_VARIABLE, SinkRunner, client_id_of
+from actors.sinks.sink import OVERLAP_VARIABLE, PAST_VARIABLE, SinkRunner, client_id_of
 from cluster.client import Client, Notification, Subscription
 from cluster.config import Config
 from cluster.coordinator.sink_rows import merged_row
@@ -86,13 +86,14 @@ class SinkQueues:
             retiring = [_RetiringRunner(*self._arguments, one) for one in old]
             for runner in retiring:
                 runner.successors = waiting
-                runner.successors_s = generations[generations.index(runner.queue.generation) + 1]
+                runner.next_generation = generations[generations.index(runner.queue.generation) + 1]
                 tasks.create_task(self._retire(runner))
             self._runners += waiting
             oldest = [one for one in retiring if one.queue.generation == generations[0]]
             await _until(lambda: all(one.has_past is not None or one.queue not in self._existing() for one in oldest))
             for successor in waiting:
                 successor.inherits_past = any(one.has_past for one in oldest)
+                successor.first_change = generations[1]
                 tasks.create_task(self._run_until(successor, lambda: not set(old) & set(self._existing())))
         self._ended += waiting
 
@@ -120,6 +121,8 @@ class _WaitingRunner(SinkRunner):
     """Opens a new queue. It stays connected, so that the policy `block` applies and drops are counted."""
 
     inherits_past = False
+    first_change = 0
+    """The generation that replaces the oldest remaining one."""
 
     def report(self) -> dict[str, Any]:
         row = super().report()
@@ -127,7 +130,9 @@ class _WaitingRunner(SinkRunner):
 
     async def _deliver(self, client: Client) -> None:
         if self.inherits_past and not client.held:
-            await client.set_context({PAST_VARIABLE: self._past})
+            await client.set_context({PAST_VARIABLE: self._past, OVERLAP_VARIABLE: 0})
+        elif not client.held:  # a new `since` clause asks again for what was written during earlier changes
+            await client.set_context({OVERLAP_VARIABLE: self.first_change})
         await super()._deliver(client)
 
     def _open_destination(self, client: Client) -> Destination:

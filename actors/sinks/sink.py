@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import math
 import secrets
 import time
 import zlib
@@ -51,6 +50,8 @@ RESTART_S_MAX = 60.0
 """The longest delay before a failed sink starts again. Frequent refused logins would lock its user out."""
 PAST_VARIABLE = "sink_past"
 """The context variable of a queue that continues earlier ones. It has the `since` that they have delivered, or ""."""
+OVERLAP_VARIABLE = "sink_overlap"
+"""The context variable with the first generation whose overlap a queue skips (`postgres_overlap.py`)."""
 
 log = logging.getLogger("kittiwake")
 
@@ -106,8 +107,8 @@ class SinkRunner:
         queue: SinkQueue = ONLY_QUEUE,
     ) -> None:
         self.queue, self.client_id = queue, client_id_of(name, settings) + queue.suffix
-        self.successors_s = math.inf
-        """When the generation began that replaces this queue."""
+        self.next_generation = 0
+        """The generation that replaces this queue, if any."""
         self._policy: Any = str(queue.partition(settings.policy)) if queue.processes > 1 else settings.policy
         self._past = past.since if (past := split_past(settings.subscription)[1]) else ""
         self._config = config
@@ -249,9 +250,9 @@ class SinkRunner:
 
     def _open_destination(self, client: Client) -> Destination:
         destination = open_destination(self._name, self._settings, str(client.context[SESSION_VARIABLE]))
-        if self._settings.postgres and (self.queue.generation or self.successors_s < math.inf):
+        if self._settings.postgres and (self.queue.generation or self.next_generation):
             postgres = cast("PostgresDestination", destination)
-            postgres.share(self.successors_s, has_predecessors=PAST_VARIABLE in client.context)
+            postgres.share(self.next_generation, lambda: client.context.get(OVERLAP_VARIABLE))
         return destination
 
     async def _open_alarms(self, destination: Destination) -> list[Callable[[], Awaitable[None]]]:
@@ -322,6 +323,8 @@ class SinkRunner:
                 await current.update(text)
             else:
                 consumer.expects_gap = True
+                if OVERLAP_VARIABLE in client.context and (past := _parts(text).past) and past.since != NOW:
+                    await client.set_context({OVERLAP_VARIABLE: None})  # the table may have been emptied for this
                 current = await client.subscribe(text, policy=policy)
         for subscription in earlier:
             if subscription is not current:

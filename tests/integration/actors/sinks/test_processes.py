@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 import os
 import signal
 from types import SimpleNamespace
@@ -14,7 +13,9 @@ from msgspec.structs import replace
 
 from actors.clients.dead_letters import letters_of, resend_letters
 from actors.commands.sink import _read_sinks
+from actors.sinks import consumer
 from actors.sinks.postgres import PostgresDestination
+from actors.sinks.queues import SinkQueues
 from actors.sinks.sink import SinkRunner
 from actors.sinks.supervisor import request_reload, running_sinks, wait_for_start
 from bench.common.process import process_tree
@@ -27,7 +28,7 @@ from cluster.errors import ConfigError
 from cluster.wire.sink_queues import SinkQueue
 from tests.integration.actors.sinks.postgres_support import batch, stored, write
 from tests.support.brokers.edge import edge_broker, edge_config
-from tests.support.sinks import numbered, publish, query
+from tests.support.sinks import FAST_RETRY_S, numbered, publish, query
 from tests.support.waiting import deadline, until
 
 KAFKA = {"servers": "127.0.0.1:1", "topic": "t"}
@@ -73,16 +74,16 @@ def test_the_status_adds_up_the_processes_and_shows_the_worst(tmp_path):
 
 
 def test_a_successor_skips_exactly_what_was_written_even_if_it_was_retransmitted(store_url):
-    async def write_as(session, rows, successors_s):
+    async def write_as(session, rows, next_generation):
         async with PostgresDestination("a", PostgresSink("r", store_url, columns={"n": "int"}), session) as table:
-            table.share(successors_s, has_predecessors=True)
+            table.share(next_generation, lambda: 0)
             await table.write(rows)
 
     async def scenario():  # the old queues also create the table at the same time
         await asyncio.gather(*(write_as(f"old{n}", batch(n, n + 2), 1_700_000_000) for n in (1, 4, 7)))
         run = "p", 7, 1_700_000_030_000_000
         later = [Notification(run, one.sequence, one.payload, (), 0, None, one.position + 50) for one in batch(2, 12)]
-        await write_as("new", later, math.inf)
+        await write_as("new", later, 0)
 
     asyncio.run(scenario())
     assert stored(store_url) == list(range(1, 12))
@@ -114,6 +115,84 @@ def test_each_queue_reads_only_its_publishers_from_the_output(tmp_path, store_ur
 
     asyncio.run(scenario())
     assert by_publisher(store_url) == {key: list(range(20)) for key in PUBLISHERS}
+
+
+@contextlib.asynccontextmanager
+async def run_with(broker, *, is_down=False, **changes):
+    """Run the sink on this event loop. Enter the block once it is resized, or only subscribed if `is_down`."""
+    settings = replace(broker.config.sinks["a"], **changes)
+    if is_down:
+        settings = replace(settings, postgres=replace(settings.postgres, table="missing.r"))
+    config, row = replace(broker.config, sinks={"a": settings}), {}
+
+    async def serve(runner, child=""):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(runner.run())
+            while True:
+                answer = await broker.admin.sinks({"revision": "", "sinks": {"a": runner.report()}, "child": child})
+                runner.answered(answer)
+                row.update(answer["sinks"]["a"])
+                await asyncio.sleep(0.05)
+
+    async def run_child(name, queue):
+        runner = SinkRunner(config, name, settings, FAST_RETRY_S, queue)
+        await serve(runner, runner.client_id)
+
+    async with asyncio.TaskGroup() as tasks:
+        queues, state = SinkQueues(config, "a", run_child, FAST_RETRY_S), "retrying" if is_down else "running"
+        running = tasks.create_task(serve(queues))
+        await until(lambda: row.get("state") == state and row["is_resizing"] == is_down)
+        await until(lambda: queues.report()["has_queue"])
+        yield
+        running.cancel()
+
+
+async def settle(broker, url, n):
+    """Publish one more reading, and wait for its row, which follows those of the earlier readings."""
+    await publish(broker, [{"n": n}], client_id="p")
+    await until(lambda: query(url, f"SELECT 1 FROM r WHERE n = {n}"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("first", "second", "third"), [("", "since 1h", "since 1h"), ("since 1h", "since 1h", "")])
+def test_a_change_of_since_does_not_repeat_the_overlap(tmp_path, store_url, monkeypatch, first, second, third):
+    monkeypatch.setattr(consumer, "IDLE_S", 0.05)
+
+    async def scenario():
+        output = {"path": str(tmp_path / "o"), "all": True}
+        async with edge_broker(tmp_path, sinks=sinks(store_url), output=output) as broker:
+            async with run_with(broker, filter=f"exists n {first}"):
+                pass
+            await publish(broker, numbered(3), client_id="p")
+            async with run_with(broker, filter=f"exists n {second}", processes=2, is_down=True):
+                await publish(broker, numbered(3, 6), client_id="p")
+            async with run_with(broker, filter=f"exists n {third}", processes=3):
+                await settle(broker, store_url, 6)
+            assert stored(store_url) == list(range(7))
+            query(store_url, "TRUNCATE r")  # a later clause delivers the whole past, with or without a resize
+            async with run_with(broker, filter="exists n since 2h", processes=3 if first else 1):
+                await until(lambda: stored(store_url) == list(range(7)))
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.full
+def test_a_reading_that_both_generations_refuse_is_written_once_when_resent(tmp_path, store_url):
+    async def scenario():
+        async with edge_broker(tmp_path, sinks=sinks(store_url)) as broker:
+            async with run_with(broker):
+                pass
+            await publish(broker, [{"n": -2}], client_id="p")
+            async with run_with(broker, processes=2, is_down=True):
+                await publish(broker, [{"n": -1}], client_id="p")
+            async with run_with(broker, processes=2):
+                await until(lambda: len(list(letters_of(broker.config))) == 3)
+                query(store_url, "ALTER TABLE r DROP CONSTRAINT positive")
+                assert (await resend_letters(broker.admin, list(letters_of(broker.config))))["resent"] == 3
+                await settle(broker, store_url, 0)
+
+    asyncio.run(scenario())
+    assert stored(store_url) == [-2, -1, 0]
 
 
 @pytest.mark.slow
