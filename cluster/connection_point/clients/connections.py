@@ -38,6 +38,8 @@ RESERVE_DIVISOR, RESERVE_MAX = 16, 128
 """The *reserve* allows 1/16 more connections than the limit, up to 128, so that one user cannot lock out the others."""
 ROUTINE = frozenset({"redirect", "moved", "shutdown"})
 """The codes of Bye frames that are not logged, because they are part of normal operation."""
+SESSION_MOVES = "the durable session moves to another connection point"
+"""A reason that is routine too, although its code is `unavailable` if there is no address to redirect to."""
 LOST = "lost", "the connection has ended without a goodbye"
 
 
@@ -217,7 +219,7 @@ class Connections:
 
         Its pending acknowledgements and drop reports are sent first. With `is_logged`, the caller logs the reason.
         """
-        if bye.code not in ROUTINE and not bye.cluster and not is_logged:
+        if bye.code not in ROUTINE and bye.reason != SESSION_MOVES and not bye.cluster and not is_logged:
             self._log(connection, bye)
         if connection.session is not None:
             self._drop_reports.send(connection.session)

@@ -29,7 +29,7 @@ from itertools import islice
 import msgspec
 
 from cluster.connection_point.channel import PeerChannel
-from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.clients.connections import SESSION_MOVES, Connections
 from cluster.connection_point.durable import deduplication, moving
 from cluster.connection_point.durable.recent_publishers import MarksByDigest
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
@@ -253,7 +253,7 @@ class SessionSender:
         elif move.session.connection is not None:
             address = next((one for one in self._addresses if one), "")
             code = "redirect" if address or move.session.is_condition else "unavailable"
-            bye = Bye(code, "the durable session moves to another connection point", address)
+            bye = Bye(code, SESSION_MOVES, address)
             self._connections.refuse(self._table.connections[move.session.connection], bye)
         durable, brings_socket = move.session.as_durable, connection is not None and connection.is_relocating
         has_will = durable.mqtt is not None and durable.mqtt.will is not None

@@ -9,6 +9,7 @@ from collections import Counter
 import pytest
 
 from cluster.config import Config, Durable, Flow
+from cluster.connection_point.clients.connections import Connections
 from cluster.coordinator.partition_homes import plan_homes
 from cluster.rules.bucket_homes import bucket_homes
 from cluster.testing import LocalCluster
@@ -41,7 +42,9 @@ def test_with_one_partition_per_bucket_each_is_at_the_home_of_its_keys(workers):
 
 
 @simulated
-async def test_a_working_group_spreads_from_one_address_and_follows_growth():
+async def test_a_working_group_spreads_from_one_address_and_follows_growth(monkeypatch):
+    warnings = []
+    monkeypatch.setattr(Connections, "_log", lambda _, connection, bye: warnings.append(bye.reason))
     async with LocalCluster(connection_points=2) as local, local.connect() as client:
         stream = await client.subscribe("exists n", group="g", per="n", partitions=6)
         for expected in ([3, 3], [2, 2, 2]):
@@ -56,6 +59,7 @@ async def test_a_working_group_spreads_from_one_address_and_follows_growth():
         epoch = local.status()["epoch"]
         await asyncio.sleep(5)
         assert local.status()["epoch"] == epoch
+        assert not warnings
 
 
 @pytest.mark.full
