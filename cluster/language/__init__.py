@@ -2,6 +2,8 @@
 
     filter          the public `Filter` class: a validated tree and its normal form
     tree            the syntax tree and its validating constructors
+    expression      the syntax tree of arithmetic, functions and lists, shared with rules
+    terms           keeps expressions in a filter's tree, as computed attributes
     limits          size limits
 
     lexer           splits text into tokens
@@ -12,6 +14,8 @@
     builder         `F`, which builds filters with Python operators
 
     evaluate        the reference evaluator, with three-valued logic
+    predicates      evaluates one predicate
+    compiler        compiles expressions to Python functions
     patterns        the string operators
     topics          rewrites topic patterns with simpler operators
     geo             distances and bounding boxes
@@ -32,6 +36,7 @@
     denormalise     converts a normal form back to a tree, for display
 
     context         context variables (`$name`)
+    variables       predicates whose values are context variables
     slack           pads moving geo predicates in the matching index
 
     queue_policy    parses a subscription's slow-consumer policy

@@ -8,63 +8,37 @@ an unset variable evaluates to unknown, like a predicate on an absent attribute.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from types import MappingProxyType
-from typing import Any
 
 import msgspec
-from msgspec.structs import astuple
 
 from cluster.errors import FilterError
 from cluster.helpers.values import plain_value
 from cluster.language import tree
+from cluster.language.terms import bound_term, tested_term
 from cluster.language.tree import (
     EVERYTHING,
     And,
-    Comparison,
     IsNotTrue,
-    Membership,
-    NearPoint,
     Not,
     Or,
     Predicate,
-    Range,
     Scalar,
-    StringMatch,
     Tree,
-    WithinBox,
-    WithinPolygon,
 )
+from cluster.language.variables import CONTEXT_NAME, bound_predicate, variables_of
 
 Context = Mapping[str, Scalar]
 NO_CONTEXT: Context = MappingProxyType({})
 NEVER_TRUE = Not(EVERYTHING)
 
-CONTEXT_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 CONTEXT_BYTES = 2048
 """Maximum msgpack size of all a client's `$name` variables (its context). They are sent with every login and stored
 with a durable session.
 """
 
 _QUOTED_OR_NAME = re.compile(rf""""(?:[^"\\]++|\\.)*+"?|'[^']*+'?|`[^`]*+`?|\$({CONTEXT_NAME.pattern})""", re.DOTALL)
-_CONSTRUCTORS: dict[type, Callable[..., Predicate]] = {
-    Comparison: tree.comparison,
-    Range: tree.between,
-    Membership: tree.member_of,
-    StringMatch: tree.string_match,
-    WithinBox: tree.within,
-    NearPoint: tree.near,
-    WithinPolygon: tree.within_polygon,
-}
-
-
-class ContextName(msgspec.Struct, frozen=True):
-    """A reference to a context variable, written `$name`."""
-
-    name: str
-
-    def __repr__(self) -> str:
-        return f"${self.name}"
 
 
 def names_in(text: str) -> list[str]:
@@ -95,54 +69,12 @@ def changed_context(context: Context, changes: Mapping[str, object]) -> dict[str
     return result
 
 
-# Predicates ----------------------------------------------------------------------------------------------------------
-
-
-def predicate_of(kind: type[Predicate], *fields: Any) -> Predicate:
-    """Build and validate a predicate whose values may be `$names`. Raises FilterError if it can never be valid."""
-    values = fields[1] if kind is Membership else fields  # the fields of a Membership are (attribute, values)
-    if ContextName not in map(type, values):
-        return _CONSTRUCTORS[kind](*fields)
-    # Validate the literal values by substituting valid placeholders for the variables.
-    placeholders: tuple[object, ...] = ()
-    if kind is WithinBox or kind is NearPoint:
-        placeholders = (*fields[:2], -90, 0, 90, 0)  # valid as a box's edges, and as a circle's centre and radius
-    elif kind is Range:
-        known_bound = next((one for one in fields[1:] if not isinstance(one, ContextName)), 0)
-        placeholders = (known_bound,) * len(fields)  # equal bounds always have the same type and a valid order
-    if placeholders:
-        _CONSTRUCTORS[kind](
-            *(placeholders[at] if isinstance(one, ContextName) else one for at, one in enumerate(fields))
-        )
-    return kind(*fields)
+# Templates -----------------------------------------------------------------------------------------------------------
 
 
 def names_of(predicate: Predicate) -> tuple[str, ...]:
-    values = predicate.values if isinstance(predicate, Membership) else astuple(predicate)
-    return tuple(one.name for one in values if isinstance(one, ContextName))
-
-
-def bound_predicate(predicate: Predicate, context: Context) -> Predicate | None:
-    """Substitute a client's `$name` variables into a predicate. Return None if a required one is unset.
-
-    An `in` list skips unset variables, and gives None only if no value remains.
-
-    Raises:
-        FilterError: A value is invalid in its position, such as a string for a latitude.
-    """
-    written = predicate.values if isinstance(predicate, Membership) else astuple(predicate)
-    values = [context.get(one.name) if isinstance(one, ContextName) else one for one in written]
-    if isinstance(predicate, Membership):
-        present = [one for one in values if one is not None]
-        return tree.member_of(predicate.attribute, present) if present else None
-    try:
-        return None if None in values else _CONSTRUCTORS[type(predicate)](*values)
-    except FilterError as error:
-        given = ", ".join(f"${name} = {context[name]!r:.40}" for name in names_of(predicate))
-        raise FilterError(f"{error.reason} ({given})") from error
-
-
-# Templates -----------------------------------------------------------------------------------------------------------
+    """Return the variables of a predicate, including those inside its term."""
+    return (*names_in(tested_term(predicate)), *variables_of(predicate))
 
 
 class OpenPredicate(msgspec.Struct, frozen=True):
@@ -156,7 +88,8 @@ class OpenPredicate(msgspec.Struct, frozen=True):
 
     def bound(self, context: Context) -> Tree:
         """Return this predicate with the client's variables substituted. Raises FilterError for an invalid value."""
-        return bound_predicate(self.predicate, context) or self.unknown
+        bind = bound_term if tested_term(self.predicate) else bound_predicate
+        return bind(self.predicate, context) or self.unknown
 
 
 def open_predicates(template: Tree, *, widens: bool = True, negated: bool = False) -> Iterator[OpenPredicate]:

@@ -7,9 +7,13 @@ unknown where the original is false.
 from __future__ import annotations
 
 from cluster.language import normal
+from cluster.language.holds import value_holds
+from cluster.language.terms import kind_of_value, term_of
 from cluster.language.tree import (
+    EVERYTHING,
     And,
     Comparison,
+    IsNotTrue,
     KindTest,
     Membership,
     NearPoint,
@@ -19,6 +23,7 @@ from cluster.language.tree import (
     StringMatch,
     Tree,
     WithinPolygon,
+    is_term,
 )
 
 _TESTS = (
@@ -46,6 +51,10 @@ def _joined(kind: type[And] | type[Or], trees: list[Tree]) -> Tree:
 
 def _tree_of_atom(atom: normal.AnyAtom) -> Tree:
     tree: Tree
+    if isinstance(atom, normal.OneOf) and is_term(atom.attribute) and term_of(atom.attribute).is_condition:
+        return _tree_of_outcomes(atom)
+    if isinstance(atom, normal.Kinds) and is_term(atom.attribute):
+        return _tree_of_outcomes(atom)
     if isinstance(atom, normal.Kinds):
         if atom.mask == normal.ANY_KIND & ~normal.ABSENT:
             return KindTest(atom.attribute, "exists")
@@ -77,3 +86,19 @@ def _tree_of_atom(atom: normal.AnyAtom) -> Tree:
     else:
         tree = NearPoint(atom.latitude, atom.longitude, atom.centre_latitude, atom.centre_longitude, atom.metres)
     return Not(tree) if atom.negated else tree
+
+
+def _tree_of_outcomes(atom: normal.Kinds | normal.OneOf) -> Tree:
+    """List the outcomes of a term that satisfy an atom, because filter text has no `missing` for a term."""
+    name, term = atom.attribute, term_of(atom.attribute)
+    outcomes: list[tuple[object, Tree]]
+    if term.is_condition:
+        outcomes = [(True, Comparison(name, "==", True)), (False, Not(Comparison(name, "==", True)))]
+    elif kind_of_value(term.node) == normal.STRING:
+        outcomes = [("", KindTest(name, "string"))]
+    else:
+        outcomes = [(0, KindTest(name, "number"))]
+    trees = [tree for example, tree in outcomes if value_holds(atom, example)]
+    if value_holds(atom):
+        trees.append(IsNotTrue(_joined(Or, [tree for _, tree in outcomes])))
+    return _joined(Or, trees) if trees else Not(EVERYTHING)

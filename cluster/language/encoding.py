@@ -23,7 +23,10 @@ from cluster.language.normal import (
     StringInterval,
 )
 from cluster.language.polygon import area_of
+from cluster.language.terms import term_of
+from cluster.language.tree import TERM, is_term
 
+_TERM = TERM.encode()
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(NormalForm)
 _CONJUNCTIONS = msgspec.msgpack.Decoder(list[msgspec.Raw])
@@ -45,6 +48,9 @@ def decode_normal(data: bytes) -> NormalForm:
     try:
         form = _DECODER.decode(data)
         _check(form)
+        if _TERM in data:
+            for name in filter(is_term, {getattr(atom, "attribute", "") for atoms in form for atom in atoms}):
+                term_of(name)
     except (msgspec.DecodeError, ValueError, FilterError, RecursionError) as error:
         raise CodecError(f"not a normal form: {error}") from error
     return form

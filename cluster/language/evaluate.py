@@ -11,37 +11,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from cluster.language import geo
-from cluster.language.normal import ABSENT, BOOL, NULL, NUMBER, STRING
-from cluster.language.patterns import string_test
-from cluster.language.polygon import area_of
+from cluster.language.predicates import is_inside, kind_of, truth_of
+from cluster.language.terms import term_of, tested_term
 from cluster.language.tree import (
     And,
-    Comparison,
-    GeoPredicate,
     IsNotTrue,
-    KindTest,
-    Membership,
     Not,
     Or,
-    Range,
-    StringMatch,
     Tree,
-    WithinBox,
-    WithinPolygon,
 )
 
-_NOTHING = object()  # sentinel for an absent attribute
-_OTHER = 0  # type code for values that are not allowed in a publication
-_KINDS: dict[type, int] = {bool: BOOL, int: NUMBER, float: NUMBER, str: STRING, type(None): NULL, object: ABSENT}
-_TESTED = {
-    "exists": NULL | BOOL | NUMBER | STRING,
-    "missing": ABSENT,
-    "null": NULL,
-    "number": NUMBER,
-    "string": STRING,
-    "bool": BOOL,
-}
+__all__ = ["evaluate", "is_inside", "kind_of"]
 
 
 def evaluate(tree: Tree, attributes: Mapping[str, object]) -> bool | None:
@@ -57,59 +37,7 @@ def evaluate(tree: Tree, attributes: Mapping[str, object]) -> bool | None:
         return None if value is None else not value
     if isinstance(tree, IsNotTrue):
         return evaluate(tree.operand, attributes) is not True
-    if isinstance(tree, Comparison):
-        return _compare(tree, attributes)
-    if isinstance(tree, Range):
-        ranged = attributes.get(tree.attribute, _NOTHING)
-        if kind_of(ranged) != kind_of(tree.low):
-            return None
-        return tree.low <= ranged <= tree.high  # type: ignore[operator]
-    if isinstance(tree, Membership):
-        member = attributes.get(tree.attribute, _NOTHING)
-        # In Python, True equals 1, so only the values of the attribute's own type are compared.
-        same_kind = [value for value in tree.values if kind_of(value) == kind_of(member)]
-        return member in same_kind if same_kind else None
-    if isinstance(tree, StringMatch):
-        text = attributes.get(tree.attribute, _NOTHING)
-        return string_test(tree.operator, tree.text)(text) if type(text) is str else None
-    if isinstance(tree, KindTest):
-        return bool(kind_of(attributes.get(tree.attribute, _NOTHING)) & _TESTED[tree.kind])
-    latitude = attributes.get(tree.latitude, _NOTHING)
-    longitude = attributes.get(tree.longitude, _NOTHING)
-    if kind_of(latitude) != NUMBER or kind_of(longitude) != NUMBER:
-        return None
-    assert isinstance(latitude, int | float)
-    assert isinstance(longitude, int | float)
-    return is_inside(tree, latitude, longitude)
-
-
-def is_inside(tree: GeoPredicate, latitude: float, longitude: float) -> bool:
-    """Return whether a position is in the predicate's box, polygon or circle."""
-    if isinstance(tree, WithinPolygon):
-        return area_of(tree.area).covers(latitude, longitude)
-    if isinstance(tree, WithinBox):
-        return geo.is_within(latitude, longitude, tree.south, tree.west, tree.north, tree.east)
-    return geo.is_near(latitude, longitude, tree.centre_latitude, tree.centre_longitude, tree.metres)
-
-
-def kind_of(value: object) -> int:
-    """Return a value's type as a bit of the type mask in `normal.py`, or 0 for an unsupported type."""
-    return _KINDS.get(type(value), _OTHER)
-
-
-def _compare(tree: Comparison, attributes: Mapping[str, object]) -> bool | None:
-    value = attributes.get(tree.attribute, _NOTHING)
-    if kind_of(value) != kind_of(tree.value):
-        return None
-    if tree.operator == "==":
-        return value == tree.value
-    if tree.operator == "!=":
-        return value != tree.value
-    if tree.operator == "<":
-        return value < tree.value  # type: ignore[operator]
-    if tree.operator == "<=":
-        return value <= tree.value  # type: ignore[operator]
-    if tree.operator == ">":
-        return value > tree.value  # type: ignore[operator]
-    assert tree.operator == ">=", tree.operator
-    return value >= tree.value  # type: ignore[operator]
+    if term := tested_term(tree):
+        value = term_of(term).compute(attributes)
+        attributes = {} if value is None else {term: value}
+    return truth_of(tree, attributes)

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.language.builder import Attribute, Expression
+from cluster.language.builder import Attribute, Computed, Expression
 from cluster.language.evaluate import evaluate
 from cluster.language.explain import Explanation, explain
 from cluster.language.json_form import json_of, tree_of_json
@@ -18,8 +18,9 @@ from cluster.language.limits import AREAS_BYTES, DEFAULT_LIMITS, FilterLimits, c
 from cluster.language.normal import NormalForm, OneOf
 from cluster.language.normalise import normal_form
 from cluster.language.printer import normal_form_text, text_of
+from cluster.language.terms import inputs_of, term_of, tested_term
 from cluster.language.text import tree_of_text
-from cluster.language.tree import Comparison, Tree, attributes_of, check_limits, measure
+from cluster.language.tree import Comparison, Predicate, Tree, attributes_of, check_limits, measure, walk
 
 # Canonical text is at most this many times longer than its source (an escaped control character takes six bytes, and
 # `1e15` prints as 18 characters). So a short source fits the size limit without being printed to check.
@@ -66,7 +67,8 @@ class Filter:
     @classmethod
     def from_tree(cls, tree: Tree, limits: FilterLimits = DEFAULT_LIMITS) -> Filter:
         """Create a filter from a tree. Raises FilterError if it exceeds a limit or can never be true."""
-        check_limits(tree, limits)
+        if not check_limits(tree, limits):
+            tree_of_text(_canonical(tree, limits), limits)
         return cls(tree, normal_form(tree, limits), _canonical(tree, limits))
 
     @classmethod
@@ -87,13 +89,15 @@ class Filter:
 
     @property
     def attributes(self) -> frozenset[str]:
-        """The names of the attributes that the filter mentions."""
-        return attributes_of(self.tree)
+        """The names of the attributes that the filter mentions. A list appears as a path, such as `cells.*`."""
+        return inputs_of(attributes_of(self.tree))
 
     @property
     def cost(self) -> FilterCost:
         """The filter's size, as written and as expanded to an OR of ANDs."""
         predicates, depth = measure(self.tree)
+        terms = (tested_term(node) for node, _ in walk(self.tree) if isinstance(node, Predicate))
+        predicates += sum(term_of(name).operations for name in terms if name)
         atoms = sum(map(len, self.normal_form))
         return FilterCost(predicates, depth, len(self.normal_form), atoms)
 
@@ -182,8 +186,9 @@ def as_filter(spelling: object, limits: FilterLimits = DEFAULT_LIMITS) -> Filter
         return Filter.from_tree(spelling.tree, limits)
     if isinstance(spelling, Mapping):
         return Filter.from_json(spelling, limits)
-    if isinstance(spelling, Attribute):
-        raise FilterError(f"{spelling!r} is an attribute, not a filter: compare it")
+    if isinstance(spelling, Computed):
+        what = "an attribute" if isinstance(spelling, Attribute) else "a value"
+        raise FilterError(f"{spelling!r} is {what}, not a filter: compare it")
     raise FilterError(f"a filter is text, an expression of F or a JSON object, not {type(spelling).__name__}")
 
 

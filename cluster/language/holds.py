@@ -1,7 +1,7 @@
 """Evaluates a filter's normal form exactly, with two-valued logic.
 
 The matching index uses this where its own columns are not precise enough: integers beyond 2**53, LIKE patterns and
-polygons. It shares only the string operators and geometry with `evaluate.py`, so tests can check one against the other.
+polygons. It shares only terms, string operators and geometry with `evaluate.py`, so tests can compare the two.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ from cluster.language.normal import (
 )
 from cluster.language.patterns import string_test
 from cluster.language.polygon import area_of
+from cluster.language.terms import term_of
+from cluster.language.tree import is_term
 
 _ABSENT = object()
 _KIND_OF_TYPE: dict[type, int] = {bool: BOOL, int: NUMBER, float: NUMBER, str: STRING, type(None): NULL}
@@ -53,7 +55,12 @@ def conjunction_holds(conjunction: Conjunction, attributes: Mapping[str, object]
 def holds(atom: AnyAtom, attributes: Mapping[str, object]) -> bool:
     if type(atom) is Near or type(atom) is InPolygon:
         return _position_holds(atom, attributes)
-    return value_holds(atom, attributes.get(atom.attribute, _ABSENT))  # type: ignore[arg-type, union-attr]
+    name = atom.attribute  # type: ignore[union-attr]
+    if name >= "\1" or not is_term(name):
+        value = attributes.get(name, _ABSENT)
+    elif (value := term_of(name).compute(attributes)) is None:
+        value = _ABSENT
+    return value_holds(atom, value)  # type: ignore[arg-type]
 
 
 def value_holds(atom: Kinds | Interval | StringInterval | OneOf | Pattern, value: object = _ABSENT) -> bool:

@@ -13,6 +13,12 @@
     {"op": "and", "of": [.., ..]}   {"op": "or", "of": [.., ..]}
     {"op": "not", "of": ..}         {"op": "is_not_true", "of": ..}
 
+An object can replace the name under "attribute", and the "value" of a comparison. Operands are objects or literals:
+
+    {"attribute": "setpoint"}
+    {"op": "-", "of": [{"attribute": "temp"}, 2]}         also + * /
+    {"op": "abs", "of": {"attribute": "flow"}}            also lower any all
+
 Unknown keys are rejected, because a misspelt key could silently widen a filter.
 """
 
@@ -22,8 +28,20 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from cluster.errors import FilterError
-from cluster.language import patterns, tree
+from cluster.language import expression, patterns, tree
+from cluster.language.expression import (
+    TESTED,
+    Absolute,
+    Arithmetic,
+    Constant,
+    Element,
+    Lowered,
+    PresentValue,
+    Tested,
+    ValueNode,
+)
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
+from cluster.language.terms import MAX_VALUES, condition_of, tested_term, tree_of_condition
 from cluster.language.tree import (
     And,
     Comparison,
@@ -63,6 +81,12 @@ def json_of(node: Tree) -> dict[str, Any]:
         return {"op": operator, "of": [json_of(operand) for operand in node.operands]}
     if isinstance(node, Not | IsNotTrue):
         return {"op": "not" if isinstance(node, Not) else "is_not_true", "of": json_of(node.operand)}
+    if tested_term(node):
+        found = condition_of(node)
+        if isinstance(found, Tested):
+            return json_of(found.predicate) | {"attribute": _json_of_value(found.operand)}
+        left = found.left.name if isinstance(found.left, PresentValue) else _json_of_value(found.left)
+        return {"op": found.operator, "attribute": left, "value": _json_of_value(found.right)}
     if isinstance(node, Comparison):
         return {"op": node.operator, "attribute": node.attribute, "value": node.value}
     if isinstance(node, Range):
@@ -79,6 +103,19 @@ def json_of(node: Tree) -> dict[str, Any]:
         return {"op": "within", **{key: getattr(node, key) for key in _POLYGON}}
     assert isinstance(node, NearPoint), node
     return {"op": "near", **{key: getattr(node, key) for key in _CIRCLE}}
+
+
+def _json_of_value(node: ValueNode) -> object:
+    if isinstance(node, Constant):
+        return node.value
+    if isinstance(node, PresentValue):
+        return {"attribute": node.name}
+    if isinstance(node, Element):
+        return {"op": node.quantifier, "of": {"attribute": expression.list_name(node.path)}}
+    if isinstance(node, Arithmetic):
+        return {"op": node.operator, "of": [_json_of_value(node.left), _json_of_value(node.right)]}
+    assert isinstance(node, Absolute | Lowered), node
+    return {"op": "abs" if isinstance(node, Absolute) else "lower", "of": _json_of_value(node.operand)}
 
 
 def tree_of_json(found: object, limits: FilterLimits = DEFAULT_LIMITS) -> Tree:
@@ -129,7 +166,13 @@ def _predicate(operator: object, document: Mapping[str, object], path: str) -> T
         return tree.EVERYTHING
     if operator in tree.COMPARISONS:
         attribute, value = fields("attribute", "value")
-        return tree.comparison(attribute, operator, value)
+        if not isinstance(attribute, Mapping) and not isinstance(value, Mapping):
+            return tree.comparison(attribute, operator, value)
+        left = _value(attribute if isinstance(attribute, Mapping) else {"attribute": attribute}, f"{path}.attribute")
+        return tree_of_condition(expression.compared(operator, left, _value(value, f"{path}.value")))
+    if isinstance(document.get("attribute"), Mapping) and operator not in ("exists", "missing"):
+        test: Any = _predicate(operator, {**document, "attribute": TESTED}, path)
+        return tree_of_condition(expression.with_test(_value(document["attribute"], f"{path}.attribute"), test))
     if operator in patterns.OPERATORS:
         attribute, value = fields("attribute", "value")
         return tree.string_match(attribute, operator, value)
@@ -149,6 +192,24 @@ def _predicate(operator: object, document: Mapping[str, object], path: str) -> T
         raise FilterError(f"unknown op {operator!r}")
     make, keys = makers[operator]
     return make(*fields(*keys))
+
+
+def _value(document: object, path: str, levels_left: int = MAX_VALUES) -> ValueNode:
+    if not levels_left:
+        raise FilterError(f"more than {MAX_VALUES} values in one expression", limit=MAX_VALUES)
+    if not isinstance(document, Mapping):
+        return Constant(tree.literal(document))
+    if document.keys() == {"attribute"}:
+        return PresentValue(tree.attribute_name(document["attribute"]))
+    operator, known = document.get("op", ""), (*expression.SIGNS, *expression.FUNCTIONS)
+    if operator not in known:
+        raise FilterError(f"{path}: a computed value needs only 'attribute', or an 'op' out of {' '.join(known)}")
+    operands = _fields(document, path, "of")[0]
+    if operator in expression.FUNCTIONS:
+        return expression.called(operator, _value(operands, f"{path}.of", levels_left - 1))
+    if not isinstance(operands, list | tuple) or len(operands) != 2:
+        raise FilterError(f"{path}: {operator} needs a list of two values under 'of'")
+    return Arithmetic(operator, *(_value(one, f"{path}.of[{at}]", levels_left - 1) for at, one in enumerate(operands)))
 
 
 def _fields(document: Mapping[str, object], path: str, *keys: str) -> list[object]:

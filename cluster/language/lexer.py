@@ -1,9 +1,9 @@
-"""Splits the text of a filter into tokens.
+"""Splits the text of a filter or rule into tokens.
 
 A token is (kind, value, position). The kind of a keyword or symbol is its lower-case text (`and`, `<=`). The other
-kinds are `name`, `quoted` (a name in backticks), `context` (`$name`), `literal`, `end` and `error`. Errors are tokens
-so that the parser reports the leftmost problem first. An `error` token is followed by a `limit` token, whose value is
-the exceeded limit or 0.
+kinds are `name`, `quoted` (a name in backticks), `path` (`a.*.b`), `context` (`$name`), `literal`, `time` (`1h30m`),
+`end` and `error`. Errors are tokens so that the parser reports the leftmost problem first. An `error` token is followed
+by a `limit` token, whose value is the exceeded limit or 0. A number's minus sign is a token of its own.
 
 Double-quoted strings use JSON escapes. Single-quoted strings are raw, with `''` for a quote. Identifiers consist of
 ASCII letters, digits and `_`, joined by dots. Other names go in backticks, where two backticks mean one.
@@ -15,9 +15,10 @@ import re
 from typing import Final
 
 from cluster.errors import FilterError
-from cluster.language.context import CONTEXT_NAME
+from cluster.helpers.duration import UNITS
 from cluster.language.limits import FilterLimits, counted_bytes
-from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Scalar
+from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Scalar, attribute_name
+from cluster.language.variables import CONTEXT_NAME
 
 Token = tuple[str, Scalar, int]
 KIND: Final = 0
@@ -31,24 +32,28 @@ KEYWORDS = frozenset(
 )
 
 _IDENTIFIER = r"[A-Za-z_][A-Za-z0-9_]*(?:\.[A-Za-z_][A-Za-z0-9_]*)*"
+_INDICES = r"\.\*(?:\.(?:\*|[A-Za-z0-9_]+))*"
 PLAIN_NAME = re.compile(_IDENTIFIER)
+PLAIN_PATH = re.compile(_IDENTIFIER + _INDICES)
+TIME_UNIT = "|".join(sorted(UNITS, key=len, reverse=True))
 
 _TOKEN = re.compile(
     rf"""
     [ \t\r\n]*+ (?:
-      ({_IDENTIFIER})                                                               # 1 word
-    | (-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?)(?![A-Za-z0-9_.])       # 2 number
-    | (<>|[<>=!]=|[<>=(),])                                                         # 3 symbol
+      ({_IDENTIFIER}(?:{_INDICES})?)                                                # 1 word or path
+    | ((?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?)(?![A-Za-z0-9_.])         # 2 number
+    | (<>|[<>=!]=|[<>=(),+*/-])                                                     # 3 symbol
     | "([^"\\]*+(?:\\.[^"\\]*+)*+)"                                                 # 4 string with escapes
     | '([^']*+(?:''[^']*+)*+)'                                                      # 5 raw string
     | `([^`]*+(?:``[^`]*+)*+)`                                                      # 6 quoted name
     | (\${CONTEXT_NAME.pattern})                                                    # 7 name in the context
-    | (.)                                                                           # 8 anything else
+    | ((?:[0-9]+(?:\.[0-9]+)?(?:{TIME_UNIT}))+)(?![A-Za-z0-9_.])                    # 8 time
+    | (.)                                                                           # 9 anything else
     )""",
     re.VERBOSE | re.DOTALL,
 )
-_WORD, _NUMBER, _SYMBOL, _STRING, _RAW_STRING, _QUOTED_NAME, _CONTEXT = range(1, 8)  # the groups of _TOKEN
-SYNONYMS = {"=": "==", "<>": "!="}
+_WORD, _NUMBER, _SYMBOL, _STRING, _RAW_STRING, _QUOTED_NAME, _CONTEXT, _TIME = range(1, 9)  # the groups of _TOKEN
+_SYNONYMS = {"=": "==", "<>": "!="}
 _WORDS: dict[str, tuple[str, Scalar]] = {word: (word, word) for word in KEYWORDS}
 _WORDS["true"] = ("literal", True)
 _WORDS["false"] = ("literal", False)
@@ -56,7 +61,8 @@ _WORDS["false"] = ("literal", False)
 _ESCAPE = re.compile(r"\\(?:u([0-9a-fA-F]{4})|(.))", re.DOTALL)
 _ESCAPES = {'"': '"', "\\": "\\", "/": "/", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t"}
 
-_NUMBER_START = re.compile(r"[+-]?\.?[0-9]")
+NOT_A_NUMBER = "not a number: use digits before and after the point, no leading zeros, no plus, nothing attached"
+_NUMBER_START = re.compile(r"\.?[0-9]")
 _HINTS = {
     "&": "write and",
     "|": "write or",
@@ -89,12 +95,14 @@ def tokens_of(text: str, limits: FilterLimits) -> list[Token]:
                 word = _WORDS.get(value.lower())
                 if word is not None:
                     add((word[0], word[1], position))
+                elif "*" in value:
+                    add(("path", _checked_name(value, limits), position))
                 else:
                     add(("name", value if len(value) <= limits.name_bytes else _checked_name(value, limits), position))
             elif group == _NUMBER:
                 add(("literal", _number(value), position))
             elif group == _SYMBOL:
-                value = SYNONYMS.get(value, value)
+                value = _SYNONYMS.get(value, value)
                 add((value, value, position))
             elif group == _STRING:
                 plain = _unescaped(value, position + 1) if "\\" in value else value
@@ -105,6 +113,8 @@ def tokens_of(text: str, limits: FilterLimits) -> list[Token]:
                 add(("quoted", _checked_name(value.replace("``", "`"), limits), position))
             elif group == _CONTEXT:
                 add(("context", value[1:], position))
+            elif group == _TIME:
+                add(("time", value, position))
             else:
                 raise FilterError(_complaint(text, position))
         except FilterError as error:
@@ -128,8 +138,7 @@ def _check_size(text: str, limits: FilterLimits) -> None:
 
 
 def _checked_name(name: str, limits: FilterLimits) -> str:
-    if not name:
-        raise FilterError("an attribute's name must not be empty")
+    attribute_name(name)
     # A character is at most four bytes in UTF-8, so short names need not be encoded to check their size.
     if len(name) * 4 > limits.name_bytes and len(name.encode()) > limits.name_bytes:
         raise FilterError(f"an attribute's name of more than {limits.name_bytes} bytes", limit=limits.name_bytes)
@@ -174,9 +183,7 @@ def _complaint(text: str, position: int) -> str:
     if character in _UNTERMINATED:
         return f"{_UNTERMINATED[character]} that doesn't end (opened by {character})"
     if _NUMBER_START.match(text, position):
-        return "not a number: use digits before and after the point, no leading zeros, no plus, nothing attached"
-    if character in "+-":
-        return f"unexpected {character!r} (a value is a literal; NaN and infinities are refused)"
+        return NOT_A_NUMBER
     hint = _HINTS.get(character)
     if hint is None and character.isalpha():
         hint = "a name with characters other than ASCII letters, digits, _ and dots needs backticks"

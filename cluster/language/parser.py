@@ -3,6 +3,11 @@
     disjunction = conjunction { "or" conjunction }
     conjunction = negation { "and" negation }
     negation    = "not" negation | predicate
+    predicate   = sum ( ("==" | "!=" | "<" | "<=" | ">" | ">=") sum | test ) | builtin | group | "true"
+    sum         = product { ("+" | "-") product }
+    product     = factor { ("*" | "/") factor }
+    factor      = "-" factor | literal | name | "(" sum ")" | function
+    function    = ("abs" | "lower") "(" sum ")" | ("any" | "all") "(" ( name | path ) ")"
     group       = "(" disjunction ")" [ "is" "not" "true" ]
     test        = ["not"] "between" literal "and" literal
                 | ["not"] "in" "(" literal { "," literal } ")"
@@ -14,7 +19,8 @@
                 | "near" "(" name "," name "," number "," number "," number ")"
     corner      = "(" number "," number ")"
 
-Subclasses define `predicate` and `literal`: `text.py` for filters, `cluster/rules/expression_parser.py` for rules.
+`$name` can replace any literal. A name is a function only before `(`, so functions are not reserved words. `text.py`
+turns each comparison into a filter's predicate, and `cluster/rules/expression_parser.py` adds functions.
 
 `is not true` requires parentheses, because its scope in `a > 1 and b > 2 is not true` would be ambiguous. Nesting is
 limited by `FilterLimits.depth`, so the parser never reaches Python's recursion limit.
@@ -23,28 +29,50 @@ limited by `FilterLimits.depth`, so the parser never reaches Python's recursion 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar, cast
 
 from cluster.errors import FilterError
-from cluster.language import patterns, tree
-from cluster.language.context import ContextName, predicate_of
-from cluster.language.lexer import KIND, POSITION, VALUE, Token
+from cluster.language import expression, patterns, tree
+from cluster.language.expression import (
+    TESTED,
+    AllOf,
+    AnyOf,
+    Arithmetic,
+    ConditionNode,
+    Constant,
+    Negated,
+    NotTrue,
+    Placed,
+    PresentValue,
+    ValueNode,
+)
+from cluster.language.lexer import KIND, NOT_A_NUMBER, POSITION, VALUE, Token
 from cluster.language.limits import FilterLimits
 from cluster.language.tree import Predicate, Scalar
+from cluster.language.variables import ContextName, predicate_of
 
-Node = TypeVar("Node")
+Condition = TypeVar("Condition")
 Item = TypeVar("Item")
 
 BUILTINS = ("exists", "missing", "within", "near")
 TESTS = ("is", "not", "between", "in", *patterns.OPERATORS)
 """The tokens that can start a test after an attribute or value, such as `between`, `in` or `is`."""
+_NO_VALUE = {
+    "null": "null cannot be compared; ask for it with 'is null'",
+    "time": "not a number: a duration is allowed only as a function argument in a rule, as in mean(x, 10m)",
+    "path": "a name with * stands for the elements of a list, and belongs in any() or all()",
+    "+": NOT_A_NUMBER,
+}
 
 
-class Parser(Generic[Node]):
+class Parser(Generic[Condition]):
     """A cursor over tokens, with the shared grammar. All methods raise FilterError with the position of the error."""
 
-    connectives: ClassVar[dict[str, Any]]
-    """The node classes for "and", "or" and "not"."""
+    connectives: ClassVar[dict[str, Any]] = {"and": AllOf, "or": AnyOf, "not": Negated, "is not true": NotTrue}
+    """The node classes of the logical operators."""
+    functions: ClassVar[tuple[str, ...]] = expression.FUNCTIONS
+    max_values: ClassVar[int] = 256
+    """Maximum number of values in one expression. Evaluation can recurse once per value."""
     blames_operand: ClassVar[bool] = False
     """Whether the error for an invalid range or pattern points at its first literal instead of its operator."""
 
@@ -52,18 +80,16 @@ class Parser(Generic[Node]):
         self.tokens = tokens  # each is (kind, value, position); see `lexer.py`
         self.at = 0  # index of the next token
         self.limits = limits
-        self._predicates = 0
+        self._predicates = self._values = 0
+        self._computes = False  # whether operations were counted as predicates
 
-    def _predicate(self, depth: int) -> Node:
-        raise NotImplementedError
+    def condition_or_value(self) -> Condition | ValueNode:
+        """Parse a condition or a value, up to the first token that cannot continue it."""
+        return self._chain(0)
 
-    def _argument(self) -> Scalar | ContextName:
-        """Parse a literal or `$name`."""
-        raise NotImplementedError
-
-    def _condition(self, node: Node, position: int) -> Node:
-        """Validate an operand of `and`, `or` or `not`."""
-        return node
+    def _leaf(self, node: ConditionNode, position: int) -> Condition:
+        """Convert a comparison or test that has just been parsed to the parser's type of condition."""
+        return cast("Condition", node)
 
     # Tokens --------------------------------------------------------------------------------------------------------
 
@@ -113,21 +139,21 @@ class Parser(Generic[Node]):
     def _quote(self, kind: str, value: Scalar) -> str:
         if kind == "context":
             return f"${value:.40}"
-        if kind in ("literal", "name", "quoted"):
+        if kind in ("literal", "name", "quoted", "path", "time"):
             text = str(value).lower() if isinstance(value, bool) else repr(value)
             return text if len(text) <= 40 else text[:37] + "..."
         return "the end" if kind == "end" else repr(kind)
 
     # Grammar -------------------------------------------------------------------------------------------------------
 
-    def _chain(self, depth: int, word: str = "or") -> Node:
+    def _chain(self, depth: int, word: str = "or") -> Condition | ValueNode:
         """Parse a disjunction, or a conjunction if `word` is "and". Nested chains of the same kind are flattened."""
         position = self.tokens[self.at][POSITION]
         node = self._chain(depth, "and") if word == "or" else self._negation(depth)
         if self.tokens[self.at][KIND] != word:
             return node
         chain = self.connectives[word]
-        operands: list[Node] = []
+        operands: list[Condition] = []
         while True:
             operand: Any = self._condition(node, position)
             operands += operand.operands if type(operand) is chain else (operand,)
@@ -136,20 +162,139 @@ class Parser(Generic[Node]):
             position = self.tokens[self.at][POSITION]
             node = self._chain(depth, "and") if word == "or" else self._negation(depth)
 
-    def _negation(self, depth: int) -> Node:
+    def _negation(self, depth: int) -> Condition | ValueNode:
         if self.tokens[self.at][KIND] != "not":
             return self._predicate(depth)
         position = self._descend(depth)
-        negation: Node = self.connectives["not"](self._condition(self._negation(depth + 1), position))
+        negation: Condition = self.connectives["not"](self._condition(self._negation(depth + 1), position))
         return negation
 
-    def _parenthesised(self, depth: int) -> Node:
-        self._descend(depth)
+    def _condition(self, node: Condition | ValueNode, position: int) -> Condition:
+        if not isinstance(node, ValueNode):
+            return node
+        if isinstance(node, Constant) and node.value is True:
+            return cast("Condition", self.connectives["and"](()))
+        if isinstance(node, PresentValue):
+            raise self.error(f"expected an operator after {node.name!r} (a bool is compared: == true)", found=True)
+        if self.kind == "error":
+            raise self.error("")
+        raise FilterError("expected a condition here, not a value", position=position)
+
+    def _value(self, node: Condition | ValueNode, position: int) -> ValueNode:
+        if isinstance(node, ValueNode):
+            return node
+        raise FilterError("expected a value here, not a condition", position=position)
+
+    def _numeric(self, node: Condition | ValueNode, position: int) -> ValueNode:
+        return built_at(position, expression.numeric, self._value(node, position))
+
+    def _predicate(self, depth: int) -> Condition | ValueNode:
+        kind, _, position = self.tokens[self.at]
+        if kind in BUILTINS:
+            return self._leaf(Placed(self._builtin()), position)
+        left = self._arithmetic(depth)
+        kind = self.operator
+        if kind in TESTS and isinstance(left, ValueNode):
+            self._count_predicate(position)
+            negated, predicate = self._test(TESTED)
+            return self._leaf(built_at(position, expression.with_test, left, predicate, negated=negated), position)
+        if kind not in tree.COMPARISONS:
+            return left
+        self._count_predicate(position)
+        self.at += 1
+        left, right_at = self._value(left, position), self.position
+        right = self._right_side(left, kind, depth)
+        return self._leaf(built_at(right_at, expression.compared, kind, left, right), position)
+
+    def _right_side(self, left: ValueNode, operator: str, depth: int) -> ValueNode:
+        return self._sum(depth)
+
+    def _sum(self, depth: int) -> ValueNode:
+        position = self.position
+        return self._value(self._arithmetic(depth), position)
+
+    def _arithmetic(self, depth: int, signs: tuple[str, str] = ("+", "-")) -> Condition | ValueNode:
+        """Parse a sum, or a product if `signs` is `("*", "/")`."""
+        position = self.position
+        left = self._arithmetic(depth, ("*", "/")) if "+" in signs else self._factor(depth)
+        while (sign := self.kind) in signs:
+            self.at += 1
+            right_at = self.position
+            right = self._arithmetic(depth, ("*", "/")) if "+" in signs else self._factor(depth)
+            left = Arithmetic(sign, self._numeric(left, position), self._numeric(right, right_at))
+        return left
+
+    def _factor(self, depth: int) -> Condition | ValueNode:
+        kind, value, position = self.tokens[self.at]
+        if kind == "(":
+            return self._group(depth)
+        self._values += 1
+        if self._values > (limit := self.max_values):
+            raise FilterError(f"more than {limit} values in one expression", position=position, limit=limit)
+        if kind == "-" and self.following_kind != "literal":
+            position = self._descend(depth)
+            return Arithmetic("-", Constant(0), self._numeric(self._factor(depth + 1), position))
+        if kind in ("-", "literal", "context"):
+            argument = self._argument()
+            return argument if isinstance(argument, ContextName) else Constant(argument)
+        if kind == "name" and self.following_kind == "(":
+            self._descend(depth)
+            return self._function(str(value), position, depth + 1)
+        if kind in ("name", "quoted"):
+            return PresentValue(self.name())
+        raise self._no_value("expected a value, an attribute or a function")
+
+    def _function(self, name: str, position: int, depth: int) -> ValueNode:
+        function = name.lower()
+        if function not in expression.FUNCTIONS:
+            raise FilterError(f"unknown function {name!r}, known are {', '.join(self.functions)}", position=position)
+        self.expect("(")
+        operand: ValueNode
+        if function in expression.QUANTIFIERS:
+            path = self.tokens[self.at][VALUE]
+            operand = PresentValue(str(path) if self.accept("path") else self.name())
+            if self.kind != ")":
+                raise self.error(f"expected ')' after the list's name, as in {function}(cells) < 3", found=True)
+        else:
+            operand = self._sum(depth)
+        self.expect(")")
+        return expression.called(function, operand)
+
+    def literal(self) -> Scalar:
+        """Parse a string, a bool or a number with an optional minus sign."""
+        kind, value, position = self.tokens[self.at]
+        if kind == "literal":
+            self.at += 1
+            return value
+        if not self.accept("-") or self.kind != "literal":
+            raise self._no_value("expected a value")
+        value = self.tokens[self.at][VALUE]
+        if isinstance(value, str | bool):
+            raise self.error("a minus sign must be followed by a number")
+        self.at += 1
+        return -value if type(value) is float else built_at(position, tree.literal, -value)
+
+    def _argument(self) -> Scalar | ContextName:
+        value = self.tokens[self.at][1]
+        return ContextName(str(value)) if self.accept("context") else self.literal()
+
+    def _no_value(self, expected: str) -> FilterError:
+        hint = _NO_VALUE.get(self.kind)
+        return self.error(hint or expected, found=hint is None)
+
+    def _group(self, depth: int) -> Condition | ValueNode:
+        position = self._descend(depth)
         inside = self._chain(depth + 1)
         if self.tokens[self.at][KIND] == "is":
             raise self.error("'is not true' needs its expression in parentheses")
         self.expect(")")
-        return inside
+        is_condition = not isinstance(inside, ValueNode) or (isinstance(inside, Constant) and inside.value is True)
+        if self.kind != "is" or not is_condition:
+            return inside
+        if not self._accept_is_not_true():
+            self.at += self.blames_operand
+            raise self.error("only 'is not true' can follow a condition in parentheses")
+        return cast("Condition", self.connectives["is not true"](self._condition(inside, position)))
 
     def _accept_is_not_true(self) -> bool:
         words = self.tokens[self.at : self.at + 3]
@@ -219,11 +364,11 @@ class Parser(Generic[Node]):
         self._count_predicate(position)
         self.at += 1
         if kind == "within" and self._has_area():
-            return predicate_at(position, tree.WithinPolygon, *self._area_arguments())
+            return built_at(position, predicate_of, tree.WithinPolygon, *self._area_arguments())
         if kind == "within":
-            return predicate_at(position, tree.WithinBox, *self._geo_arguments(kind, 4))
+            return built_at(position, predicate_of, tree.WithinBox, *self._geo_arguments(kind, 4))
         if kind == "near":
-            return predicate_at(position, tree.NearPoint, *self._geo_arguments(kind, 3))
+            return built_at(position, predicate_of, tree.NearPoint, *self._geo_arguments(kind, 3))
         opened = self.accept("(")
         attribute = self.name()
         if opened:
@@ -276,11 +421,12 @@ class Parser(Generic[Node]):
         self.expect(")")
         return arguments
 
-    def _count_predicate(self, position: int) -> None:
-        self._predicates += 1
+    def _count_predicate(self, position: int, count: int = 1) -> None:
+        self._predicates += count
         if self._predicates > self.limits.predicates:
             limit = self.limits.predicates
-            raise FilterError(f"more than {limit} predicates", position=position, limit=limit)
+            counted = " (arithmetic operators and functions count too)" if self._computes else ""
+            raise FilterError(f"more than {limit} predicates{counted}", position=position, limit=limit)
 
     def _descend(self, depth: int) -> int:
         """Check the depth limit, consume the token that opens a nesting level, and return the next token's offset."""
@@ -290,9 +436,9 @@ class Parser(Generic[Node]):
         return self.tokens[self.at][POSITION]
 
 
-def predicate_at(position: int, kind: type[Predicate], *fields: Any) -> Predicate:
-    """Build a validated predicate, and report any validation error at `position`."""
+def built_at(position: int, build: Callable[..., Item], *fields: Any, **options: Any) -> Item:
+    """Call a validating constructor, and report its error at `position`."""
     try:
-        return predicate_of(kind, *fields)
+        return build(*fields, **options)
     except FilterError as error:
         raise FilterError(error.reason, position=position, limit=error.limit) from error

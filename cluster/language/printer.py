@@ -1,4 +1,4 @@
-"""Formats a filter tree as canonical text, and a normal form as readable text.
+"""Formats a filter tree or an expression as canonical text, and a normal form as readable text.
 
 Canonical text parses back to the same tree. It uses `==` and `!=`, lower-case keywords, no redundant parentheses, and
 infix negation where possible (`a not in (1)`).
@@ -8,10 +8,29 @@ from __future__ import annotations
 
 from json.encoder import encode_basestring
 
-from cluster.language import normal
-from cluster.language.context import ContextName
-from cluster.language.lexer import KEYWORDS, PLAIN_NAME
+from cluster.language import expression, normal
+from cluster.language.expression import (
+    TESTED,
+    Absolute,
+    AllOf,
+    AnyOf,
+    Arithmetic,
+    Compared,
+    Constant,
+    Element,
+    Lowered,
+    Negated,
+    Node,
+    NotTrue,
+    Placed,
+    PresentValue,
+    Quantified,
+    RuleFunction,
+    Tested,
+)
+from cluster.language.lexer import KEYWORDS, PLAIN_NAME, PLAIN_PATH
 from cluster.language.tree import (
+    TERM,
     And,
     Comparison,
     IsNotTrue,
@@ -27,9 +46,13 @@ from cluster.language.tree import (
     WithinBox,
     WithinPolygon,
     is_joined,
+    is_term,
     takes_not,
 )
+from cluster.language.variables import ContextName
 
+_JOIN, _COMPARE, _ADD, _MULTIPLY, _FACTOR = range(5)
+"""Precedence levels, lowest first."""
 _AREA_SHOWN = 80
 _KIND_WORDS = (
     (normal.ABSENT, "absent"),
@@ -56,10 +79,10 @@ def text_of(tree: Tree) -> str:
 
 
 def name_text(name: str) -> str:
-    """Format an attribute name for filter text, in backticks if necessary."""
+    """Format a term, or an attribute name in backticks if necessary, for filter text."""
     if PLAIN_NAME.fullmatch(name) and name.lower() not in KEYWORDS:
         return name
-    return "`" + name.replace("`", "``") + "`"
+    return name.removeprefix(TERM) if is_term(name) else "`" + name.replace("`", "``") + "`"
 
 
 def literal_text(value: Scalar | ContextName) -> str:
@@ -83,6 +106,8 @@ def _in_parentheses_if(needed: bool, tree: Tree) -> str:
 
 def _predicate(node: Tree, negation: str) -> str:
     if isinstance(node, Comparison):
+        if type(node.value) is bool and is_term(node.attribute):  # the term is a whole comparison
+            return ("" if node.value == (node.operator == "==") else "not ") + name_text(node.attribute)
         return f"{name_text(node.attribute)} {node.operator} {literal_text(node.value)}"
     if isinstance(node, Range):
         low, high = literal_text(node.low), literal_text(node.high)
@@ -117,7 +142,7 @@ def _atom_text(atom: normal.AnyAtom) -> str:
         word = "not within" if atom.negated else "within"
         area = atom.area if len(atom.area) <= _AREA_SHOWN else atom.area[:_AREA_SHOWN] + "..."
         return f"{word}({name_text(atom.latitude)}, {name_text(atom.longitude)}, {area})"
-    name = name_text(atom.attribute)
+    name = f"({name_text(atom.attribute)})" if is_term(atom.attribute) else name_text(atom.attribute)
     negation = "not " if isinstance(atom, normal.OneOf | normal.Pattern) and atom.negated else ""
     if isinstance(atom, normal.Kinds):
         return f"{name} is {' or '.join(word for bit, word in _KIND_WORDS if atom.mask & bit)}"
@@ -130,3 +155,65 @@ def _atom_text(atom: normal.AnyAtom) -> str:
     low = "" if atom.low is None else f"{name} {'>' if atom.low_open else '>='} {literal_text(atom.low)}"
     high = "" if atom.high is None else f"{name} {'<' if atom.high_open else '<='} {literal_text(atom.high)}"
     return " and ".join(filter(None, (low, high)))
+
+
+def expression_text(node: Node) -> str:
+    return _text(node)[0]
+
+
+def _text(node: Node) -> tuple[str, int]:
+    if isinstance(node, Constant):
+        return literal_text(node.value), _FACTOR
+    if isinstance(node, ContextName):
+        return literal_text(node), _FACTOR
+    if isinstance(node, PresentValue):
+        return name_text(node.name), _FACTOR
+    if isinstance(node, Arithmetic):
+        level = _ADD if node.operator in "+-" else _MULTIPLY
+        # The parser stores -x as 0 - x. A constant is excluded, because `-5` would parse back as a single constant.
+        if node.operator == "-" and node.left == Constant(0) and not isinstance(node.right, Constant):
+            return "-" + _inside(node.right, _FACTOR), _FACTOR
+        # Operators associate to the left, so a right operand of the same precedence needs parentheses: a - (b - c).
+        return f"{_inside(node.left, level)} {node.operator} {_inside(node.right, level + 1)}", level
+    if isinstance(node, Compared):
+        return f"{_inside(node.left, _ADD)} {node.operator} {_inside(node.right, _ADD)}", _COMPARE
+    if isinstance(node, Tested):
+        return f"{_inside(node.operand, _ADD)}{_tail(node, negated=False)}", _COMPARE
+    if isinstance(node, Placed):
+        return text_of(node.predicate), _COMPARE
+    if isinstance(node, Negated):
+        if isinstance(node.operand, Tested):
+            return f"{_inside(node.operand.operand, _ADD)}{_tail(node.operand, negated=True)}", _COMPARE
+        return f"not {_inside(node.operand, _COMPARE)}", _COMPARE
+    if isinstance(node, AnyOf):
+        return " or ".join(expression_text(one) for one in node.operands), _JOIN
+    if isinstance(node, AllOf):
+        # `or` and `and` share one precedence level here, so `_inside` would not add these parentheses.
+        inside = [
+            f"({expression_text(one)})" if isinstance(one, AnyOf) else expression_text(one) for one in node.operands
+        ]
+        return " and ".join(inside) or "true", _JOIN if inside else _COMPARE
+    if isinstance(node, NotTrue):
+        return f"({expression_text(node.operand)}) is not true", _COMPARE
+    if isinstance(node, Quantified):
+        return _text(node.condition)
+    return _function(node), _FACTOR
+
+
+def _function(node: Absolute | Lowered | Element | RuleFunction) -> str:
+    if isinstance(node, Element):
+        name = expression.list_name(node.path)
+        return f"{node.quantifier}({name if PLAIN_PATH.fullmatch(name) else name_text(name)})"
+    if isinstance(node, RuleFunction):
+        return str(node)
+    return f"{'abs' if isinstance(node, Absolute) else 'lower'}({expression_text(node.operand)})"
+
+
+def _inside(node: Node, level: int) -> str:
+    text, own = _text(node)
+    return text if own >= level else f"({text})"
+
+
+def _tail(node: Tested, *, negated: bool) -> str:
+    """Format a predicate without the value that it tests, such as ` in (1, 2)`."""
+    return text_of(Not(node.predicate) if negated else node.predicate).removeprefix(TESTED)

@@ -1,7 +1,4 @@
-"""Parses the text of a filter into a syntax tree. It extends the grammar in `parser.py` with this production:
-
-    predicate = name ("==" | "=" | "!=" | "<>" | "<" | "<=" | ">" | ">=") literal
-              | name test | builtin | group | "true"
+"""Parses the text of a filter into a syntax tree, with the grammar in `parser.py`.
 
 The text `*` is short for `true`, which matches every publication. In a template (`context.py`), `$name` can replace
 any literal.
@@ -13,21 +10,25 @@ import re
 from typing import Any, ClassVar
 
 from cluster.errors import FilterError
-from cluster.language import tree
-from cluster.language.context import ContextName
-from cluster.language.lexer import POSITION, Token, tokens_of
+from cluster.language import expression, terms, tree
+from cluster.language.expression import (
+    ConditionNode,
+    ValueNode,
+)
+from cluster.language.lexer import KIND, POSITION, Token, tokens_of
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
-from cluster.language.parser import BUILTINS, TESTS, Parser, predicate_at
+from cluster.language.parser import BUILTINS, TESTS, Parser, built_at
 from cluster.language.patterns import topic_pattern_fault
 from cluster.language.printer import literal_text
 from cluster.language.tree import Scalar, Tree
+from cluster.language.variables import ContextName
 
 THEN = "then"
 """After a complete filter, this word starts the subscription's rule. Anywhere else it is an attribute name."""
 _TRUE: list[Token] = [("literal", True, 0), ("end", "", 0)]
 _EVERYTHING_THEN = re.compile(r"\s*\*\s*(?=then\b)", re.IGNORECASE)
 _TOPIC_PATTERN = re.compile(r"""\s*+["']?(#|[^\s"'`<>=()/]*+/[^\s"'`<>=()]*+)["']?(?:\s*+\Z|\s++(?:then|and|or)\b)""")
-"""Finds an MQTT topic filter in place of a filter's first predicate. No valid filter begins like this."""
+"""Finds an MQTT topic filter in place of a filter's first predicate."""
 
 
 def tree_of_text(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Tree:
@@ -44,31 +45,40 @@ def template_of_text(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Tree:
     return _FilterParser(text, limits, allows_context=True).parse(allows_rule=False)[0]
 
 
-def filter_and_rule(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> tuple[Tree, int | None]:
+def filter_and_rule(
+    text: str, limits: FilterLimits = DEFAULT_LIMITS, *, is_plain: bool = False
+) -> tuple[Tree, int | None]:
     """Parse a subscription's filter. Return its tree, and the offset of the rule after `then` (None without a rule).
 
-    Raises FilterError like `tree_of_text`.
+    Raises FilterError like `tree_of_text`. With `is_plain`, each predicate must test an attribute against literals.
     """
     everything = _EVERYTHING_THEN.match(text)
     if everything is not None:
         return tree.EVERYTHING, everything.end() + len(THEN)
-    return _FilterParser(text, limits, allows_context=True).parse(allows_rule=True)
+    return _FilterParser(text, limits, allows_context=True, is_plain=is_plain).parse(allows_rule=True)
 
 
 class _FilterParser(Parser[Tree]):
-    connectives: ClassVar[dict[str, Any]] = {"and": tree.And, "or": tree.Or, "not": tree.Not}
+    connectives: ClassVar[dict[str, Any]] = {
+        "and": tree.And,
+        "or": tree.Or,
+        "not": tree.Not,
+        "is not true": tree.IsNotTrue,
+    }
+    max_values = terms.MAX_VALUES
     blames_operand = True
 
-    def __init__(self, text: str, limits: FilterLimits, *, allows_context: bool) -> None:
+    def __init__(self, text: str, limits: FilterLimits, *, allows_context: bool, is_plain: bool = False) -> None:
         Parser.__init__(self, _TRUE if text.strip() == "*" else tokens_of(text, limits), limits)
         self._allows_context = allows_context
+        self._is_plain = is_plain
         self._text = text
 
     def parse(self, *, allows_rule: bool) -> tuple[Tree, int | None]:
         if self.kind == "end":
             raise self.error("an empty filter")
         try:
-            found = self._chain(0)
+            found = self._condition(self._chain(0), self.tokens[0][POSITION])
         except FilterError:
             topics = _TOPIC_PATTERN.match(self._text)
             if topics is None or topic_pattern_fault(topics[1]):
@@ -88,55 +98,71 @@ class _FilterParser(Parser[Tree]):
         kind, value, _ = self.tokens[at]
         return kind == "name" and str(value).lower() == THEN
 
-    def _predicate(self, depth: int) -> Tree:
-        kind, value, position = self.tokens[self.at]
+    def _predicate(self, depth: int) -> Tree | ValueNode:
+        kind, name, position = self.tokens[self.at]
         if kind == "name" or kind == "quoted":
-            self._count_predicate(position)
-            self.at += 1
-            return self._on_attribute(str(value))
-        if kind in BUILTINS:
+            if (plain := self._on_attribute(str(name), position)) is not None:
+                return plain
+        elif kind in BUILTINS:
             return self._builtin()
-        if kind == "(":
-            inside = self._parenthesised(depth)
-            if self.kind != "is":
-                return inside
-            if self._accept_is_not_true():
-                return tree.IsNotTrue(inside)
-            self.at += 1
-            raise self.error("only 'is not true' can follow parentheses")
-        if kind not in ("literal", "context"):
+        elif kind not in ("(", "-", "literal", "context", "path"):
             raise self.error("expected a predicate", found=True)
-        if value is True and (self.following_kind in ("end", "and", "or", ")") or self._is_then(self.at + 1)):
-            self.at += 1
-            return tree.EVERYTHING
-        raise self.error("the attribute must be on the left of the operator, and the value on the right")
+        return super()._predicate(depth)
 
-    def _on_attribute(self, attribute: str) -> Tree:
-        kind, _, _ = self.tokens[self.at]
-        if kind in tree.COMPARISONS:
+    def _on_attribute(self, attribute: str, position: int) -> Tree | None:
+        """Parse the usual predicate, an attribute against literals, without building an expression. Else None."""
+        tokens, start = self.tokens, self.at
+        operator = tokens[start + 1][KIND]
+        if operator in tree.COMPARISONS:
+            kind, _, value_at = tokens[start + 2]
+            if (
+                kind == "literal"
+                or kind == "context"
+                or (kind == "-" and self._text[value_at + 1 : value_at + 2].isdigit())
+            ):
+                self.at += 2
+                value: Any = self._argument()
+                if tokens[self.at][KIND] not in expression.SIGNS:
+                    self._count_predicate(position)
+                    if type(value) is bool:
+                        return built_at(value_at, tree.comparison, attribute, operator, value)
+                    return tree.Comparison(attribute, operator, value)  # the lexer has validated the name and the value
+        else:
             self.at += 1
-            value = self._argument()
-            if isinstance(value, (bool, ContextName)):
-                return predicate_at(self.tokens[self.at - 1][POSITION], tree.Comparison, attribute, kind, value)
-            return tree.Comparison(attribute, kind, value)  # the lexer has validated the name and the value
-        if self.operator not in TESTS:
-            raise self.error(f"expected an operator after {attribute!r} (a bool is compared: == true)", found=True)
-        negated, predicate = self._test(attribute)
-        return tree.Not(predicate) if negated else predicate
+            if self.operator in TESTS:
+                self._count_predicate(position)
+                negated, predicate = self._test(attribute)
+                return tree.Not(predicate) if negated else predicate
+        self.at = start
+        return None
+
+    def _condition(self, node: Tree | ValueNode, position: int) -> Tree:
+        if type(node) is tree.Comparison:
+            return node
+        self._values = 0  # `true` was counted as a value
+        return super()._condition(node, position)
+
+    def _right_side(self, left: ValueNode, operator: str, depth: int) -> ValueNode:
+        position = self.position
+        right = self._sum(depth)
+        if reason := terms.mistaken_literal(left, operator, self._text[position : self.position].rstrip()):
+            raise FilterError(reason, position=position)
+        return right
+
+    def _leaf(self, node: ConditionNode, position: int) -> Tree:
+        if self._is_plain:
+            raise FilterError("expected an attribute, an operator and a value", position=position)
+        self._values, self._computes = 0, True
+        self._count_predicate(position, expression.operations(node))
+        return built_at(position, terms.tree_of_condition, node)
 
     def _argument(self) -> Scalar | ContextName:
         kind, value, _ = self.tokens[self.at]
-        if kind == "literal" or (kind == "context" and self._allows_context):
+        if kind == "literal":
             self.at += 1
-            return value if kind == "literal" else ContextName(str(value))
-        if kind == "context":
+            return value
+        if kind == "context" and not self._allows_context:
             raise self.error(f"${value:.40} has no value here: only a client's own subscriptions have a context")
-        if kind == "name" and str(value).lower() in ("nan", "inf", "infinity"):
-            raise self.error("NaN and infinities are refused")
         if kind in ("name", "quoted"):
-            raise self.error(
-                "an attribute is compared with a value, not with another attribute (put strings in quotes)"
-            )
-        if kind == "null":
-            raise self.error("null cannot be compared; ask for it with 'is null'")
-        raise self.error("expected a value", found=True)
+            raise self.error("expected a value, not another attribute (put strings in quotes)")
+        return self.literal() if kind == "-" else super()._argument()

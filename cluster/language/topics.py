@@ -19,7 +19,7 @@ from cluster.language.tree import Tree
 
 def rewritten(attribute: str, pattern: str) -> Tree:
     """Return a filter without `matches` that is true for every topic of a valid pattern. See `is_exact`."""
-    not_system = tree.Not(tree.string_match(attribute, "starts_with", "$"))
+    not_system = tree.Not(tree.StringMatch(attribute, "starts_with", "$"))
     if pattern == "#":
         return not_system
     levels = _of_levels(attribute, pattern.split("/"))
@@ -42,12 +42,12 @@ def _of_levels(attribute: str, levels: list[str]) -> Tree:
     wanted = levels[:-1] if open_ended else levels
     if "+" not in wanted:
         text = "/".join(wanted)
-        exact = tree.comparison(attribute, "==", text)
-        return tree.any_of([exact, tree.string_match(attribute, "starts_with", text + "/")]) if open_ended else exact
+        exact = tree.Comparison(attribute, "==", text)
+        return tree.any_of([exact, tree.StringMatch(attribute, "starts_with", text + "/")]) if open_ended else exact
     pattern = "/".join("%" if level == "+" else escape_like(level) for level in wanted)
-    like = tree.string_match(attribute, "like", pattern)
+    like = tree.StringMatch(attribute, "like", pattern)
     if not open_ended:
-        return tree.all_of([like, tree.Not(tree.string_match(attribute, "like", "%/" * len(wanted) + "%"))])
+        return tree.all_of([like, tree.Not(tree.StringMatch(attribute, "like", "%/" * len(wanted) + "%"))])
     if wanted[-1] == "+":
         return like
-    return tree.any_of([like, tree.string_match(attribute, "like", pattern + "/%")])
+    return tree.any_of([like, tree.StringMatch(attribute, "like", pattern + "/%")])

@@ -28,6 +28,9 @@ KIND_TESTS = ("exists", "missing", "null", "number", "string", "bool")
 INTEGER_LOWEST = -(2**63)
 INTEGER_HIGHEST = 2**64 - 1
 
+TERM = "\0="
+"""Starts the name of a term: a computed value that a predicate tests like an attribute (`terms.py`)."""
+
 
 class Comparison(msgspec.Struct, frozen=True):
     """`attribute operator value`; the operator is one of COMPARISONS."""
@@ -127,14 +130,20 @@ Predicate = Comparison | Range | Membership | StringMatch | KindTest | GeoPredic
 Tree = Predicate | Not | And | Or | IsNotTrue
 
 
+def is_term(name: str) -> bool:
+    return name.startswith(TERM)
+
+
 def attribute_name(name: object) -> str:
     """Validate and return an attribute name. Its length is checked separately, by `check_limits` or the lexer."""
-    if type(name) is str and name and name.isascii():
+    if type(name) is str and name >= "\1" and name.isascii():
         return name
     if not isinstance(name, str):
         raise FilterError(f"an attribute's name must be a string, not {type(name).__name__}")
     if not name:
         raise FilterError("an attribute's name must not be empty")
+    if is_term(name):
+        raise FilterError("an attribute's name must not start with a null character and =")
     _check_encodable(name)
     return str(name)
 
@@ -296,6 +305,7 @@ def takes_not(node: Tree) -> bool:
 
 
 def attributes_of(tree: Tree) -> frozenset[str]:
+    """Return the names that the predicates test. `terms.inputs_of` replaces the terms among them by attributes."""
     names: set[str] = set()
     for node, _ in walk(tree):
         names.update(_names(node))
@@ -311,9 +321,12 @@ def measure(tree: Tree) -> tuple[int, int]:
     return predicates, depth
 
 
-def check_limits(tree: Tree, limits: FilterLimits) -> None:
-    """Raise FilterError if a tree exceeds a size limit. Parsed text does not need this: the parser checks limits."""
-    predicates = 0
+def check_limits(tree: Tree, limits: FilterLimits) -> bool:
+    """Raise FilterError if a tree exceeds a size limit. Return False if it has terms, which only the parser measures.
+
+    Parsed text does not need this: the parser checks limits.
+    """
+    predicates, is_complete = 0, True
     for node, depth in walk(tree):
         if depth > limits.depth:
             raise FilterError(f"more than {limits.depth} levels deep", limit=limits.depth)
@@ -323,10 +336,13 @@ def check_limits(tree: Tree, limits: FilterLimits) -> None:
         if isinstance(node, Membership) and len(node.values) > limits.list_values:
             raise FilterError(f"a list of more than {limits.list_values} values", limit=limits.list_values)
         for name in _names(node):
-            if len(name.encode()) > limits.name_bytes:
+            if is_term(name):
+                is_complete = False
+            elif len(name.encode()) > limits.name_bytes:
                 raise FilterError(
                     f"an attribute's name of more than {limits.name_bytes} bytes", limit=limits.name_bytes
                 )
+    return is_complete
 
 
 def _names(node: Tree) -> tuple[str, ...]:

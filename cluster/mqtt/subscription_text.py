@@ -58,6 +58,7 @@ A `?` does not qualify if it ends a topic level or is followed by another `?`.
 """
 _LIKE_A_FILTER = re.compile(r"[<>=]|\bthen\b|\bsince\s+\d|\$\w|\w\(")
 """Signs of a filter: a comparison, a rule, a context variable or a function call."""
+_LIKE_AN_EXPRESSION = re.compile(r"[+*]| [-/] |\b(?:abs|lower|any|all)\(")
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,17})(\.[0-9]{1,30})?")
 
 
@@ -76,7 +77,7 @@ class TopicSubscription(msgspec.Struct, frozen=True):
     rule: str = ""
     """The subscription's stateful rule (the text after `then`), or ""."""
     warning: str = ""
-    """A warning that the text after a `?` looks like a filter but is treated as part of the topic, or ""."""
+    """A warning that the text after a `?` may not mean what the client intended, or ""."""
     past: Past | None = None
     """The subscription's `since` or `warm` clause."""
 
@@ -128,7 +129,8 @@ def read_subscription(
     if behind_topics and (question_mark := _SUFFIX.search(asked)):
         topics, suffix = asked[: question_mark.start()], asked[question_mark.end() :]
         try:
-            conditions.append(_behind_topics(suffix, limits))
+            condition, warning = _behind_topics(suffix, limits)
+            conditions.append(condition)
         except FilterError as error:
             # The text may be an ordinary topic that contains a `?`. The error stands if the text exceeded a limit,
             # looks like a filter, or is not a valid topic filter either.
@@ -171,10 +173,10 @@ def _is_topic_filter(text: str) -> bool:
     return True
 
 
-def _filter_and_rule(text: str, limits: FilterLimits) -> tuple[Tree, str, Past | None]:
+def _filter_and_rule(text: str, limits: FilterLimits, *, is_plain: bool = False) -> tuple[Tree, str, Past | None]:
     """Return the parsed filter, the unparsed text of its rule ("" if there is none), and its `since` clause."""
     text, past = split_past(text)
-    condition, begin = filter_and_rule(text, limits)
+    condition, begin = filter_and_rule(text, limits, is_plain=is_plain)
     for name in names_in(text):
         reason = f"an MQTT client has no context to give ${name} a value: write the value, text in quotes"
         raise FilterError(reason, position=text.find(f"${name}"))
@@ -222,19 +224,30 @@ def _decoded(written: str) -> str:
     return _ENCODED.sub(lambda found: chr(int(found[1], 16)), written)
 
 
-def _behind_topics(text: str, limits: FilterLimits) -> tuple[Tree, str, Past | None]:
-    """Parse the filter after a `?`, falling back to EMQX's syntax."""
+def _behind_topics(text: str, limits: FilterLimits) -> tuple[tuple[Tree, str, Past | None], str]:
+    """Parse the filter after a `?`, and return it with a warning or "".
+
+    EMQX's syntax takes precedence over expressions, because `battery-level>5` names one attribute there.
+    """
     try:
-        return _filter_and_rule(text, limits)
+        return _filter_and_rule(text, limits, is_plain=True), ""
     except FilterError as error:
-        # A well-formed clause splits into [name, operator, value].
-        clauses = [_OPERATOR.split(clause) for clause in text.split("&")] if error.limit is None else []
-        if split_past(text)[1] is not None:
+        if error.limit is not None or not _LIKE_A_FILTER.search(text):
             raise
-        if not clauses or any(len(parts) != 3 or not parts[0].strip() or not parts[2].strip() for parts in clauses):
+    clauses = [[part.strip() for part in _OPERATOR.split(clause)] for clause in text.split("&")]
+    # A well-formed clause is [name, operator, value].
+    if split_past(text)[1] is not None or not all(len(parts) == 3 and all(parts) for parts in clauses):
+        return _filter_and_rule(text, limits), ""
+    try:
+        condition = tree.all_of([_emqx_condition(*parts) for parts in clauses])
+    except FilterError:
+        if len(clauses) > 1:
             raise
-        conditions = [_emqx_condition(name.strip(), operator, value.strip()) for name, operator, value in clauses]
-        return tree.all_of(conditions), "", None
+        return _filter_and_rule(text, limits), ""
+    warning = ""
+    if _LIKE_AN_EXPRESSION.search(name := clauses[0][0]):
+        warning = f"{name!r:.60} is read as one name; to compute it, put the filter in parentheses and use == for ="
+    return (condition, "", None), warning
 
 
 def _emqx_condition(name: str, operator: str, value: str) -> Tree:

@@ -4,10 +4,9 @@ A rule consumes the publications that match the subscription's filter, and emits
 rule is a `RunningRule`, and its state for one key is a *row*. Rules run in connection points; this package does no I/O.
 See docs/reference/rules.md for the language.
 
-    lexer              splits a rule's text into tokens
-    expression         the syntax tree of conditions and values
+    lexer              reads and writes durations
+    expression         the functions that rules add to expressions
     expression_parser  parses expressions
-    printer            formats expressions as text
     spans              the lengths of windows and periods, and calendar periods in a time zone
     parsed             a parsed rule, and the validation of its options
     parser             parses a rule's text

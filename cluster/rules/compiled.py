@@ -7,43 +7,20 @@ attribute. A compiled function takes the reading's attributes and `memory`, the 
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any
 
-import msgspec
-
-from cluster.errors import FilterError
-from cluster.helpers import fast_paths
 from cluster.language import geo
-from cluster.language.context import Context, ContextName, bound_predicate, names_of
-from cluster.language.evaluate import evaluate
-from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Predicate, Scalar
-from cluster.rules import expression
-from cluster.rules.expression import (
-    TESTED,
-    Absolute,
-    Aggregate,
-    AnyOf,
-    Arithmetic,
-    Compared,
-    ConditionNode,
-    Constant,
-    Distance,
-    HowMany,
-    LastTold,
-    LastValue,
-    Negated,
+from cluster.language.compiler import Compiler
+from cluster.language.context import Context
+from cluster.language.expression import (
     Node,
-    NotTrue,
-    Placed,
-    PresentValue,
-    RowFunction,
-    Selected,
-    Tested,
-    ValueNode,
+    RuleFunction,
+    walk,
 )
+from cluster.language.tree import Scalar
+from cluster.language.variables import ContextName
+from cluster.rules.expression import Aggregate, Distance, HowMany, LastTold, LastValue, RowFunction, Selected
 from cluster.rules.spans import ReadingCount, length_of
 from cluster.rules.windows import (
     NEVER,
@@ -60,25 +37,11 @@ Attributes = Mapping[str, Any]
 Memory = list[Accumulator]
 Evaluator = Callable[[Attributes, Memory], Any]
 
-_COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
-    "==": operator.eq,
-    "!=": operator.ne,
-    "<": operator.lt,
-    "<=": operator.le,
-    ">": operator.gt,
-    ">=": operator.ge,
-}
-_ARITHMETIC: dict[str, Callable[[Any, Any], Any]] = {
-    "+": operator.add,
-    "-": operator.sub,
-    "*": operator.mul,
-    "/": operator.truediv,
-}
 NOTHING: Attributes = {}
 """The empty attributes that an expression is evaluated on when a timer, not a publication, triggers it."""
 
 
-class RowMemory:
+class RowMemory(Compiler):
     """Compiles a rule's expressions, and updates the per-key state of their functions such as `last` and `mean`.
 
     Args:
@@ -88,11 +51,11 @@ class RowMemory:
     """
 
     def __init__(self, *nodes: Node | None, limit: int, context: Context) -> None:
-        self._context = context
+        super().__init__(context)
         self._limit = limit
         self._functions: list[RowFunction] = []  # the distinct stateful calls; a key's memory has one item for each
         self._index_of: dict[str, int] = {}  # the index in `_functions`, by `_accumulator_name`
-        for node in expression.walk(*nodes):
+        for node in walk(*nodes):
             if isinstance(node, RowFunction):
                 name = _accumulator_name(node)
                 if name not in self._index_of:
@@ -111,7 +74,7 @@ class RowMemory:
         )
         """Whether a reading can affect results for ever, as with `last(x)`, rather than only during a time window."""
         self.is_stateful = bool(self._functions)
-        self.told_names = tuple(one.name for one in expression.walk(*nodes) if isinstance(one, LastTold))
+        self.told_names = tuple(one.name for one in walk(*nodes) if isinstance(one, LastTold))
 
     def _operand(self, function: RowFunction) -> Evaluator | None:
         if isinstance(function, Aggregate) and function.operand is not None:
@@ -210,37 +173,13 @@ class RowMemory:
 
     # Compilation ---------------------------------------------------------------------------------------------------
 
-    def compile(self, node: Node) -> Evaluator:
-        """Compile a node to a function that returns its value. A condition returns True, False or None (unknown)."""
-        if isinstance(node, ConditionNode):
-            return self._condition(node)
-        return self._value(node)
-
-    def _value(self, node: ValueNode) -> Evaluator:
-        if isinstance(node, Constant):
-            constant = node.value
-            return lambda attributes, memory: constant
-        if isinstance(node, PresentValue):
-            name = node.name
-            return lambda attributes, memory: attributes.get(name)
-        if isinstance(node, ContextName):
-            context = self._context
-            return lambda attributes, memory: context.get(node.name)
-        if isinstance(node, Arithmetic):
-            return _arithmetic(_ARITHMETIC[node.operator], self._value(node.left), self._value(node.right))
-        if isinstance(node, Absolute):
-            operand = self._value(node.operand)
-
-            def absolute(attributes: Attributes, memory: Memory) -> Any:
-                value = operand(attributes, memory)
-                return abs(value) if type(value) is int or type(value) is float else None
-
-            return absolute
+    def _rule_function(self, node: RuleFunction) -> Evaluator:
         if isinstance(node, Distance):
             return _distance(node, self._context)
         if isinstance(node, Selected):
             selected, holds = self._value(node.operand), self._condition(node.condition)
             return lambda attributes, memory: selected(attributes, memory) if holds(attributes, memory) else None
+        assert isinstance(node, RowFunction)
         return self._row_function(node)
 
     def _row_function(self, node: RowFunction) -> Evaluator:
@@ -264,36 +203,6 @@ class RowMemory:
         if function in ("first", "last") and node.span is None:
             return lambda attributes, memory: memory[index].newest  # type: ignore[union-attr]
         return lambda attributes, memory: memory[index].result(function)  # type: ignore[union-attr]
-
-    def _condition(self, node: ConditionNode) -> Evaluator:
-        if isinstance(node, Compared):
-            return _compared(node, self._value(node.left), self._value(node.right))
-        if isinstance(node, Tested) and isinstance(node.operand, PresentValue):
-            # Test the attribute itself, not its value, so that `is null` can distinguish null from absent.
-            return self._condition(Placed(msgspec.structs.replace(node.predicate, attribute=node.operand.name)))
-        if isinstance(node, Tested):
-            operand, holds = self._value(node.operand), _predicate(node.predicate, self._context)
-
-            def tested(attributes: Attributes, memory: Memory) -> bool | None:
-                value = operand(attributes, memory)
-                return holds(NOTHING if value is None else {TESTED: value})
-
-            return tested
-        if isinstance(node, Placed):
-            placed = _predicate(node.predicate, self._context)
-            return lambda attributes, memory: placed(attributes)
-        if isinstance(node, Negated):
-            negated = self._condition(node.operand)
-
-            def negation(attributes: Attributes, memory: Memory) -> bool | None:
-                value = negated(attributes, memory)
-                return None if value is None else not value
-
-            return negation
-        if isinstance(node, NotTrue):
-            inside = self._condition(node.operand)
-            return lambda attributes, memory: inside(attributes, memory) is not True
-        return _joined([self._condition(one) for one in node.operands], decisive=isinstance(node, AnyOf))
 
 
 def _accumulator_name(call: RowFunction) -> str:
@@ -325,80 +234,6 @@ def accepted(function: str, value: Any) -> Any:
     if function == "count":
         return None if value is None else 1
     return value if type(value) is float or type(value) is int or function in ("first", "last", "previous") else None
-
-
-def _joined(operands: list[Evaluator], *, decisive: bool) -> Evaluator:
-    """Compile a short-circuiting `or` if `decisive` is true, otherwise an `and`."""
-
-    def joined(attributes: Attributes, memory: Memory) -> bool | None:
-        result: bool | None = not decisive
-        for operand in operands:
-            value = operand(attributes, memory)
-            if value is decisive:
-                return bool(decisive)
-            if value is None:
-                result = None
-        return result
-
-    return joined
-
-
-def _compared(node: Compared, left: Evaluator, right: Evaluator) -> Evaluator:
-    compare = _COMPARISONS[node.operator]
-    if fast_paths.ENABLED and isinstance(node.left, PresentValue) and isinstance(node.right, Constant):
-        # Fast path for the most common condition, an attribute compared with a number: three times faster.
-        name, constant = node.left.name, node.right.value
-        if type(constant) is int or type(constant) is float:
-
-            def number(attributes: Attributes, memory: Memory) -> bool | None:
-                value = attributes.get(name)
-                return compare(value, constant) if type(value) is float or type(value) is int else None
-
-            return number
-    ordered = node.operator not in ("==", "!=")
-
-    def compared(attributes: Attributes, memory: Memory) -> bool | None:
-        one, other = left(attributes, memory), right(attributes, memory)
-        if one is None or other is None:
-            return None
-        if type(one) is str or type(other) is str:
-            return compare(one, other) if type(one) is type(other) else None
-        if type(one) is bool or type(other) is bool:
-            return compare(one, other) if type(one) is type(other) and not ordered else None
-        return compare(one, other)
-
-    return compared
-
-
-def _arithmetic(calculate: Callable[[Any, Any], Any], left: Evaluator, right: Evaluator) -> Evaluator:
-    def arithmetic(attributes: Attributes, memory: Memory) -> Any:
-        one, other = left(attributes, memory), right(attributes, memory)
-        if (type(one) is not int and type(one) is not float) or (type(other) is not int and type(other) is not float):
-            return None
-        try:
-            result = calculate(one, other)
-        except (ZeroDivisionError, OverflowError):
-            return None
-        if type(result) is int:
-            return result if INTEGER_LOWEST <= result <= INTEGER_HIGHEST else float(result)
-        return result if result - result == 0 else None  # infinity and NaN become unknown
-
-    return arithmetic
-
-
-def _predicate(predicate: Predicate, context: Context) -> Callable[[Attributes], bool | None]:
-    """Compile a filter predicate. It evaluates to unknown while one of its `$names` is unset or invalid."""
-    if not names_of(predicate):
-        return partial(evaluate, predicate)
-
-    def holds(attributes: Attributes) -> bool | None:
-        try:
-            bound = bound_predicate(predicate, context)
-        except FilterError:
-            return None
-        return None if bound is None else evaluate(bound, attributes)
-
-    return holds
 
 
 def _distance(node: Distance, context: Context) -> Evaluator:

@@ -17,41 +17,39 @@ from msgspec.structs import replace
 from cluster.errors import FilterError
 from cluster.language import tree
 from cluster.language.context import names_of, widest
-from cluster.language.filter import read_filter
-from cluster.language.limits import WIDEST_LIMITS
-from cluster.language.normalise import normal_form
-from cluster.language.patterns import MATCHES, topic_pattern_fault
-from cluster.language.printer import literal_text, name_text, text_of
-from cluster.language.text import template_of_text
-from cluster.language.tree import Comparison, Membership, StringMatch, Tree
-from cluster.rules import expression
-from cluster.rules.expression import (
+from cluster.language.expression import (
+    FLIPPED,
     Absolute,
-    Aggregate,
     AllOf,
     AnyOf,
     Arithmetic,
     Compared,
     ConditionNode,
     Constant,
-    HowMany,
-    LastTold,
-    LastValue,
     Negated,
+    Node,
     NotTrue,
     Placed,
     PresentValue,
     Tested,
     ValueNode,
+    children,
+    walk,
 )
+from cluster.language.filter import read_filter
+from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.normalise import normal_form
+from cluster.language.patterns import MATCHES, topic_pattern_fault
+from cluster.language.printer import expression_text, literal_text, name_text, text_of
+from cluster.language.text import template_of_text
+from cluster.language.tree import Comparison, Membership, StringMatch, Tree
+from cluster.rules.expression import Aggregate, HowMany, LastTold, LastValue
 from cluster.rules.parsed import ParsedRule
-from cluster.rules.printer import expression_text
 from cluster.rules.subscription import read_subscription
 from cluster.wire.results import NAME_ATTRIBUTE
 
 Linear = dict[ValueNode | None, Fraction]
 """The nonzero coefficients of a linear combination, by term. For example, `2*x - 5` is {x: 2, None: -5}."""
-_FLIPPED = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "==": "==", "!=": "!="}
 
 
 def subscription_hints(text: str, conditions: Collection[str] | None = None) -> list[str]:
@@ -114,14 +112,14 @@ def _stuck_alarm(filter: Tree, parsed: ParsedRule) -> str:
     return ""
 
 
-def _needs_told(node: expression.Node) -> bool:
+def _needs_told(node: Node) -> bool:
     """Return whether an expression cannot be true while `told` is unknown."""
     if isinstance(node, AllOf | AnyOf):
         return (any if isinstance(node, AllOf) else all)(map(_needs_told, node.operands))
     if isinstance(node, Negated):
         return isinstance(node.operand, Compared | Tested) and _needs_told(node.operand)
     is_test = isinstance(node, Compared) or (isinstance(node, Tested) and not isinstance(node.predicate, tree.KindTest))
-    return is_test and any(isinstance(one, LastTold) for one in expression.walk(node))
+    return is_test and any(isinstance(one, LastTold) for one in walk(node))
 
 
 def _admits(filter: Tree, node: ConditionNode, outcome: bool) -> bool:
@@ -144,7 +142,7 @@ def _readings_with(node: ConditionNode, outcome: bool) -> Tree:
         case Compared(operator, PresentValue(name), Constant(value)):
             predicate: tree.Predicate = Comparison(name, operator, value)
         case Compared(operator, Constant(value), PresentValue(name)):
-            predicate = Comparison(name, _FLIPPED[operator], value)
+            predicate = Comparison(name, FLIPPED[operator], value)
         case Tested(PresentValue(name), test):
             predicate = replace(test, attribute=name)
         case Placed(predicate):
@@ -176,7 +174,7 @@ def _never_true_hint(node: ConditionNode) -> str:
     if not isinstance(node, Compared) or _is_possible(node):
         return ""
     hint = f"{expression_text(node)} is never true"
-    for one in expression.walk(node):
+    for one in walk(node):
         if (name := _tracked_attribute(one)) in _current_names(node):
             assert isinstance(one, LastValue | Aggregate)
             advice = f"includes the current reading; previous({name_text(name)}) is the value before it"
@@ -193,12 +191,12 @@ def _tracked_attribute(node: object) -> str:
     return ""
 
 
-def _current_names(node: expression.Node) -> set[str]:
+def _current_names(node: Node) -> set[str]:
     """Return the attributes of the current reading without which a comparison evaluates to unknown."""
     if isinstance(node, PresentValue):
         return {node.name}
     if isinstance(node, Compared | Arithmetic | Absolute):
-        return {name for child in expression.children(node) for name in _current_names(child)}
+        return {name for child in children(node) for name in _current_names(child)}
     return set()
 
 
@@ -272,7 +270,7 @@ def _contradicts(node: AllOf) -> bool:
             continue
         term, operator, bound = one.left, one.operator, one.right
         if isinstance(term, Constant):
-            term, operator, bound = bound, _FLIPPED[operator], term
+            term, operator, bound = bound, FLIPPED[operator], term
         if not isinstance(bound, Constant) or isinstance(bound.value, str | bool):
             continue
         if operator in (">", ">=", "=="):

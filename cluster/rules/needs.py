@@ -5,31 +5,30 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from cluster.language.context import Context, ContextName
-from cluster.language.fitting import Fit, Seen, misfits_of
-from cluster.language.normal import ANY_KIND, BOOL, NUMBER, STRING
-from cluster.language.tree import KindTest, Range, StringMatch, attributes_of
-from cluster.rules.compiled import RowMemory
-from cluster.rules.expression import (
-    Aggregate,
+from cluster.language.context import Context
+from cluster.language.expression import (
     AnyOf,
     Compared,
     Constant,
-    Distance,
-    HowMany,
-    LastTold,
-    LastValue,
+    Element,
+    Lowered,
     Negated,
     Node,
     NotTrue,
     Placed,
     PresentValue,
-    Selected,
     Tested,
     children,
-    is_stateful,
+    elements_of,
+    is_path,
     walk,
 )
+from cluster.language.fitting import Fit, Seen, misfits_of
+from cluster.language.normal import ANY_KIND, BOOL, NUMBER, STRING
+from cluster.language.tree import KindTest, Range, StringMatch, attributes_of
+from cluster.language.variables import ContextName
+from cluster.rules.compiled import RowMemory
+from cluster.rules.expression import Aggregate, Distance, HowMany, LastTold, LastValue, Selected, is_stateful
 from cluster.rules.keys import AttributeKey, GridCell
 from cluster.rules.lexer import SECOND
 from cluster.rules.parsed import ParsedRule
@@ -76,6 +75,10 @@ def _reads(node: Node, kinds: int) -> Iterator[tuple[str, int]]:
         case PresentValue() | LastValue() | LastTold():
             yield node.name, kinds
             return
+        case Element():
+            yield node.path, kinds
+        case Lowered():
+            kinds = STRING
         case Distance():
             yield from ((node.latitude, NUMBER), (node.longitude, NUMBER))
         case Placed(KindTest() as test):
@@ -89,7 +92,8 @@ def _reads(node: Node, kinds: int) -> Iterator[tuple[str, int]]:
             # works for any type, and everything else is arithmetic.
             constants = [_KINDS[type(one.value)] for one in (node.left, node.right) if isinstance(one, Constant)]
             is_equality = node.operator in ("==", "!=")
-            is_plain = all(isinstance(one, PresentValue | LastValue | LastTold | ContextName) for one in children(node))
+            plain = PresentValue | LastValue | LastTold | ContextName | Element | Lowered
+            is_plain = all(isinstance(one, plain) for one in children(node))
             untyped = VALUE if is_equality or is_plain else NUMBER
             kinds = constants[0] if constants else untyped
         case Tested(_, KindTest() as test):
@@ -113,7 +117,9 @@ def unfit_name(needs: Mapping[str, int], attributes: Mapping[str, Any]) -> str |
     """Return the first needed attribute that a reading lacks or has with another type."""
     for name, kinds in needs.items():
         if kinds != ANY_KIND and not kinds & _KINDS.get(type(attributes.get(name)), 0):
-            return name
+            elements = elements_of(name, attributes) if is_path(name) else ()
+            if not any(kinds & _KINDS.get(type(one), 0) for one in elements):
+                return name
     return None
 
 

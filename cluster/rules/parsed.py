@@ -22,12 +22,12 @@ from itertools import islice
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.language.printer import literal_text, name_text
+from cluster.language.expression import ConditionNode, PresentValue, ValueNode
+from cluster.language.printer import expression_text, literal_text, name_text
 from cluster.language.tree import Scalar
 from cluster.rules import expression
-from cluster.rules.expression import Aggregate, ConditionNode, PresentValue, ValueNode
+from cluster.rules.expression import Aggregate
 from cluster.rules.keys import GridCell, Key, Per, key_of_values
-from cluster.rules.printer import expression_text
 from cluster.rules.spans import Months, ReadingCount, Span, fits_local_clock, length_of, span_text
 
 RULES = ("when", "silent", "top", "at_most", "every", "only", "show")

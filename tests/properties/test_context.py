@@ -10,14 +10,14 @@ from msgspec.structs import astuple
 
 from cluster.errors import FilterError
 from cluster.language import parse, tree
-from cluster.language.context import ContextName, bound, filled, names_in, open_predicates, widest
+from cluster.language.context import bound, filled, names_in, open_predicates, widest
 from cluster.language.evaluate import evaluate
-from cluster.language.printer import text_of
+from cluster.language.printer import expression_text, text_of
 from cluster.language.slack import is_within_slack, with_slack
 from cluster.language.text import template_of_text
+from cluster.language.variables import ContextName
 from cluster.rules.compiled import RowMemory
 from cluster.rules.expression_parser import ExpressionParser
-from cluster.rules.printer import expression_text
 from tests.support.rules.filters import random_attributes, random_tree
 
 UNKNOWN = tree.Comparison("no reading has this", "==", 0)

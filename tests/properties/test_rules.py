@@ -12,10 +12,10 @@ import msgspec
 import pytest
 
 from cluster.language.evaluate import evaluate
+from cluster.language.printer import expression_text
 from cluster.rules.compiled import RowMemory
 from cluster.rules.expression_parser import ExpressionParser
 from cluster.rules.parser import parse_rule
-from cluster.rules.printer import expression_text
 from cluster.rules.rows import RuleInput
 from cluster.rules.running import RunningRule
 from tests.support.rules.filters import filters, random_attributes

@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from cluster.conditions.definition import UNRESTRICTED, per_attributes, read_definition
+from cluster.language.expression import AllOf, AnyOf, Compared, Constant, PresentValue, walk
 from cluster.language.holds import normal_matches
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NormalForm
@@ -14,7 +15,7 @@ from cluster.language.normalise import normal_form
 from cluster.language.text import tree_of_text
 from cluster.messages import Definition
 from cluster.messages.documents import Document
-from cluster.rules.expression import AllOf, AnyOf, Compared, Constant, LastValue, PresentValue, walk
+from cluster.rules.expression import LastValue
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.parser import parse_rule
 from cluster.users.permission import Permission

@@ -1,0 +1,227 @@
+"""Compiles expressions to Python functions. This defines their meaning, in filters and in rules.
+
+None means unknown. It results from an absent, null or mistyped attribute, a division by zero or an overflow.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from cluster.errors import FilterError
+from cluster.helpers import fast_paths
+from cluster.language import expression
+from cluster.language.expression import (
+    TESTED,
+    Absolute,
+    AnyOf,
+    Arithmetic,
+    Compared,
+    ConditionNode,
+    Constant,
+    Element,
+    Lowered,
+    Negated,
+    Node,
+    NotTrue,
+    Placed,
+    PresentValue,
+    Quantified,
+    RuleFunction,
+    Tested,
+    ValueNode,
+)
+from cluster.language.predicates import COMPARE, truth_of
+from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Predicate, Scalar
+from cluster.language.variables import ContextName, bound_predicate, variables_of
+
+Attributes = Mapping[str, Any]
+Memory = Any
+"""What a rule keeps of a key's earlier readings. Only a RuleFunction reads it."""
+Evaluator = Callable[[Attributes, Memory], Any]
+
+CUT = "payload.cut"
+"""The attribute that marks a reading which has lost values to a limit (`payloads/decoded.py`)."""
+_ELEMENT = "\0element"  # the name under which a comparison sees a list's current element
+_ARITHMETIC: dict[str, Callable[[Any, Any], Any]] = {
+    "+": operator.add,
+    "-": operator.sub,
+    "*": operator.mul,
+    "/": operator.truediv,
+}
+
+
+class Compiler:
+    """Compiles expressions. The values of `$names` are looked up in `context` on every evaluation."""
+
+    def __init__(self, context: Mapping[str, Scalar]) -> None:
+        self._context = context
+
+    def compile(self, node: Node) -> Evaluator:
+        """Compile a node to a function that returns its value. A condition returns True, False or None (unknown)."""
+        if isinstance(node, ConditionNode):
+            return self._condition(node)
+        return self._value(node)
+
+    def _value(self, node: ValueNode) -> Evaluator:
+        if isinstance(node, Constant):
+            constant = node.value
+            return lambda attributes, memory: constant
+        if isinstance(node, PresentValue):
+            name = node.name
+            return lambda attributes, memory: attributes.get(name)
+        if isinstance(node, ContextName):
+            context = self._context
+            return lambda attributes, memory: context.get(node.name)
+        if isinstance(node, Arithmetic):
+            return _arithmetic(_ARITHMETIC[node.operator], self._value(node.left), self._value(node.right))
+        if isinstance(node, Absolute):
+            operand = self._value(node.operand)
+
+            def absolute(attributes: Attributes, memory: Memory) -> Any:
+                value = operand(attributes, memory)
+                return abs(value) if type(value) is int or type(value) is float else None
+
+            return absolute
+        if isinstance(node, Lowered):
+            text = self._value(node.operand)
+            return lambda attributes, memory: one.lower() if type(one := text(attributes, memory)) is str else None
+        if isinstance(node, Element):
+            return lambda attributes, memory: attributes[_ELEMENT]
+        return self._rule_function(node)
+
+    def _rule_function(self, node: RuleFunction) -> Evaluator:
+        raise NotImplementedError
+
+    def _condition(self, node: ConditionNode) -> Evaluator:
+        if isinstance(node, Compared):
+            return _compared(node, self._value(node.left), self._value(node.right))
+        if isinstance(node, Quantified):
+            return _quantified(node.element, self._condition(node.condition))
+        if isinstance(node, Tested) and isinstance(node.operand, PresentValue | Element):
+            name = _ELEMENT if isinstance(node.operand, Element) else node.operand.name
+            # Test the attribute itself, not its value, so that `is null` can distinguish null from absent.
+            return self._condition(Placed(msgspec.structs.replace(node.predicate, attribute=name)))
+        if isinstance(node, Tested):
+            operand, holds = self._value(node.operand), _predicate(node.predicate, self._context)
+
+            def tested(attributes: Attributes, memory: Memory) -> bool | None:
+                value = operand(attributes, memory)
+                return holds({} if value is None else {TESTED: value})
+
+            return tested
+        if isinstance(node, Placed):
+            placed = _predicate(node.predicate, self._context)
+            return lambda attributes, memory: placed(attributes)
+        if isinstance(node, Negated):
+            negated = self._condition(node.operand)
+
+            def negation(attributes: Attributes, memory: Memory) -> bool | None:
+                value = negated(attributes, memory)
+                return None if value is None else not value
+
+            return negation
+        if isinstance(node, NotTrue):
+            inside = self._condition(node.operand)
+            return lambda attributes, memory: inside(attributes, memory) is not True
+        return _joined([self._condition(one) for one in node.operands], decisive=isinstance(node, AnyOf))
+
+
+def _joined(operands: list[Evaluator], *, decisive: bool) -> Evaluator:
+    """Compile a short-circuiting `or` if `decisive` is true, otherwise an `and`."""
+
+    def joined(attributes: Attributes, memory: Memory) -> bool | None:
+        result: bool | None = not decisive
+        for operand in operands:
+            value = operand(attributes, memory)
+            if value is decisive:
+                return bool(decisive)
+            if value is None:
+                result = None
+        return result
+
+    return joined
+
+
+def _compared(node: Compared, left: Evaluator, right: Evaluator) -> Evaluator:
+    compare = COMPARE[node.operator]
+    if fast_paths.ENABLED and isinstance(node.left, PresentValue) and isinstance(node.right, Constant):
+        # Fast path for the most common condition, an attribute compared with a number: three times faster.
+        name, constant = node.left.name, node.right.value
+        if type(constant) is int or type(constant) is float:
+
+            def number(attributes: Attributes, memory: Memory) -> bool | None:
+                value = attributes.get(name)
+                return compare(value, constant) if type(value) is float or type(value) is int else None
+
+            return number
+    ordered = node.operator not in ("==", "!=")
+
+    def compared(attributes: Attributes, memory: Memory) -> bool | None:
+        one, other = left(attributes, memory), right(attributes, memory)
+        if one is None or other is None:
+            return None
+        if type(one) is str or type(other) is str:
+            return compare(one, other) if type(one) is type(other) else None
+        if type(one) is bool or type(other) is bool:
+            return compare(one, other) if type(one) is type(other) and not ordered else None
+        return compare(one, other)
+
+    return compared
+
+
+def _arithmetic(calculate: Callable[[Any, Any], Any], left: Evaluator, right: Evaluator) -> Evaluator:
+    def arithmetic(attributes: Attributes, memory: Memory) -> Any:
+        one, other = left(attributes, memory), right(attributes, memory)
+        if (type(one) is not int and type(one) is not float) or (type(other) is not int and type(other) is not float):
+            return None
+        try:
+            result = calculate(one, other)
+        except (ZeroDivisionError, OverflowError):
+            return None
+        if type(result) is int:
+            return result if INTEGER_LOWEST <= result <= INTEGER_HIGHEST else float(result)
+        return result if result - result == 0 else None  # infinity and NaN become unknown
+
+    return arithmetic
+
+
+def _predicate(predicate: Predicate, context: Mapping[str, Scalar]) -> Callable[[Attributes], bool | None]:
+    """Compile a filter predicate. It evaluates to unknown while one of its `$names` is unset or invalid."""
+    if not variables_of(predicate):
+        return partial(truth_of, predicate)
+
+    def holds(attributes: Attributes) -> bool | None:
+        try:
+            bound = bound_predicate(predicate, context)
+        except FilterError:
+            return None
+        return None if bound is None else truth_of(bound, attributes)
+
+    return holds
+
+
+def _quantified(element: Element, condition: Evaluator) -> Evaluator:
+    path, decisive = element.path, element.quantifier == "any"
+
+    def quantified(attributes: Attributes, memory: Memory) -> bool | None:
+        elements = expression.elements_of(path, attributes)
+        if not elements:
+            return None
+        # A reading does not record which of its lists was cut, so each may have had more elements.
+        result = None if CUT in attributes else not decisive
+        scope = dict(attributes)
+        for value in elements:
+            scope[_ELEMENT] = value
+            truth = condition(scope, memory)
+            if truth is decisive:
+                return decisive
+            if truth is None:
+                result = None
+        return result
+
+    return quantified
