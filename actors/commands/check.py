@@ -139,7 +139,7 @@ def _show_covering(wide: Filter, text: str, context: Context) -> bool:
         return True
     reading = counterexample(wide.normal_form, narrow.normal_form)
     if reading is None:
-        click.echo("covers:  not known; string patterns, circles and polygons are compared only in simple cases")
+        click.echo("covers:  not known; patterns, areas and expressions are compared only in simple cases")
     else:
         click.echo(f"covers:  no, only the other filter matches {json.dumps(reading, ensure_ascii=False)}")
     return False

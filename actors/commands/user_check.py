@@ -17,10 +17,9 @@ from cluster.connection_point.mqtt.payload_rules import topic_reader
 from cluster.errors import FilterError, NotPermittedError, RejectedError
 from cluster.language import FilterLimits, tree_of_normal
 from cluster.language.counterexample import counterexample
+from cluster.language.inputs import conjunctions_naming
 from cluster.language.limits import WIDEST_LIMITS
-from cluster.language.normal import conjunctions_naming
 from cluster.language.printer import text_of
-from cluster.language.tree import attributes_of
 from cluster.messages import Definition
 from cluster.rules.subscription import read_subscription
 from cluster.users.document import User, UsersDocument
@@ -95,7 +94,7 @@ def _subscribes(permission: Permission, text: str, config: Config) -> Permission
     answer = f"yes: {'everything' if tree is None else text_of(tree)}"
     if counterexample(permitted, requested.normal_form) is not None:
         answer += f"\nnote: the role narrows this filter, because receive is {permission.receives}"
-    if permission.unrestricted_receive or NAME_ATTRIBUTE not in attributes_of(requested.tree):
+    if permission.unrestricted_receive or NAME_ATTRIBUTE not in requested.attributes:
         return PermissionCheck(True, answer)
     # The filter asks for the results of conditions, which the role may withhold.
     conditions = run(lambda _: _conditions(config))

@@ -17,8 +17,8 @@ from cluster.config.sinks import Sink
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
 from cluster.language.evaluate import evaluate
+from cluster.language.inputs import tree_inputs
 from cluster.language.printer import text_of
-from cluster.language.tree import attributes_of
 from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SEVERITIES, SHARED_PREFIX, with_severity
 
 SEARCH_S = 30.0
@@ -62,10 +62,10 @@ class AlarmSource:
         self._admin: Admin | None = None
         self._filter, self.has_rule = parse_sink_filter(settings.filter)
         self.subject = subject_of(sink_subscription(settings.filter)) if self.has_rule else ()
-        self.selects_alarms = self.has_rule or NAME_ATTRIBUTE in attributes_of(self._filter)
+        self.selects_alarms = self.has_rule or NAME_ATTRIBUTE in tree_inputs(self._filter)
         self.misses_ends = False
         """Whether only `active` can show that an alarm has ended."""
-        if settings.user or attributes_of(self._filter) - {NAME_ATTRIBUTE}:
+        if settings.user or tree_inputs(self._filter) - {NAME_ATTRIBUTE}:
             self.expect_missing_ends()  # a filter or permission such as `temp > 20` selects a start but not its end
 
     def expect_missing_ends(self) -> None:

@@ -14,6 +14,7 @@ from cluster.errors import FilterError, FilterNotPermittedError, RefusedError
 from cluster.language import FilterLimits, decode_normal, encode_normal
 from cluster.language.context import NEVER_TRUE, names_in
 from cluster.language.filter import read_filter
+from cluster.language.inputs import tree_inputs
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import OneOf
 from cluster.language.normalise import normal_form
@@ -29,7 +30,6 @@ from cluster.language.tree import (
     Tree,
     all_of,
     any_of,
-    attributes_of,
     comparison,
     member_of,
 )
@@ -202,7 +202,7 @@ def check_subscription(definition: Definition, limits: FilterLimits) -> None:
     if definition.receives == "none":
         raise FilterNotPermittedError("never true: this user receives nothing")
     if definition.receives != UNRESTRICTED:
-        check_tested(attributes_of(tree_of_text(definition.filter, WIDEST_LIMITS)))
+        check_tested(tree_inputs(tree_of_text(definition.filter, WIDEST_LIMITS)))
     elif not definition.of:
         return
     try:

@@ -16,17 +16,17 @@ Results other than active alarms expire after `folding.forget_s`, so that abando
 from __future__ import annotations
 
 import math
-from itertools import islice
 from typing import Any, NamedTuple
 
 import msgspec
 
 from cluster.conditions.definition import UNRESTRICTED, digest, per_attributes, scope_of
 from cluster.language import FilterLimits
+from cluster.language.inputs import among, tree_inputs
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.text import tree_of_text
-from cluster.language.tree import attributes_of
 from cluster.messages import Definition
+from cluster.payloads.flattening import drop_excess
 from cluster.rules.keys import AttributeKey, GridCell, key_of_values
 from cluster.rules.parser import parse_rule
 from cluster.wire.content import take_content
@@ -83,7 +83,8 @@ class ResultWriter:
         self._per = sorted(per_attributes(definition))
         # A status notice has no key, so it reaches the users of every key. Leave out attributes that the definer's
         # permission restricts, or the notice would reveal one tenant's condition to the others.
-        self._notice_per = [name for name in self._per if name not in restricted_attributes(definition.receives)]
+        restricted = among(restricted_attributes(definition.receives), self._per)
+        self._notice_per = [name for name in self._per if name not in restricted]
 
     def write(self, facts: Facts, payload: bytes, accepted_us: int, now_us: int, source: str = "") -> ResultPublication:
         """Convert a rule's result to a publication.
@@ -109,8 +110,10 @@ class ResultWriter:
             added[SEVERITY_ATTRIBUTE] = self._definition.severity
         if self._per:
             added[PER_ATTRIBUTE] = ""  # reserves a place within the attribute limit; the value is set below
-        kept = ((name, value) for name, value in reading.items() if name not in self._reserved)
-        attributes = dict(islice(kept, max(0, self._limits.attributes - len(added)))) | added
+        kept = {name: value for name, value in reading.items() if name not in self._reserved}
+        if (excess := len(kept) + len(added) - self._limits.attributes) > 0:
+            drop_excess(kept, reversed(kept), excess)
+        attributes = kept | added
         published = {name: self._publishable(value) for name, value in attributes.items()}
         if self._per:
             # List only intact key attributes: the publication limits may have truncated or dropped one.
@@ -186,11 +189,10 @@ def ending_of(retained: bytes, note: str, now_us: int, attributes_max: int) -> b
     attributes.pop("late", None)
     attributes |= added | {"at": now_us / 1e6, "since": now_us / 1e6}
     droppable = [name for name in attributes if name not in reserved_names("") and name not in added]
-    while len(attributes) > attributes_max and droppable:
-        del attributes[droppable.pop()]
+    drop_excess(attributes, reversed(droppable), max(len(attributes) - attributes_max, 0))
     return _encode(attributes)
 
 
 def restricted_attributes(receives: str) -> frozenset[str]:
     """Return the attributes that a receive permission (`all`, `none` or a filter) tests."""
-    return frozenset() if receives in (UNRESTRICTED, "none") else attributes_of(tree_of_text(receives, WIDEST_LIMITS))
+    return frozenset() if receives in (UNRESTRICTED, "none") else tree_inputs(tree_of_text(receives, WIDEST_LIMITS))

@@ -11,11 +11,12 @@ from msgspec.structs import replace
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import read_filter
 from cluster.language.holds import normal_matches
+from cluster.language.inputs import atom_inputs, tree_inputs
 from cluster.language.limits import WIDEST_LIMITS
-from cluster.language.normal import AnyAtom, GeoAtom
+from cluster.language.normal import AnyAtom
 from cluster.language.normalise import normal_form
 from cluster.language.text import tree_of_text
-from cluster.language.tree import And, Comparison, Membership, Or, Tree, attributes_of
+from cluster.language.tree import And, Comparison, Membership, Or, Tree
 from cluster.messages import Definition
 from cluster.rules.parser import parse_rule
 from cluster.rules.subscription import read_subscription
@@ -44,7 +45,7 @@ def sinks_of(definition: Definition, filters_by_sink_name: Mapping[str, str]) ->
         tree, has_rule = parse_sink_filter(text)
         # Only the alternatives that test the attribute `condition` receive results.
         alternatives = tree.operands if isinstance(tree, Or) else (tree,)
-        tree = Or(tuple(one for one in alternatives if NAME_ATTRIBUTE in attributes_of(one)))
+        tree = Or(tuple(one for one in alternatives if NAME_ATTRIBUTE in tree_inputs(one)))
         chances = {_chance(tree, one) for one in starts or [known]}
         if chances != {_NEVER}:
             selects_all[name] = chances == {_ALWAYS} and not has_rule
@@ -53,7 +54,7 @@ def sinks_of(definition: Definition, filters_by_sink_name: Mapping[str, str]) ->
 
 def asks_for_results(text: str) -> bool:
     """Return whether a sink's filter tests an attribute that the cluster adds to results."""
-    return not attributes_of(parse_sink_filter(text)[0]).isdisjoint((NAME_ATTRIBUTE, SEVERITY_ATTRIBUTE))
+    return not tree_inputs(parse_sink_filter(text)[0]).isdisjoint((NAME_ATTRIBUTE, SEVERITY_ATTRIBUTE))
 
 
 def sink_hints(text: str, definitions: Sequence[Definition]) -> list[str]:
@@ -69,7 +70,7 @@ def sink_hints(text: str, definitions: Sequence[Definition]) -> list[str]:
 
 def _hints(atoms: Sequence[AnyAtom], definitions: Sequence[Definition]) -> Iterator[str]:
     def allows(name: str, *values: str) -> bool:  # "" is a missing attribute
-        tests = tuple(one for one in atoms if not isinstance(one, GeoAtom) and one.attribute == name)
+        tests = tuple(one for one in atoms if atom_inputs(one) == {name})
         return any(normal_matches((tests,), {name: one} if one else {}) for one in values)
 
     def seeks(name: str, *values: str) -> bool:
@@ -127,6 +128,6 @@ def _chance(tree: Tree, known: Mapping[str, str]) -> int:
     if isinstance(tree, And | Or):
         chances = [_chance(one, known) for one in tree.operands]
         return min(chances, default=_ALWAYS) if isinstance(tree, And) else max(chances, default=_NEVER)
-    if not attributes_of(tree) <= known.keys():
+    if not tree_inputs(tree) <= known.keys():
         return _MAYBE
     return _ALWAYS if evaluate(tree, {name: value for name, value in known.items() if value}) else _NEVER

@@ -6,6 +6,7 @@ from functools import lru_cache
 
 from cluster.conditions.mutes import PER_PUBLISHER, Subject
 from cluster.language.filter import read_filter
+from cluster.language.inputs import without_terms
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import OneOf
 from cluster.rules.keys import AttributeKey, PublisherKey
@@ -18,7 +19,7 @@ def subject_of(subscription: str) -> Subject:
     filter, rule = read_subscription(subscription, WIDEST_LIMITS)
     fixed = [
         {one for one in atoms if isinstance(one, OneOf) and not one.negated and len(one.values) == 1}
-        for atoms in read_filter(filter, WIDEST_LIMITS).normal_form
+        for atoms in map(without_terms, read_filter(filter, WIDEST_LIMITS).normal_form)
     ]
     parts = rule.per.parts if rule and rule.per else ()
     names = [part.name for part in parts if isinstance(part, AttributeKey)]

@@ -41,8 +41,8 @@ def wrong_sinks(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
     from cluster.conditions.recipients import parse_sink_filter
     from cluster.language.context import names_in
     from cluster.language.filter import read_filter
+    from cluster.language.inputs import tree_inputs
     from cluster.language.replay_clauses import split_past
-    from cluster.language.tree import attributes_of
     from cluster.rules.spans import zone_named
     from cluster.rules.subscription import read_lifetime, read_subscription
 
@@ -65,7 +65,7 @@ def wrong_sinks(config: Config) -> Iterator[tuple[tuple[str, ...], str]]:
                 reason = "needs output.payloads: true, because a sink that falls behind continues from the output"
                 yield ("sinks", name, sink.kind, "payload"), reason
             tree, has_rule = parse_sink_filter(text)
-            if sink.alertmanager is not None and (has_rule or past or "condition" not in attributes_of(tree)):
+            if sink.alertmanager is not None and (has_rule or past or "condition" not in tree_inputs(tree)):
                 yield path, "must select conditions, as `exists condition` does, without a rule or 'since'"
             if sink.processes > 1 and has_rule:
                 yield path, "a rule needs processes: 1; define a condition instead, and select its results"

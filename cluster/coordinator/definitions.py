@@ -19,8 +19,8 @@ from cluster.coordinator.divisions import parts_after
 from cluster.coordinator.stored_state import StoredState
 from cluster.errors import NotPermittedError, RefusedError
 from cluster.helpers.quota import may_take
+from cluster.language.inputs import tree_inputs
 from cluster.language.limits import WIDEST_LIMITS
-from cluster.language.tree import attributes_of
 from cluster.messages import ConditionReport, Definition
 from cluster.messages.conditions import ConditionState, PartReport
 from cluster.rules.carrying import can_carry
@@ -295,7 +295,7 @@ def _keeps_state(former: Definition, wanted: Definition) -> bool:
 
 
 def _attributes_read(condition: Definition) -> frozenset[str]:
-    return attributes_of(accepted_tree(condition.filter)).union(value_needs(parse_rule(condition.rule, WIDEST_LIMITS)))
+    return tree_inputs(accepted_tree(condition.filter)).union(value_needs(parse_rule(condition.rule, WIDEST_LIMITS)))
 
 
 def _with_owner(wanted: Definition, former: Definition) -> Definition:

@@ -21,6 +21,7 @@ from cluster.language import tree
 from cluster.language.combine import Atoms, combine
 from cluster.language.covering import attribute_of, by_attribute, implies, names_of
 from cluster.language.holds import holds
+from cluster.language.inputs import has_inputs, without_terms
 from cluster.language.leaves import Draft
 from cluster.language.normal import ABSENT, NULL, Conjunction, GeoAtom, Kinds, NormalForm, OneOf, Value
 
@@ -48,7 +49,10 @@ class Announcement:
 
     def overlaps(self, conjunction: Conjunction) -> bool:
         """Return whether an announced reading can satisfy one `or` branch of a filter."""
-        tests = by_attribute(conjunction)
+        plain = without_terms(conjunction)
+        if plain is not conjunction and not self.is_open and not has_inputs(self.names, conjunction):
+            return False
+        tests = by_attribute(plain)
         return any(self._intersect(draft, tests) is not None for draft in self._alternatives)
 
     def misfit(self, reading: Mapping[str, object]) -> str:
@@ -77,7 +81,7 @@ class Announcement:
         If the result would have too many alternatives, the announcement is returned unchanged.
         """
         conjunctions: list[Conjunction] = []
-        for tests in map(by_attribute, form):
+        for tests in map(by_attribute, map(without_terms, form)):
             for draft in self._alternatives:
                 if (both := self._intersect(draft, tests)) is not None:
                     conjunctions.append(tuple(atom for atoms in both.values() for atom in atoms))

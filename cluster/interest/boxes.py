@@ -17,6 +17,7 @@ import numpy as np
 from cluster.interest.announcement import Announcement
 from cluster.language.covering import by_attribute
 from cluster.language.holds import holds
+from cluster.language.inputs import without_terms
 from cluster.language.normal import AnyAtom, Conjunction, Interval, OneOf
 
 T = TypeVar("T")
@@ -37,7 +38,7 @@ class Box(NamedTuple):
 
 def filter_box(conjunction: Conjunction) -> Box:
     """Return the box of the attributes that one `or` branch of a filter requires."""
-    tests = by_attribute(conjunction).items()
+    tests = by_attribute(without_terms(conjunction)).items()
     ranges = {name: _range(atoms[0]) for name, atoms in tests if not holds(atoms[0], {})}
     return Box(ranges, needed=len(ranges), is_open=True)
 

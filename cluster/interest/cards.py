@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import cached_property
 from typing import Final
 
@@ -11,10 +11,11 @@ import msgspec
 from cluster.errors import FilterError
 from cluster.language.covering import by_attribute, covers, implies, intersection, number_range
 from cluster.language.denormalise import tree_of_normal
+from cluster.language.inputs import has_inputs, terms_in
 from cluster.language.leaves import Draft
 from cluster.language.normal import ABSENT, Conjunction, GeoAtom, Kinds, NormalForm, OneOf
 from cluster.language.printer import text_of
-from cluster.language.tree import Scalar, literal
+from cluster.language.tree import Scalar, is_term, literal
 
 DETAILS_BYTES: Final = 512
 """Maximum encoded size of a source's details."""
@@ -81,11 +82,13 @@ def could_match(card: SourceCard, form: NormalForm) -> bool:
 def is_covered(announcement: NormalForm, permitted: NormalForm) -> bool:
     """Return whether a user who may receive `permitted` may receive everything that a source announces."""
     tested = {atom.attribute for atoms in permitted for atom in atoms if not isinstance(atom, GeoAtom)}
+    tested = {name for name in tested if not is_term(name)}
     # An attribute that the permission tests, but that the source does not announce, counts as absent.
     closed = tuple(
         (*atoms, *(Kinds(name, ABSENT) for name in tested - by_attribute(atoms).keys())) for atoms in announcement
     )
-    return covers(permitted, closed)
+    tests = tuple(atom for atoms in permitted for atom in atoms)
+    return covers(permitted, tuple((*atoms, *_fixed_terms(by_attribute(atoms), tests)) for atoms in closed))
 
 
 def encode_details(details: Mapping[str, object]) -> bytes:
@@ -118,12 +121,19 @@ def _is_same(one: object, other: object) -> bool:
     return one == other and isinstance(one, bool) == isinstance(other, bool)  # in Python, 1 == True
 
 
+def _fixed_terms(known: Draft, tests: Conjunction) -> Iterator[OneOf | Kinds]:
+    """Yield the values of the tested expressions that read only fixed attributes."""
+    for name, term in terms_in(*tests).items():
+        atoms = (atom for one in term.names for atom in known.get(one, ()))
+        values = {atom.attribute: atom.values[0] for atom in atoms if type(atom) is OneOf and _is_fixed(atom)}
+        if not term.path and values.keys() == term.names:
+            yield Kinds(name, ABSENT) if (value := term.compute(values)) is None else OneOf(name, (value,))
+
+
 def _overlaps(known: Draft, conjunction: Conjunction) -> bool:
+    if not has_inputs(known, conjunction):
+        return False
     for atom in conjunction:
-        if isinstance(atom, GeoAtom):
-            is_excluded = implies(known, msgspec.structs.replace(atom, negated=not atom.negated))
-            if is_excluded or atom.latitude not in known or atom.longitude not in known:
-                return False
-        elif atom.attribute not in known and not (type(atom) is Kinds and atom.mask & ABSENT):
+        if isinstance(atom, GeoAtom) and implies(known, msgspec.structs.replace(atom, negated=not atom.negated)):
             return False
-    return intersection(known, conjunction) is not None
+    return intersection(known | by_attribute(tuple(_fixed_terms(known, conjunction))), conjunction) is not None

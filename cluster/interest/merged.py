@@ -17,6 +17,7 @@ from typing import Final
 from cluster.language.combine import Atoms, member
 from cluster.language.covering import by_attribute, implies, intersection, number_range, roots
 from cluster.language.denormalise import tree_of_normal
+from cluster.language.inputs import without_terms
 from cluster.language.leaves import Draft
 from cluster.language.limits import DEFAULT_LIMITS
 from cluster.language.normal import AnyAtom, Conjunction, Interval, NormalForm, OneOf, Pattern
@@ -41,8 +42,8 @@ def merged_filter(announcement: NormalForm, forms: Iterable[NormalForm]) -> Norm
     The result omits the tests that the announcement implies, so it is meaningful only for announced readings. It is
     empty if no filter can match, and EVERYTHING if all readings are wanted. Its text fits the default filter limits.
     """
-    # A released edge cannot parse `matches`. The simpler tests beside it select nearly the same topics.
-    conjunctions = [tuple(filterfalse(is_topic_test, conjunction)) for form in forms for conjunction in form]
+    # A released edge cannot parse expressions or `matches`. The tests beside `matches` select nearly the same topics.
+    conjunctions = [tuple(filterfalse(is_topic_test, without_terms(one))) for form in forms for one in form]
     if len(conjunctions) > INPUT_MAX or not all(conjunctions):
         return EVERYTHING
     if len(conjunctions) > _EXACT_MAX:

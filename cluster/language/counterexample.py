@@ -8,8 +8,12 @@ from typing import Final
 
 from cluster.language.combine import Atoms
 from cluster.language.covering import remainders
+from cluster.language.expression import Constant, is_path, walk
 from cluster.language.holds import normal_matches, value_holds
+from cluster.language.inputs import atom_inputs
 from cluster.language.normal import GeoAtom, Interval, NormalForm, OneOf, Pattern, StringInterval
+from cluster.language.terms import term_of
+from cluster.language.tree import is_term
 
 TRIES: Final = 200
 """How many remainders (possibly uncovered parts of the narrow filter) are examined, and how many readings in each."""
@@ -21,11 +25,23 @@ _SHARES: Final = (0.5, 0.1, 0.9, 0.01, 0.99, 0.3, 0.7)
 def counterexample(wide: NormalForm, narrow: NormalForm) -> dict[str, object] | None:
     """Return a reading that `narrow` matches and `wide` does not, or None if none was found."""
     for rest in islice(remainders(wide, narrow), TRIES):
-        for values in islice(product(*map(_passing_values, rest.values())), TRIES):
-            reading = {name: value for name, value in zip(rest, values, strict=True) if value is not _ABSENT}
+        choices = {name: _passing_values(atoms) for name, atoms in rest.items() if not is_term(name)}
+        for term in filter(is_term, rest):
+            guesses = _input_guesses(term, rest[term])
+            for name in sorted(atom_inputs(*rest[term]) - rest.keys()):
+                choices.setdefault(name.replace("*", "0") if is_path(name) else name, []).extend(guesses)
+        for values in islice(product(*choices.values()), TRIES):
+            reading = {name: value for name, value in zip(choices, values, strict=True) if value is not _ABSENT}
             if normal_matches(narrow, reading) and not normal_matches(wide, reading):
                 return reading
     return None
+
+
+def _input_guesses(term: str, atoms: Atoms) -> list[object]:
+    """Return values to try for the attributes of an expression: its wanted result, and those near its constants."""
+    constants = [node.value for node in walk(term_of(term).node) if isinstance(node, Constant)]
+    near = [one + step for one in constants if not isinstance(one, str) for step in (-1, 1)]
+    return [*_passing_values(atoms)[:1], 0, 1, *constants, *near]
 
 
 def _passing_values(atoms: Atoms) -> list[object]:

@@ -17,8 +17,11 @@ import msgspec
 
 from cluster.language import geo, normal
 from cluster.language.alike import difference
+from cluster.language.compiler import CUT
 from cluster.language.evaluate import evaluate, kind_of
+from cluster.language.inputs import among
 from cluster.language.printer import literal_text, name_text, text_of
+from cluster.language.terms import term_of, tested_term
 from cluster.language.tree import (
     EVERYTHING,
     And,
@@ -41,6 +44,7 @@ from cluster.language.tree import (
 WORDS = {True: "true", False: "false", None: "unknown"}
 _VALUES = {word: value for value, word in WORDS.items()}
 SHOWN = 100  # longer texts are truncated to this many characters
+_INPUTS_SHOWN = 4
 _KIND_NAMES = {normal.BOOL: "bool", normal.NUMBER: "number", normal.STRING: "string"}
 _VERBS = {"starts_with": "starts with", "ends_with": "ends with", "like": "is like"}
 
@@ -72,7 +76,9 @@ class Explanation(msgspec.Struct, frozen=True):
 
     Unknown result: absent, null, other_type. Comparison or range: below, above, within, equal, different. `in`: listed,
     not_listed. String match: matched, not_matched. Type test: is_kind, is_other_kind. Geo: inside, outside, near, far,
-    no_place (invalid coordinates). The filter `true`: always.
+    no_place (invalid coordinates). The filter `true`: always. A comparison between attributes, `any` or `all`: matched,
+    not_matched. Unknown expression: absent, null, cut (an incomplete list), undefined (a wrong type, a division by zero
+    or an overflow).
     """
     detail: str = ""
     """The reason as a readable phrase, including the attribute's value."""
@@ -122,7 +128,7 @@ def explain(tree: Tree, attributes: Mapping[str, object], position: int = 0) -> 
         return Explanation("predicate", True, text, position, reason="always", detail="every publication matches")
     inner = tree.operand if isinstance(tree, Not) else tree
     if isinstance(inner, Predicate):
-        reason, detail, off_by = _finding(inner, attributes)
+        reason, detail, off_by = (_term_finding if tested_term(inner) else _finding)(inner, attributes)
         value = evaluate(tree, attributes)
         return Explanation("predicate", value, text, position, reason=reason, detail=detail, off_by=off_by)
     if isinstance(tree, Not):
@@ -182,6 +188,31 @@ def _short(text: str) -> str:
 
 
 # Predicates --------------------------------------------------------------------------------------------------------
+
+
+def _term_finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
+    """Explain a test of an expression by the attributes that have decided it."""
+    term = term_of(name := tested_term(node))
+    value, shown = term.compute(attributes), sorted(term.names)
+    for one in shown:
+        if unknown := _unknown_finding(one, attributes, list(_KIND_NAMES)):
+            return unknown
+    if term.path:
+        elements, others = among((term.path,), attributes), {one: attributes[one] for one in shown}
+        if not elements:
+            return Finding("absent", f"there is no list element {term.path}")
+        deciding = [one for one in elements if term.compute(others | {one: attributes[one]}) is value]
+        if not deciding:
+            return Finding("cut", f"the list may have more elements, because the publication has {CUT}")
+        shown = deciding + shown
+    inputs = ", ".join(_attribute_text(one, attributes) for one in shown[:_INPUTS_SHOWN])
+    inputs += f" and {len(shown) - _INPUTS_SHOWN} more" * (len(shown) > _INPUTS_SHOWN)
+    if value is None:
+        return Finding("undefined", f"no result, because {inputs}")
+    if term.is_condition:
+        return Finding("matched" if value else "not_matched", inputs)
+    found = _finding(node, {**attributes, name: value})
+    return found._replace(detail=f"{found.detail} ({inputs})")
 
 
 def _finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:

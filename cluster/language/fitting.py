@@ -19,16 +19,30 @@ from __future__ import annotations
 import difflib
 import heapq
 import unicodedata
-from collections.abc import Iterable, Mapping
-from functools import lru_cache
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cache, lru_cache
 from itertools import pairwise
 from typing import NamedTuple
 
 import msgspec
 
 from cluster.language.covering import names_of
+from cluster.language.expression import (
+    Absolute,
+    Arithmetic,
+    Compared,
+    Constant,
+    Element,
+    Lowered,
+    Node,
+    PresentValue,
+    Tested,
+    children,
+    is_path,
+)
 from cluster.language.filter import Filter
 from cluster.language.holds import kinds_of
+from cluster.language.inputs import among, required
 from cluster.language.normal import (
     ABSENT,
     ANY_KIND,
@@ -44,6 +58,8 @@ from cluster.language.normal import (
     OneOf,
 )
 from cluster.language.printer import name_text
+from cluster.language.terms import term_of
+from cluster.language.tree import Membership, Range, StringMatch, is_term
 
 MAX_NAMES = 1000
 COMPARED = 8
@@ -96,10 +112,17 @@ class Seen(msgspec.Struct, array_like=True):
             else:
                 self.more = True
 
+    def counts(self, name: str) -> list[int]:
+        """Return an attribute's counts by type. A list's path, such as `cells.*`, has the highest of its elements."""
+        if not is_path(name):
+            return self.names.get(name, [0, 0, 0, 0])
+        names = among((name,), self.names)
+        return [max((self.names[one][index] for one in names), default=0) for index in range(len(KINDS))]
+
     def kinds(self, name: str) -> int:
         """Return the mask of types observed for an attribute, including ABSENT. An untracked name may have any type."""
-        counts = self.names.get(name)
-        if counts is None:
+        counts = self.counts(name)
+        if not any(counts):
             return ANY_KIND if self.more else ABSENT
         mask = ABSENT if sum(counts) < self.readings else 0
         for kind, count in zip(KINDS, counts, strict=True):
@@ -156,14 +179,13 @@ def fit_of(filter: Filter | NormalForm, seen: Seen) -> Fit:
         return Fit(True, ())
     accepted_types: dict[str, int] = {}
     failing: list[dict[str, int]] = []
-    possible = False
+    possible, kinds = False, cache(seen.kinds)
     for conjunction in form:
         fails: dict[str, int] = {}
         for atom in conjunction:
-            mask = _mask(atom)
-            for name in names_of(atom):
+            for name, mask in _needs(atom):
                 accepted_types[name] = accepted_types.get(name, 0) | mask
-                if not mask & seen.kinds(name):
+                if not mask & kinds(name):
                     fails[name] = mask
         possible = possible or not fails
         failing.append(fails)
@@ -185,12 +207,40 @@ def misfits_of(needs: Mapping[str, int], seen: Seen) -> tuple[Misfit, ...]:
 
 
 def _misfit(name: str, mask: int, seen: Seen) -> Misfit:
-    counts = seen.names.get(name, [0, 0, 0, 0])
+    counts = seen.counts(name)
     found = tuple(_WORDS[kind] for kind, count in zip(KINDS, counts, strict=True) if count)
     wanted = tuple(_WORDS[kind] for kind in KINDS if kind & mask)
     fitting = [other for other in seen.names if seen.kinds(other) & mask & ~ABSENT]
     alike = "" if found else name_like(name, fitting) or name_like(name, seen.names)
-    return Misfit(name, seen.readings, sum(counts), found, wanted, alike)
+    return Misfit(name, seen.readings, min(sum(counts), seen.readings), found, wanted, alike)
+
+
+def _needs(atom: AnyAtom) -> Iterator[tuple[str, int]]:
+    """Yield each attribute that an atom reads, with the types that can satisfy it."""
+    for name in names_of(atom):
+        if not is_term(name):
+            yield name, _mask(atom)
+        else:
+            yield from ((one, mask if required(atom) else ANY_KIND) for one, mask in _operands(term_of(name).node))
+
+
+def _operands(node: Node, mask: int = ANY_KIND & ~ABSENT) -> Iterator[tuple[str, int]]:
+    """Yield the attributes of an expression, with the types for which the expression has a result."""
+    match node:
+        case PresentValue(name) | Element(_, name):
+            yield name, mask
+        case Arithmetic() | Absolute():
+            mask = NUMBER
+        case Lowered() | Tested(_, StringMatch()):
+            mask = STRING
+        case Compared(_, _, Constant(value)) | Tested(_, Range(_, value)):
+            mask = kinds_of((value,))
+        case Tested(_, Membership(_, values)):
+            mask = kinds_of(values)
+        case Compared():
+            mask = BOOL | NUMBER | STRING
+    for child in children(node):
+        yield from _operands(child, mask)
 
 
 def _mask(atom: AnyAtom) -> int:

@@ -116,14 +116,3 @@ NOTHING: NormalForm = ((Kinds("", NULL),),)
 
 It keeps a subscription open while the user's permission or the client's context rules out every match.
 """
-
-
-def conjunctions_naming(form: NormalForm, attribute: str) -> NormalForm:
-    """Return the conjunctions that can hold only if the attribute is present. The result may be empty."""
-    return tuple(conjunction for conjunction in form if any(_needs(atom, attribute) for atom in conjunction))
-
-
-def _needs(atom: AnyAtom, attribute: str) -> bool:
-    if isinstance(atom, GeoAtom):
-        return attribute in (atom.latitude, atom.longitude)
-    return atom.attribute == attribute and not (isinstance(atom, Kinds) and atom.mask & ABSENT)

@@ -225,7 +225,7 @@ class _LinkSource(SubscribingSource):
     def _handle(self, frame: frames.ServerFrame, uptime_us: int) -> None:
         super()._handle(frame, uptime_us)
         if isinstance(frame, frames.Welcome):
-            self.permitted = form_of(frame.receives)
+            self.permitted = form_of(frame.receives_exactly or frame.receives)
         elif isinstance(frame, frames.Bye) and frame.code in ("login", "expired", "permission"):
             self.permitted = None
             if frame.code == "permission":

@@ -3,6 +3,7 @@
 The reference evaluator (`cluster.language.evaluate`) is called once per distinct non-numeric value: absent, null, each
 boolean, each string and each location. Numbers are compared in vectorised form, and exactly: a float column against the
 doubles on either side of an integer bound, and an integer column against the floor and ceiling of a float bound.
+An expression is computed row by row from only the attributes that it reads, and is then tested like an attribute.
 
 Results use three-valued (Kleene) logic: a row that is neither true nor false is unknown.
 """
@@ -17,8 +18,11 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
+from msgspec.structs import replace
 
 from cluster.language.evaluate import evaluate, is_inside
+from cluster.language.inputs import among
+from cluster.language.terms import Term, term_of
 from cluster.language.tree import (
     EVERYTHING,
     And,
@@ -32,7 +36,9 @@ from cluster.language.tree import (
     Range,
     Scalar,
     Tree,
+    is_term,
 )
+from cluster.payloads.decoded import CUT
 
 COLUMNS = ("numbers", "integers", "strings", "flags", "nulls")
 
@@ -42,6 +48,7 @@ Truth = npt.NDArray[np.bool_]
 _LOWEST = -(2**63)
 _HIGHEST = 2**64 - 1
 _MASK = 2**64 - 1
+_TYPES = (float, int, str, bool, type(None))
 
 
 class Kleene(NamedTuple):
@@ -129,6 +136,8 @@ class _Batch:
     def _evaluate_predicate(self, predicate: Predicate, attribute: _Attribute) -> Kleene:
         assert not isinstance(predicate, GeoPredicate)
         name = predicate.attribute
+        if is_term(name):  # its values are computed already
+            predicate = replace(predicate, attribute=(name := "value"))
         result = self._all_unknown()
 
         def put(rows: Rows, outcome: bool | None) -> None:
@@ -182,8 +191,25 @@ class _Batch:
 
     def attribute(self, name: str) -> _Attribute:
         if name not in self.attributes:
-            self.attributes[name] = self._extract_attribute(name)
+            self.attributes[name] = self._compute(term_of(name)) if is_term(name) else self._extract_attribute(name)
         return self.attributes[name]
+
+    def _compute(self, term: Term) -> _Attribute:
+        inputs = {*term.names, term.path, CUT} if term.path else term.names
+        readings: list[dict[str, Any]] = [{} for _ in range(self.batch.num_rows)]
+        for column in COLUMNS:
+            entries = self._entries(column)
+            names = list(entries.names)
+            at = np.flatnonzero(np.isin(entries.codes, [entries.names[one] for one in among(inputs, names)]))
+            values: list[Any] = [None] * len(at)
+            if column == "integers":
+                pairs = halves(entries.values)[at + entries.values_offset].tolist()
+                values = [low - 2**64 if high else low for low, high in pairs]
+            elif column != "nulls":
+                values = entries.values.take(at + entries.values_offset).to_numpy(zero_copy_only=False).tolist()
+            for row, code, value in zip(entries.rows[at].tolist(), entries.codes[at].tolist(), values, strict=True):
+                readings[row][names[code]] = value
+        return _attribute_of(list(map(term.compute, readings)))
 
     def _extract_attribute(self, name: str) -> _Attribute:
         by_column = {column: self._entries(column) for column in COLUMNS}
@@ -215,6 +241,27 @@ class _Batch:
         if column not in self.entries:
             self.entries[column] = _entries_of(self.batch.column(column))
         return self.entries[column]
+
+
+def _attribute_of(computed: list[Any]) -> _Attribute:
+    """Sort the values of an expression by type. None is unknown, which counts as absent."""
+    values, types = np.array(computed, object), np.array(list(map(type, computed)), object)
+    floats, integers, strings, flags, absent = (np.flatnonzero(types == one) for one in _TYPES)
+    texts = pa.array(values[strings], pa.string()).dictionary_encode()
+    return _Attribute(
+        float_rows=floats,
+        float_values=values[floats].astype(np.float64),
+        integer_rows=integers,
+        negative=values[integers] < 0,
+        low=(values[integers] & _MASK).astype(np.uint64),
+        string_rows=strings,
+        string_codes=texts.indices.to_numpy().astype(np.int64),
+        string_values=texts.dictionary.to_pylist(),
+        flag_rows=flags,
+        flag_values=values[flags].astype(np.bool_),
+        null_rows=absent[:0],
+        absent=absent,
+    )
 
 
 def _entries_of(column: Any) -> _Entries:

@@ -24,6 +24,7 @@ import pyarrow as pa
 
 from cluster.language import decode_normal
 from cluster.language.denormalise import tree_of_normal
+from cluster.language.inputs import extra_work
 from cluster.messages import PastRead, ReadPast, Stamp, StoredRows
 from cluster.output.decoding import scan_batches
 from cluster.output.disk import Disk
@@ -88,7 +89,9 @@ class _Scan:
         self.request = request
         self._log = log = Log(disk)
         log.refresh()
-        self._tree = tree_of_normal(decode_normal(request.normal_form))
+        form = decode_normal(request.normal_form)
+        self._tree = tree_of_normal(form)
+        self._step_rows = max(SCAN_ROWS // (1 + extra_work(form)), 1)  # so that a costly filter delays no other replay
         self._unreadable_us = 0  # the latest time of requested rows that have expired or are in unreadable segments
         self._lost_us = 0  # the latest time at which a writer lost rows (`Checkpoint.lost_us`)
         self._stops_us = dict.fromkeys(request.restarts_us, 0)  # the last acceptance time before each restart
@@ -195,7 +198,7 @@ class _Scan:
         self, segment: Segment, offsets: range, columns: list[str], convert: Callable[[pa.RecordBatch], pa.RecordBatch]
     ) -> Iterator[pa.RecordBatch]:
         try:
-            for batch in scan_batches(self._log.disk, segment, columns, SCAN_ROWS, offsets):
+            for batch in scan_batches(self._log.disk, segment, columns, self._step_rows, offsets):
                 yield convert(batch)
         except FileNotFoundError:
             self._log.refresh_slot(segment.slot)

@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.language.filter import Filter
 from cluster.language.holds import normal_matches
-from cluster.language.normal import conjunctions_naming
+from cluster.language.inputs import conjunctions_naming
 from cluster.language.text import tree_of_text
 from cluster.output import evaluate
 from cluster.output.reader import Log

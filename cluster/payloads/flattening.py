@@ -222,6 +222,20 @@ def flattened(document: dict[Any, Any], attributes: int = ATTRIBUTES, string_byt
     return collector
 
 
+def drop_excess(attributes: dict[str, Any], expendable: Iterable[str], excess: int) -> int:
+    """Make a publication `excess` attributes shorter, taking the first expendable ones. Return how many are lost.
+
+    If a list loses elements, CUT is added, or `all` would take the remaining ones for the whole list.
+    """
+    names = [name for name in expendable if name != CUT]
+    cuts_list = any(level.isdigit() for name in names[:excess] for level in name.split("."))
+    if cuts_list and CUT not in attributes and excess < len(names):
+        attributes[CUT] = excess = excess + 1
+    for name in names[:excess]:
+        del attributes[name]
+    return min(excess, len(names))
+
+
 def _fits(text: str, limit_bytes: int) -> bool:
     try:
         return len(text) <= limit_bytes and len(text.encode()) <= limit_bytes

@@ -25,6 +25,7 @@ Requires the `analytics` extra.
     segments      reads segments with Spark's own Parquet reader
     storage       a folder or an S3 prefix as Spark sees it
     filters       translates a filter into a Spark column
+    terms         translates arithmetic, `lower` and comparisons between attributes
     places        translates the geo predicates
     attributes    selects an attribute as a column, regardless of its type
     devices       whether a row is a reading, and the name of its device

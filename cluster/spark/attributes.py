@@ -9,6 +9,7 @@ The matched output stores attributes by type, so a sensor that sends 20 and then
 from __future__ import annotations
 
 import operator
+import re
 from collections.abc import Callable, Sequence
 
 from pyspark.sql import Column
@@ -47,6 +48,11 @@ def joined(conditions: Sequence[Column], join: Callable[[Column, Column], Column
     """Combine columns as a balanced tree, because a long chain exceeds the nesting limit of Spark Connect."""
     half = len(conditions) // 2
     return join(joined(conditions[:half], join), joined(conditions[half:], join)) if half else conditions[0]
+
+
+def literal(value: str) -> str:
+    """Return text as SQL. Spark would replace `${name}` even inside quotes."""
+    return "'" + re.sub(r"[\x00-\x1f'\\$]", lambda one: rf"\u{ord(one[0]):04x}", value) + "'"
 
 
 def _named(column: Column, name: str | Column) -> Column:

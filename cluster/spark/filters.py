@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import operator
+from collections.abc import Callable
 
 from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
@@ -16,19 +17,27 @@ from pyspark.sql import functions as F
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.language import tree
 from cluster.language.denormalise import tree_of_normal
+from cluster.language.expression import Quantified, Tested
 from cluster.language.filter import Filter, parse
-from cluster.language.normal import conjunctions_naming
+from cluster.language.inputs import conjunctions_naming
 from cluster.language.patterns import split_like
+from cluster.language.terms import term_of
 from cluster.language.tree import Scalar, Tree
 from cluster.output.evaluate import doubles_around
+from cluster.payloads.decoded import CUT
 from cluster.spark.attributes import all_of, any_of
 from cluster.spark.places import inside
+from cluster.spark.terms import each_sql, value_sql
 from cluster.wire.reserved import RECORD_ATTRIBUTES
 from cluster.wire.results import DERIVED_ATTRIBUTE, NAME_ATTRIBUTE, PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, SHARED_PREFIX
 
 RESULT_MARKS = (SCOPE_ATTRIBUTE, DERIVED_ATTRIBUTE)
 _OPERATORS = {"==": operator.eq, "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 _MAPS = {"number": ("numbers", "integers"), "string": ("strings",), "bool": ("flags",)}
+_FIELDS = {"integers": "i", "strings": "s", "flags": "b"}
+
+_Value = Callable[[str], Column]
+"""Returns a value as one of the log's maps has it or, for "nulls", whether it is null."""
 
 
 def filter_column(filter: str | Filter, rows: DataFrame) -> Column:
@@ -49,14 +58,14 @@ def filter_column(filter: str | Filter, rows: DataFrame) -> Column:
     asked = F.lit(bool(asking))
     if 0 < len(asking) < len(parsed.normal_form):
         asked = truth(tree_of_normal(asking) or tree.EVERYTHING, rows)
-    is_record = (publisher == SERVER_CLIENT_ID) & any_of([_exists(name) for name in sorted(RECORD_ATTRIBUTES)])
+    is_record = (publisher == SERVER_CLIENT_ID) & any_of([_exists(_stored(one)) for one in sorted(RECORD_ATTRIBUTES)])
     is_private = publisher.startswith(PUBLISHER_PREFIX + SHARED_PREFIX) | is_record
     return _is_true(truth(parsed.tree, rows) & ~is_private & (~publisher.startswith(PUBLISHER_PREFIX) | asked))
 
 
 def is_result() -> Column:
     """Return whether a row was computed from readings, so that a table or a job that reads it would count twice."""
-    return any_of([_is_of(name, "string") for name in RESULT_MARKS])
+    return any_of([_is_of(_stored(name), "string") for name in RESULT_MARKS])
 
 
 def truth(node: Tree, rows: DataFrame) -> Column:
@@ -69,34 +78,69 @@ def truth(node: Tree, rows: DataFrame) -> Column:
         return ~_is_true(truth(node.operand, rows))
     if isinstance(node, tree.GeoPredicate):
         return inside(node, rows)
-    name = node.attribute
+    if not tree.is_term(node.attribute):
+        return _test(node, _stored(node.attribute))
+    computed = term_of(node.attribute).node
+    if isinstance(computed, Quantified):
+        unknown = F.lit(None)
+        value = F.struct(_quantified(computed).alias("b"), *(unknown.alias(one) for one in ("n", "i", "s", "is_null")))
+    else:
+        value = F.expr(value_sql(computed))
+    return _test_each(node, F.array(value))[0]
+
+
+def _quantified(node: Quantified) -> Column:
+    path, test, is_any = node.element.path, node.condition, node.element.quantifier == "any"
+    if isinstance(test, Tested):
+        results = _test_each(test.predicate, F.expr(each_sql(path, test.operand)))
+    else:
+        results = F.expr(each_sql(path, test))["b"]
+
+    def is_decided(each: Column) -> Column:  # `array_contains` is null if it finds only a null
+        return F.array_contains(each, is_any) | F.when((F.size(each) > 0) & ~_exists(_stored(CUT)), False)
+
+    return F.transform(F.array(results), is_decided)[0] == is_any
+
+
+def _stored(name: str) -> _Value:
+    return lambda column: F.array_contains(column, F.lit(name)) if column == "nulls" else F.col(column)[name]
+
+
+def _test_each(node: tree.Predicate, values: Column) -> Column:
+    """Apply a predicate to an array of the structs of `terms.py`."""
+
+    def test(one: Column) -> Column:
+        columns = {"numbers": F.when(one["i"].isNull(), one["n"]), "nulls": _is_true(one["is_null"])}
+        return _test(node, lambda column: columns[column] if column in columns else one[_FIELDS[column]])
+
+    return F.transform(values, test)
+
+
+def _test(node: tree.Predicate, of: _Value) -> Column:
     if isinstance(node, tree.Comparison):
-        return ~_compare(name, "==", node.value) if node.operator == "!=" else _compare(name, node.operator, node.value)
+        return ~_compare(of, "==", node.value) if node.operator == "!=" else _compare(of, node.operator, node.value)
     if isinstance(node, tree.Range):
-        return _compare(name, ">=", node.low) & _compare(name, "<=", node.high)
+        return _compare(of, ">=", node.low) & _compare(of, "<=", node.high)
     if isinstance(node, tree.Membership):
-        return _member(name, node.values)
+        return _member(of, node.values)
     if isinstance(node, tree.StringMatch):
-        return _match(F.col("strings")[name], node.operator, node.text)
+        return _match(of("strings"), node.operator, node.text)
+    assert isinstance(node, tree.KindTest), node
     if node.kind in ("exists", "missing"):
-        return _exists(name) if node.kind == "exists" else ~_exists(name)
-    return _is_null(name) if node.kind == "null" else _is_of(name, node.kind)
+        return _exists(of) if node.kind == "exists" else ~_exists(of)
+    return of("nulls") if node.kind == "null" else _is_of(of, node.kind)
 
 
 def _is_true(condition: Column) -> Column:
     return F.coalesce(condition, F.lit(False))
 
 
-def _is_of(name: str, kind: str) -> Column:
-    return any_of([F.col(column)[name].isNotNull() for column in _MAPS[kind]])
+def _is_of(of: _Value, kind: str) -> Column:
+    return any_of([of(column).isNotNull() for column in _MAPS[kind]])
 
 
-def _is_null(name: str) -> Column:
-    return F.array_contains("nulls", F.lit(name))
-
-
-def _exists(name: str) -> Column:
-    return any_of([*(_is_of(name, kind) for kind in _MAPS), _is_null(name)])
+def _exists(of: _Value) -> Column:
+    return any_of([*(_is_of(of, kind) for kind in _MAPS), of("nulls")])
 
 
 def _integer(value: int) -> Column:
@@ -104,30 +148,30 @@ def _integer(value: int) -> Column:
     return F.lit(str(min(max(value, tree.INTEGER_LOWEST - 1), tree.INTEGER_HIGHEST + 1))).cast("decimal(20,0)")
 
 
-def _compare(name: str, sign: str, value: Scalar) -> Column:
+def _compare(of: _Value, sign: str, value: Scalar) -> Column:
     holds = _OPERATORS[sign]
     if isinstance(value, bool | str):
-        compared: Column = holds(F.col("flags" if isinstance(value, bool) else "strings")[name], F.lit(value))
+        compared: Column = holds(of("flags" if isinstance(value, bool) else "strings"), F.lit(value))
         return compared
     if sign == "==":
-        return _member(name, (value,))
+        return _member(of, (value,))
     below, above = doubles_around(value)
     double, integer = (above, math.ceil(value)) if sign in ("<", ">=") else (below, math.floor(value))
-    floats = F.col("numbers")[name]
+    floats = of("numbers")
     # In Spark, NaN is greater than every number.
-    return F.coalesce(holds(floats, double) & ~F.isnan(floats), holds(F.col("integers")[name], _integer(integer)))
+    return F.coalesce(holds(floats, double) & ~F.isnan(floats), holds(of("integers"), _integer(integer)))
 
 
-def _member(name: str, values: tuple[Scalar, ...]) -> Column:
+def _member(of: _Value, values: tuple[Scalar, ...]) -> Column:
     tests = []
     for column, kind in (("flags", bool), ("strings", str)):
         if same := [one for one in values if isinstance(one, kind)]:
-            tests.append(F.col(column)[name].isin(same))
+            tests.append(of(column).isin(same))
     if numbers := [one for one in values if not isinstance(one, bool | str)]:
         # Adding zero turns -0.0 into 0.0, which the hash set of a long list would distinguish.
         doubles = [F.lit(float(one) + 0.0) for one in numbers if float(one) == one]
         integers = [_integer(int(one)) for one in numbers if int(one) == one]
-        for found, listed in ((F.col("numbers")[name] + 0.0, doubles), (F.col("integers")[name], integers)):
+        for found, listed in ((of("numbers") + 0.0, doubles), (of("integers"), integers)):
             tests.append(found.isin(listed) if listed else F.when(found.isNotNull(), False))
     return F.coalesce(*tests)
 

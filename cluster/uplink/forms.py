@@ -15,8 +15,10 @@ from typing import Any
 import msgspec
 
 from cluster.language.covering import names_of
+from cluster.language.inputs import without_terms
 from cluster.language.normal import AnyAtom, Conjunction, NormalForm, OneOf, Pattern
 from cluster.mqtt.publishing import retained_key
+from cluster.payloads.flattening import drop_excess
 from cluster.payloads.reading_time import EDGE_TIME
 from cluster.uplink.ends import Arrival
 from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
@@ -131,7 +133,7 @@ class Route:
         # Dropping an atom only widens the filter, so any atom that cannot be translated is dropped. None means that no
         # reading with this uplink's prefix can match.
         atoms: list[AnyAtom] = []
-        for atom in conjunction:
+        for atom in without_terms(conjunction):
             names = names_of(atom)
             # These attributes are added on the way out, so the local reading does not have their values yet.
             if any(name.startswith(STAMPED) for name in names):
@@ -193,6 +195,5 @@ def encoded(reading: Reading, string_bytes: int, attributes_max: int) -> bytes:
             return not any(map(str.isdigit, levels)), levels[-1].encode() not in payload
 
         names = [name for name in reversed(reading.attributes) if name != TOPIC and not name.startswith(STAMPED)]
-        for name in sorted(names, key=priority_to_keep)[:excess]:
-            del attributes[name]
+        drop_excess(attributes, sorted(names, key=priority_to_keep), excess)
     return _encode(attributes)

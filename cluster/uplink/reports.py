@@ -15,9 +15,11 @@ import msgspec
 from cluster.errors import FilterError
 from cluster.language import normal_matches, parse
 from cluster.language.context import NO_CONTEXT
-from cluster.language.covering import names_of
+from cluster.language.expression import is_path
+from cluster.language.inputs import among, atom_inputs
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NormalForm
+from cluster.payloads.decoded import CUT
 from cluster.payloads.reading_time import EDGE_TIME, ORIGIN_TIME, first_accepted_s
 from cluster.rules.keys import Key, Per
 from cluster.rules.lexer import SECOND
@@ -73,8 +75,10 @@ class RunningReport:
         third_us = parsed.every // 3 if isinstance(parsed.every, int) else HOLD_MAX_US
         self.hold_us = min(max(min(third_us, parsed.late or 0), HOLD_MIN_US), HOLD_MAX_US)
         self._per, self._values, self._permitted = parsed.per or Per(()), ValueCheck(parsed, NO_CONTEXT), permitted
-        tested = {name for atoms in (*form, *permitted) for atom in atoms for name in names_of(atom)}
+        tested = {name for atoms in (*form, *permitted) for name in atom_inputs(*atoms)}
         self._names = {*tested, *key_needs(parsed), *value_needs(parsed), EDGE_TIME, ORIGIN_TIME, ORIGIN_CLUSTER}
+        if any(map(is_path, self._names)):
+            self._names.add(CUT)
         if SUMMARY in self._names:
             raise FilterError(f"it uses the attribute {SUMMARY}, which a summary overwrites")
 
@@ -85,7 +89,7 @@ class RunningReport:
             return None
         if self._values.unusable(attributes) is not None or not normal_matches(self._permitted, attributes):
             return None
-        at_us, used = round(first_s * SECOND), {name: one for name, one in attributes.items() if name in self._names}
+        at_us, used = round(first_s * SECOND), {name: attributes[name] for name in among(self._names, attributes)}
         slot = self.id, key, self.rule.period_end(at_us)
         return Contribution(self, slot, at_us, self.rule.inputs(attributes), used)
 

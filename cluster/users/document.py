@@ -27,6 +27,7 @@ from cluster.config import Places, Settings, settings_from
 from cluster.config.documents import ERRORS_SHOWN, problem_at
 from cluster.errors import ConfigError, FilterError
 from cluster.helpers.yaml_lines import Lines
+from cluster.language.inputs import lists_in
 from cluster.language.limits import DEFAULT_LIMITS
 from cluster.language.tree import attribute_name, literal
 from cluster.users import template
@@ -343,6 +344,9 @@ def _role(value: Any, lines: Lines, path: Places) -> Role:
             template.check(text, role.limits.role_conjunctions)
         except FilterError as error:
             raise ConfigError(_located(lines, (*path, key), f"neither all, none nor a filter: {error}")) from error
+    if (tree := template.tree_of(role.publish)) is not None and (paths := lists_in(tree)):
+        reason = f"any() and all() cannot be enforced here, because a payload can have more elements of {paths[0]}"
+        raise ConfigError(_located(lines, (*path, "publish"), f"{reason} than its attributes show"))
     return role
 
 

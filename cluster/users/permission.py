@@ -18,13 +18,15 @@ import msgspec
 from cluster.conditions.definition import scope_of
 from cluster.errors import FilterError, FilterNotPermittedError, NotPermittedError, RefusedError
 from cluster.helpers.duration import seconds_of
+from cluster.language.denormalise import tree_of_normal
 from cluster.language.encoding import encode_normal
 from cluster.language.holds import normal_matches
+from cluster.language.inputs import conjunctions_naming, tree_inputs, without_terms
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
-from cluster.language.normal import NOTHING, NormalForm, conjunctions_naming
+from cluster.language.normal import NOTHING, NormalForm
 from cluster.language.normalise import normal_form
 from cluster.language.printer import literal_text, text_of
-from cluster.language.tree import EVERYTHING, Tree, all_of, any_of, attributes_of, comparison
+from cluster.language.tree import EVERYTHING, Tree, all_of, any_of, comparison
 from cluster.mqtt.payloads import PayloadReader
 from cluster.users.document import UNLIMITED, Role, UsersDocument
 from cluster.users.names import INTERNAL_USER, prefix_of
@@ -129,6 +131,14 @@ class Permission:
         """The user's receive filter as an OR of ANDs. It is empty if the user receives nothing."""
         return self._receive
 
+    @property
+    def receives_without_terms(self) -> str:
+        """`receives`, widened if necessary so that every released version can parse it."""
+        form = tuple(map(without_terms, self._receive))
+        if form == self._receive:
+            return self.receives
+        return ALL if (tree := tree_of_normal(form)) is None else text_of(tree)
+
     def common_form(self) -> NormalForm:
         """Return the role's receive filter with unfilled placeholders, which matches what all its users receive."""
         return _of_user(self._template, USER, CLIENT, unfilled(self._template))[1]
@@ -154,7 +164,7 @@ class Permission:
         if self._receive_tree is None:
             raise FilterNotPermittedError("never true: this user receives nothing")
         permitted = self._receive_tree
-        check_tested(tested := attributes_of(wanted))
+        check_tested(tested := tree_inputs(wanted))
         asks_for_results = NAME_ATTRIBUTE in tested
         if self.defines != NONE and asks_for_results:
             permitted = any_of((permitted, comparison(SCOPE_ATTRIBUTE, "==", self._scope)))

@@ -29,14 +29,14 @@ import msgspec
 
 from cluster.errors import NotPermittedError
 from cluster.helpers import fast_paths
-from cluster.language.covering import names_of
 from cluster.language.holds import conjunction_holds, normal_matches
+from cluster.language.inputs import atom_inputs
 from cluster.language.normal import GeoAtom, NormalForm
 from cluster.mqtt.publishing import DIGEST_PREFIX, retained_key
 from cluster.mqtt.rule_results import property_text
 from cluster.mqtt.topics import is_topic
 from cluster.payloads.decoded import TooManyReadingsError, UndecodableError
-from cluster.payloads.flattening import encoded_bytes
+from cluster.payloads.flattening import drop_excess, encoded_bytes
 from cluster.payloads.garbage import without_collections
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import AUTO, TopicMeaning
@@ -94,7 +94,7 @@ class PublishingRights:
         self._tested = sorted(_attributes_of(form) - values.keys() - {_TOPIC})  # the other names that the filter tests
         self._topic = values[_TOPIC] if is_topic(values.get(_TOPIC)) else None  # the topic that the role forces
         self._topic_form = tuple(  # the filter reduced to its tests of the topic
-            tuple(atom for atom in atoms if not isinstance(atom, GeoAtom) and atom.attribute == _TOPIC)
+            tuple(atom for atom in atoms if not isinstance(atom, GeoAtom) and _TOPIC in atom_inputs(atom))
             for atoms in form
         )
 
@@ -217,9 +217,8 @@ class PublishingRights:
             values |= self._set
             if (excess := len(values) - capacity) > 0:
                 needed = {*self._set, *self._tested, *meaning.attributes, _TOPIC}
-                for name in [name for name in values if name not in needed][-excess:]:
-                    del values[name]
-                    payloads.losses.skipped += 1
+                expendable = (name for name in reversed(values) if name not in needed)
+                payloads.losses.skipped += drop_excess(values, expendable, excess)
             self._check(values)
             self._check_topic(values, payloads)
         self._check_readings(values, _unread(stated, readings) if len(readings) > 1 else stated, content)
@@ -406,4 +405,4 @@ def _same_as_text(one: Any, other: Any) -> bool:
 
 
 def _attributes_of(form: NormalForm) -> set[str]:
-    return {name for conjunction in form for atom in conjunction for name in names_of(atom)}
+    return {name for conjunction in form for name in atom_inputs(*conjunction)}

@@ -22,8 +22,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from cluster.conditions.definition import per_attributes
-from cluster.language.covering import names_of
 from cluster.language.holds import conjunction_holds
+from cluster.language.inputs import atom_inputs, conjunctions_naming, terms_in
 from cluster.language.normal import (
     ABSENT,
     NULL,
@@ -34,7 +34,6 @@ from cluster.language.normal import (
     NormalForm,
     OneOf,
     Pattern,
-    conjunctions_naming,
 )
 from cluster.language.printer import literal_text, name_text
 from cluster.language.tree import all_of, kind_test, member_of
@@ -70,9 +69,9 @@ class ResultGrants:
         # Each grant becomes two conjunctions: one for the results, and one for the notices of the same conditions.
         form: list[Conjunction] = []
         for atoms in self._by_name:
-            form += [atoms, (*(atom for atom in atoms if _tested((atom,)) <= _RESERVED), _IS_NOTICE)]
+            form += [atoms, (*(atom for atom in atoms if atom_inputs(atom) <= _RESERVED), _IS_NOTICE)]
         for atoms in self._by_key:
-            proof = [Pattern(PER_ATTRIBUTE, "contains", per_text(name)) for name in sorted(_tested(atoms))]
+            proof = [Pattern(PER_ATTRIBUTE, "contains", per_text(name)) for name in sorted(atom_inputs(*atoms))]
             form += [(*atoms, *proof), (*proof, _IS_NOTICE)]
         self.form: NormalForm = tuple(form)
         """Matches exactly the results that the user may see. It is not normalised, so it cannot be indexed."""
@@ -81,7 +80,7 @@ class ResultGrants:
         if definition.receives == self._receives:
             return True
         per = per_attributes(definition)
-        return any(_tested(atoms) <= per for atoms in self._by_key) or any(
+        return any(atom_inputs(*atoms) <= per for atoms in self._by_key) or any(
             conjunction_holds(tuple(_on_name(atoms)), {NAME_ATTRIBUTE: definition.name}) for atoms in self._by_name
         )
 
@@ -107,7 +106,7 @@ class ResultGrants:
     def _explained(self, definition: Definition) -> str:
         name, remedies = literal_text(definition.name), []
         if self._by_key and not definition.of and not definition.rule.startswith("every "):
-            lacking = min((_tested(atoms) - per_attributes(definition) for atoms in self._by_key), key=len)
+            lacking = min((atom_inputs(*atoms) - per_attributes(definition) for atoms in self._by_key), key=len)
             remedies.append(f"add {', '.join(map(name_text, sorted(lacking)))} to the condition's `per`")
         example = with_condition(name, "RESTRICTION" if self._by_name else self._receives)
         remedies.append(f"name in the role each condition that it is to get, as in receive: {example}")
@@ -135,10 +134,10 @@ def unrestricted_grants(receive: NormalForm) -> list[str]:
     grant as intentional.
     """
     by_name = [atoms for atoms in receive if any(map(_grants_by_name, atoms))]
-    restrictions = [_tested(atoms) - _RESERVED for atoms in receive if atoms not in by_name]
+    restrictions = [atom_inputs(*atoms) - _RESERVED for atoms in receive if atoms not in by_name]
     granted: list[str] = []
     for atoms in by_name if restrictions else ():
-        tested = _tested(atoms)
+        tested = atom_inputs(*atoms)
         if SCOPE_ATTRIBUTE not in tested and not any(one <= tested for one in restrictions):
             prefixes = (atom.text for atom in _on_name(atoms) if isinstance(atom, Pattern) and _grants_by_name(atom))
             granted += [*asked_names((atoms,)), *prefixes]
@@ -153,14 +152,12 @@ def _grants_by_name(atom: AnyAtom) -> bool:
 
 def _can_be_key(atoms: Conjunction) -> bool:
     """Return whether these predicates could apply to a rule's grouping attributes (`per`)."""
-    tested = _tested(atoms)
+    tested = atom_inputs(*atoms)
+    if any(term.path for term in terms_in(*atoms).values()):
+        return False  # no key determines a whole list
     needs_absence = any(isinstance(atom, Kinds) and not atom.mask & ~(ABSENT | NULL) for atom in atoms)
     return bool(atoms) and not needs_absence and _RESERVED.isdisjoint(tested) and PER_SEPARATOR not in "".join(tested)
 
 
 def _on_name(atoms: Conjunction) -> list[AnyAtom]:
     return [atom for atom in atoms if not isinstance(atom, GeoAtom) and atom.attribute == NAME_ATTRIBUTE]
-
-
-def _tested(atoms: Conjunction) -> set[str]:
-    return {name for atom in atoms for name in names_of(atom)}

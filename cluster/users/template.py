@@ -14,16 +14,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from typing import Final, TypeVar
 
 import msgspec
 
 from cluster.errors import FilterError
+from cluster.language.expression import TESTED, Compared, Constant, Tested, ValueNode, compared, with_test
+from cluster.language.inputs import tree_inputs
 from cluster.language.limits import DEFAULT_LIMITS, WIDEST_LIMITS
 from cluster.language.normal import NormalForm
 from cluster.language.normalise import normal_form
 from cluster.language.patterns import MATCHES, escape_like
+from cluster.language.terms import condition_of, tested_term, tree_of_condition
 from cluster.language.text import tree_of_text
 from cluster.language.tree import (
     And,
@@ -33,6 +37,7 @@ from cluster.language.tree import (
     Membership,
     Not,
     Or,
+    Predicate,
     Range,
     StringMatch,
     Tree,
@@ -58,6 +63,7 @@ ATTRIBUTE_NAME: Final = re.compile(r"\w[\w-]{0,63}")
 _PLACEHOLDER: Final = re.compile(
     "|".join([*map(re.escape, (USER, CLIENT, BRACE)), rf"\{{user\.({ATTRIBUTE_NAME.pattern})\}}"])
 )
+_STRING: Final = re.compile(r"""(\blower\s*\([\s(]*)?("(?:[^"\\]|\\.)*"|(?:'[^']*')+|`[^`]*`)""", re.IGNORECASE)
 
 T = TypeVar("T")
 AttributeValue = str | int | float
@@ -87,7 +93,10 @@ def check(text: str, conjunctions: int = CONJUNCTIONS) -> None:
     tree = tree_of(text)
     if tree is None:
         return
-    for node, _ in walk(tree):
+    for lowers, string in _STRING.findall(text):
+        if lowers and (found := _PLACEHOLDER.search(string)):
+            raise FilterError(f"{found[0]} cannot be used in lower(), which is computed before it is filled in")
+    for node in _tests_in(tree):
         if isinstance(node, Range) and (found := _PLACEHOLDER.search(f"{node.low} {node.high}")):
             raise FilterError(f"{found[0]} cannot be used in between; use >= and <=")
     somebody = filled(tree, "somebody", "something", {name: f"some {name}" for name in unfilled(text)})
@@ -112,7 +121,7 @@ def uses_client(text: str) -> bool:
 def strings_in(text: str) -> list[str]:
     """Return the string values of a role's filter, which may contain placeholders."""
     tree = tree_of(text)
-    return [] if tree is None else [one for node, _ in walk(tree) for one in _strings_of(node)]
+    return [] if tree is None else [one for node in _tests_in(tree) for one in _strings_of(node)]
 
 
 def attributes_in(values: Iterable[object]) -> set[str]:
@@ -135,6 +144,16 @@ def filled(
         return type(tree)(filled(tree.operand, user, client, attributes, is_negated=not is_negated))
     if not isinstance(tree, Comparison | Membership | StringMatch):
         return tree
+    test, operand = _unwrapped(tree)
+    if operand is not None:
+        # Users' values must not be substituted into the term's name, which is filter text.
+        test = filled(test, user, client, attributes)
+        with suppress(FilterError):  # the user's value has a type that the expression cannot have
+            if isinstance(test, Comparison):
+                return tree_of_condition(compared(test.operator, operand, Constant(test.value)))
+            if isinstance(test, Predicate):
+                return tree_of_condition(with_test(operand, test))
+        return _against(min(tree_inputs(tree)), is_negated)
     strings = _strings_of(tree)
     lacks_client = not is_topic_level(client) and any(CLIENT in one for one in strings)
     if lacks_client or not attributes_in(strings) <= attributes.keys():
@@ -148,6 +167,20 @@ def filled(
     if tree.operator == MATCHES and (not text or any(text.count(sign) > tree.text.count(sign) for sign in "+#")):
         return _against(tree.attribute, is_negated)
     return StringMatch(tree.attribute, tree.operator, text)
+
+
+def _unwrapped(node: Tree) -> tuple[Tree, ValueNode | None]:
+    """Split a predicate such as `any(owners) == "{user}"` into its test of constants and the tested expression."""
+    match condition_of(node) if isinstance(node, Predicate) and tested_term(node) else None:
+        case Compared(operator, operand, Constant(value)):
+            return Comparison(TESTED, operator, value), operand
+        case Tested(operand, predicate):
+            return predicate, operand
+    return node, None
+
+
+def _tests_in(tree: Tree) -> list[Tree]:
+    return [_unwrapped(node)[0] for node, _ in walk(tree)]
 
 
 def _against(attribute: str, is_negated: bool) -> Tree:

@@ -651,13 +651,15 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     lineage: str = ""
     """Changes when the cluster keeps its id but loses retained messages, as in a restore from a backup."""
     receives: str = "all"
-    """For a link or sink: `all`, `none`, or the filter that the user's role lets it receive."""
+    """For a link or sink: `all`, `none`, or the filter that the user's role lets it receive, without expressions."""
     revises: bool = False
     """Whether the Define frame supports `severity` and `if_revision`."""
     places: bool = False
     """Whether the Define frame supports `place`."""
     groups: bool = False
     """Whether the broker supports worker groups."""
+    receives_exactly: str = ""
+    """The role's whole filter, if it has expressions. `receives` is then wider, because older links must parse it."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):

@@ -11,6 +11,7 @@ from cluster.config import Config
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
+from cluster.language.inputs import among
 from cluster.language.normal import Value
 from cluster.language.printer import literal_text
 from cluster.messages.documents import Document
@@ -57,6 +58,7 @@ class SeenPublication(NamedTuple):
         The attributes named in `first` come before the others. Numbers become strings, because JavaScript rounds large
         integers.
         """
+        first = set(among(first, self.attributes))
         names = sorted(self.attributes, key=lambda name: (name not in first, name))[:ATTRIBUTES_SHOWN]
         return {
             "attributes": [(name, _text(self.attributes[name])) for name in names],

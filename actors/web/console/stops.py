@@ -13,7 +13,7 @@ from typing import Final, Literal, NamedTuple
 from actors.web.console.publications import Recipients, SeenPublication
 from cluster.config.ngsi import SERVER_CLIENT_ID
 from cluster.language.encoding import decode_normal
-from cluster.language.normal import GeoAtom
+from cluster.language.inputs import atom_inputs
 from cluster.language.why import progress_of
 from cluster.messages.documents import Document, SubscriptionFacts, WhyAnswer
 
@@ -70,7 +70,7 @@ def subscription_in(why: WhyAnswer) -> SubscriptionFacts | None:
 
 def _filter_attributes(subscription: SubscriptionFacts) -> set[str]:
     form = decode_normal(base64.b64decode(subscription["normal_form"]))
-    return {atom.attribute for conjunction in form for atom in conjunction if not isinstance(atom, GeoAtom)}
+    return {name for conjunction in form for name in atom_inputs(*conjunction)}
 
 
 def _without_trace(subscription: SubscriptionFacts, client: Document | None) -> Way:

@@ -6,6 +6,7 @@ from cluster.errors import FilterError, NotPermittedError, RefusedError
 from cluster.interest.announcement import CONJUNCTIONS_MAX, Announcement, without
 from cluster.interest.cards import DETAILS_BYTES
 from cluster.language import FilterLimits, encode_normal, parse
+from cluster.language.inputs import without_terms
 from cluster.users.permission import Permission
 from cluster.wire.frames import LEASE_MS_MAX, Advertise
 
@@ -35,7 +36,10 @@ def permitted(frame: Advertise, permission: Permission) -> tuple[Announcement, b
         form = parse(frame.filter, _LIMITS).normal_form
     except FilterError as error:
         raise FilterError(f"the announcement: {error.reason}", position=error.position, limit=error.limit) from error
-    announced = Announcement(form, frame.optional, is_open=frame.others).with_values(permission.set_values)
+    plain = tuple(map(without_terms, form))  # it no longer names the elements of lists, so it cannot be closed
+    announced = Announcement(plain, frame.optional, is_open=frame.others or plain != form).with_values(
+        permission.set_values
+    )
     allowed = announced.within(permission.publish_form)
     if allowed is None:
         reason = f"permission: this user may publish none of the announced readings, but {permission.publishes[:500]}"

@@ -23,6 +23,7 @@ from typing import NamedTuple
 
 from cluster.language.normal import STRING, Conjunction, Kinds, NormalForm, OneOf, Pattern
 from cluster.language.patterns import literal_pieces, split_like
+from cluster.language.tree import is_term
 from cluster.wire.split import readings_in
 
 EntryId = tuple[str, int, int]
@@ -161,7 +162,7 @@ class RetainedIndex:
         tests: list[Alternatives] = []
         patterns, unindexed = [], []
         for atom in conjunction:
-            if type(atom) is OneOf and not atom.negated:
+            if type(atom) is OneOf and not atom.negated and not is_term(atom.attribute):
                 index = self._attributes.get(atom.attribute)
                 if index is None:
                     unindexed.append(atom.attribute)

@@ -19,12 +19,15 @@ from cluster.connection_point.retained.search import RetainedSearch
 from cluster.connection_point.retained.store import EntryId, RetainedStore
 from cluster.errors import CodecError
 from cluster.language import decode_normal
+from cluster.language.inputs import extra_work
 from cluster.messages import FindRetained, FoundRetained, RetainedPublication
 from cluster.messages.retained import RetainedSearches
 
 LOOKS = 200  # the budget of one round
 DIRECT_LOOKS = 8
 """A local search that scans at most this many retained messages is answered at once instead of being queued."""
+LOOKS_OPERATIONS = 8
+"""A filter's search cost grows by 1 for every this many operations of its expressions."""
 LOOKS_BYTES = 500
 """A filter's search cost grows by 1 for every this many bytes, so that large filters scan less per step."""
 INDEXED_PER_LOOK = 4
@@ -189,7 +192,7 @@ def _search(requester: int, normal_form: bytes, after: EntryId | None, wait_afte
         form = decode_normal(normal_form)
     except CodecError as error:
         raise AssertionError(f"connection point {requester} asks with {error}") from error
-    cost = 1 + len(normal_form) // LOOKS_BYTES
+    cost = 1 + len(normal_form) // LOOKS_BYTES + extra_work(form) // LOOKS_OPERATIONS
     search = RetainedSearch(
         form, after, most=PAGE_MESSAGES, most_bytes=PAGE_BYTES, most_looked_at=PAGE_LOOKS, cost=cost
     )

@@ -16,11 +16,12 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from cluster.readings.reading import ReadingColumns
+from cluster.spark.attributes import literal
 from cluster.spark.jobs.readings import event_time
 from cluster.spark.pipeline.columns import DERIVED, RESCUED, TIME, Columns, Layout
 from cluster.spark.pipeline.derived import FAILED, FAILED_PREFIX, identifier
 from cluster.spark.pipeline.state import State
-from cluster.spark.pipeline.typed import ORIGIN, literal
+from cluster.spark.pipeline.typed import ORIGIN
 
 KEPT = "kept "
 _SQL_TYPE_OF_MAP = {"numbers": "double", "integers": "decimal(20,0)", "flags": "boolean", "strings": "string"}

@@ -11,7 +11,6 @@ a query omits whatever the batch's *shape* rules out: its attributes, and which 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Sequence
 from functools import cache
 from typing import NamedTuple
@@ -21,11 +20,12 @@ from pyspark.sql import functions as F
 
 from cluster.config.pipeline import TableSettings
 from cluster.language import tree
+from cluster.language.inputs import lists_in, tree_inputs
 from cluster.language.text import tree_of_text
 from cluster.payloads.device_messages import FALLBACKS
 from cluster.payloads.reading_time import STAMPS
 from cluster.readings.reading import ReadingColumns
-from cluster.spark.attributes import text
+from cluster.spark.attributes import literal, text
 from cluster.spark.devices import is_reading, name_part
 from cluster.spark.filters import filter_column, is_result, truth
 from cluster.spark.jobs.readings import event_time, own_time, usual_time
@@ -53,6 +53,7 @@ from cluster.spark.pipeline.derived import (
     identifier,
     inputs_of,
 )
+from cluster.spark.terms import is_element_sql
 from cluster.wire.content import CONTENT
 from cluster.wire.reserved import CHANGE_ATTRIBUTES
 from cluster.wire.results import HIDDEN
@@ -70,11 +71,6 @@ _EXPECTATION = "expectation"
 
 def reading_columns(table: TableSettings) -> ReadingColumns:
     return ReadingColumns(station=table.keys[-1], time=table.time, timezone=table.timezone, stamps=table.stamps)
-
-
-def literal(value: str) -> str:
-    """Return text as SQL. Spark would replace `${name}` even inside quotes."""
-    return "'" + re.sub(r"[\x00-\x1f'\\$]", lambda one: rf"\u{ord(one[0]):04x}", value) + "'"
 
 
 class Survey(NamedTuple):
@@ -118,13 +114,18 @@ class Converter:
         """Return the selected rows that are accepted, that fail an expectation, and that are no readings."""
         expected = {name: tree_of_text(one) for name, one in self.table.expect.items()}
         # Numeric text becomes a number in the table, so it must not escape an expectation.
-        names = sorted({name for one in expected.values() for name in tree.attributes_of(one)})
+        names = sorted({name for one in expected.values() for name in tree_inputs(one)})
         patterns = {name: _INTEGER if self.table.columns.get(name) == "long" else DECIMAL for name in names}
         numeric = {literal(name): literal(patterns[name]) for name in names if self.table.columns.get(name) != "string"}
         pairs = ", ".join(
             f"{one}, IF(strings[{one}] RLIKE {regex}, double(strings[{one}]), NULL)" for one, regex in numeric.items()
         )
-        parsed = F.expr(f"map_concat(numbers, map_filter(map({pairs}), (name, one) -> isnotnull(one)))")
+        maps = ["numbers", f"map_filter(map({pairs}), (name, one) -> isnotnull(one))"]
+        if listed := [is_element_sql("name", path) for one in expected.values() for path in lists_in(one)]:
+            others = map(literal, [*names, *(name for name, kind in self.table.columns.items() if kind == "string")])
+            wanted = f"({' OR '.join(listed)}) AND name NOT IN ({', '.join(others)}) AND one RLIKE {literal(DECIMAL)}"
+            maps.append(f"transform_values(map_filter(strings, (name, one) -> {wanted}), (name, one) -> double(one))")
+        parsed = F.expr(f"map_concat({', '.join(maps)})")
         tested = {"stored": F.col("numbers"), "numbers": parsed}  # `stored` saves the original, which is restored below
         nodes = (node for one in self.table.filters.values() for node, _ in tree.walk(tree_of_text(one)))
         # The tests are reused for later batches, except with a geo predicate, whose column is built for specific rows.

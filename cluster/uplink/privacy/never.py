@@ -7,7 +7,7 @@ from typing import Any
 
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import parse
-from cluster.language.tree import attributes_of
+from cluster.language.inputs import tree_inputs
 from cluster.payloads.reader import PayloadReader
 from cluster.uplink.privacy.copies import Account
 from cluster.uplink.privacy.names import nested_views
@@ -20,7 +20,7 @@ class Never:
 
     def __init__(self, text: str, payloads: PayloadReader) -> None:
         self.tree = parse(text).tree
-        self._names, self._payloads = attributes_of(self.tree), payloads
+        self._names, self._payloads = tree_inputs(self.tree), payloads
 
     def label(self, account: Account) -> str:
         """Return the label under which a reading is withheld, or "" if the filter is certainly false for it."""

@@ -18,6 +18,7 @@ from cluster.conditions.runner import generation_of
 from cluster.config import Config
 from cluster.errors import FilterError
 from cluster.language.covering import covers
+from cluster.language.expression import is_path
 from cluster.language.filter import parse
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import ABSENT, GeoAtom, Kinds, OneOf
@@ -51,6 +52,7 @@ class Hiding(NamedTuple):
     hides_text: bool  # whether `without` is set
     hides_numbers: bool  # whether `without` or `coarsen` is set
     hides_publisher: bool  # whether `without` or `only` removes the publisher's client id
+    hides_values: bool  # whether any rule removes or changes attributes
 
 
 class Computed(NamedTuple):
@@ -181,6 +183,8 @@ def _attribute_refusal(
     keys, reported = key_needs(rule), _reported(rule, hiding.coarsened)
     has_topic = TOPIC in keys and is_alone  # so each report has the topic that names its `value`
     for attribute in (*keys, *value_needs(rule)):
+        if is_path(attribute) and hiding.hides_values:
+            return f"uses any() or all() on {attribute}, of which an element may be a private value or its copy"
         # A name such as `value` stands for something else in each topic. The rules are applied to all paths that
         # the condition's filter admits. If those are unknown, any hidden value may be among them.
         is_generic = is_report and (is_named_by_data(attribute) or attribute in hiding.values)

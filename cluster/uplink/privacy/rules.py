@@ -15,6 +15,7 @@ from typing import Any, Final
 from cluster.language.covering import names_of
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import parse
+from cluster.language.inputs import without_terms
 from cluster.language.normal import ABSENT, NOTHING, AnyAtom, Kinds, NormalForm
 from cluster.language.tree import EVERYTHING, Not, Tree
 from cluster.messages import Definition
@@ -97,6 +98,7 @@ class Privacy:
             hides_text=bool(settings.without),
             hides_numbers=bool(settings.without or settings.coarsen),
             hides_publisher=self._hides_publisher,
+            hides_values=self._hides_values,
         )
         reasons = {name: refusal_of(name, conditions or {}, self._hiding) for name in settings.results}
         self.refusals = {name: reason for name, reason in reasons.items() if reason}
@@ -142,7 +144,7 @@ class Privacy:
             return NOTHING
         if not self._has_rules:
             return interest
-        form = tuple(dict.fromkeys(tuple(filter(self._is_unchanged, atoms)) for atoms in interest))
+        form = tuple(dict.fromkeys(tuple(filter(self._is_unchanged, without_terms(atoms))) for atoms in interest))
         return ((),) if () in form else form
 
     def _is_unchanged(self, atom: AnyAtom) -> bool:

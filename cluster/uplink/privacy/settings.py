@@ -11,6 +11,7 @@ from cluster.config.base import Settings
 from cluster.errors import FilterError
 from cluster.helpers.duration import seconds_of
 from cluster.language.filter import parse
+from cluster.language.inputs import lists_in
 from cluster.language.normal import Value
 from cluster.language.tree import literal
 
@@ -77,9 +78,14 @@ class PrivacySettings(Settings, frozen=True):
         filters = {key: text for key in ("readings", "raw") if (text := getattr(self, key)) not in (ALL, NONE)}
         for key, text in (filters | ({} if self.never is None else {"never": self.never})).items():
             try:
-                parse(text)
+                paths = lists_in(parse(text).tree)
             except FilterError as error:
                 raise ValueError(f"{key}: {error}") from None
+            if paths and key == "never":
+                raise ValueError(
+                    f"never: any() and all() cannot be enforced here, because `never` applies at every depth of a "
+                    f"payload and {paths[0]} only at one; state in `readings` what may leave"
+                )
         for name, value in self.set.items():
             try:
                 literal(0 if value is None else value)

@@ -8,6 +8,7 @@ from typing import Any
 from actors.web.console.alarms.rules import form_of, key_of
 from cluster.conditions.definition import UNRESTRICTED, per_attributes
 from cluster.language.holds import normal_matches
+from cluster.language.inputs import atom_inputs
 from cluster.language.normal import NormalForm, OneOf
 from cluster.messages import Definition
 from cluster.rules.keys import MAX_KEY_PARTS
@@ -58,7 +59,7 @@ class MuteRights:
 
 def _may_select(condition: Definition, key: Mapping[str, Any]) -> bool:
     """Return whether a condition's filter can match a reading with these values."""
-    tests = (tuple(one for one in atoms if getattr(one, "attribute", "") in key) for atoms in form_of(condition.filter))
+    tests = (tuple(one for one in atoms if atom_inputs(one) <= key.keys()) for atoms in form_of(condition.filter))
     return normal_matches(tuple(tests), key)
 
 

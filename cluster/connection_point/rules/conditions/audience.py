@@ -33,7 +33,8 @@ from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.records import Session
 from cluster.language import decode_normal
 from cluster.language.holds import normal_matches
-from cluster.language.normal import NormalForm, conjunctions_naming
+from cluster.language.inputs import conjunctions_naming
+from cluster.language.normal import NormalForm
 from cluster.language.tree import Tree
 from cluster.messages import Deliver, RetainedPublication
 from cluster.rules.summary import unpack

@@ -32,6 +32,7 @@ from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.errors import RefusedError
 from cluster.language import FilterLimits, encode_normal
 from cluster.language.evaluate import evaluate
+from cluster.language.expression import is_path
 from cluster.language.filter import read_filter
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.replay_clauses import split_past
@@ -167,7 +168,8 @@ class ConditionEdits:
         # Another permission has another audience: the former one needs the alarms' ends, and the new one their starts.
         restates = receives != _audience_of(definition)
         if restates and filter != former.filter:
-            keeps_history &= restricted_attributes(definition.receives) <= per_attributes(definition)
+            restricted = restricted_attributes(definition.receives)
+            keeps_history &= restricted <= per_attributes(definition) and not any(map(is_path, restricted))
         state = CarriedState(former.running_rule, parsed, self._clock.time_us, admits, keeps_history=keeps_history)
 
         past = split_past(held.filter)[1]
