@@ -290,3 +290,12 @@ def test_tables_on_s3(lake, s3, tmp_path):
     lake.run()
     lake.check()
     assert sum(count for _, count in changed(read_changes(lake.to, "air_1h", None))) == 2
+
+
+@pytest.mark.slow
+def test_numeric_text_does_not_escape_an_expectation_with_expressions(lake):
+    good = {"station": 7, "a": 2, "b": "1", "cells.0": "4"}
+    lake.publish(good, good | {"b": "3"}, good | {"cells.1": "1"}, good | {"a": 20})
+    lake.start(air=TableSettings(filter="abs(a) < 9", expect={"order": "a > b", "charged": "all(cells) > 3"}))
+    status = lake.run()
+    assert (status.rows, status.rejected) == (1, 2)

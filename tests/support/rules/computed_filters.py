@@ -5,7 +5,12 @@ from __future__ import annotations
 import random
 
 from cluster.errors import FilterError
-from cluster.language import parse
+from cluster.index import DecodedBatch, Index
+from cluster.language import encode_normal, parse
+from cluster.messages import ReadPast
+from cluster.output.disk import LocalDisk
+from cluster.output.past import PastReader
+from cluster.wire import columns
 
 NUMBERS = (0, 1, 2, 3, -2, 7, 0.5, -0.0, 2.0, 0.1, 1e308)
 EXTREMES = (2**53, 2**53 + 1, 2.0**53, 2**63 - 1, -(2**63), 2**64 - 1, 2.0**64, 2.0**63, 10**9, 1798279200123456789)
@@ -98,3 +103,26 @@ def _filter(rng, depth):
     rank = f"if(element = 'payload.cut', 2, coalesce(1 + 2 * ({sql})::int, 2))"
     among = f"regexp_full_match(element, '{LISTS[path]}') or element = 'payload.cut'"
     return text, f"(select [false, null, true][{aggregate}({rank})] from {_NAMES} where {among})"
+
+
+def indexed(chosen, drawn):
+    """Return for each filter the positions of the readings that the index matches."""
+    index, found = Index(), [[] for _ in chosen]
+    for number, one in enumerate(chosen):
+        index.add(number, one.normal_form, number)
+    hits = index.match(DecodedBatch.of(drawn))
+    for position, number in zip(hits.publication.tolist(), hits.subscription.tolist(), strict=True):
+        found[number].append(position)
+    return found
+
+
+def replayed(filter, folder, count):
+    """Return the sequence numbers that a replay finds among the first rows of slot 0."""
+    reader, found = PastReader(LocalDisk(folder)), []
+    request = ReadPast(1, encode_normal(filter.normal_form), 0, 1 << 56, {}, {0: count}, 0, 1 << 20)
+    while request.offsets != request.end:
+        read = reader.read(request)
+        assert not read.error
+        found += [one for batch in read.batches for one in columns.unpack(columns.UINT64, batch[2])]
+        request = request._replace(offsets=read.offsets)
+    return found

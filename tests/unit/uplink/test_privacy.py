@@ -19,6 +19,7 @@ from cluster.language.normal import NOTHING
 from cluster.ngsi.publication import SUBSCRIPTION
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
+from cluster.uplink.forms import Route, encoded
 from cluster.uplink.privacy.results import definitions_of, with_definitions, with_private_input_excluded
 from cluster.uplink.privacy.rules import Privacy
 from cluster.uplink.reading import Leaves, Reading, Withheld
@@ -292,3 +293,31 @@ def test_aggregates_of_the_pipeline_stay_because_they_have_raw_values_under_othe
     result.attributes["kittiwake.result"] = "meters_1h"
     assert privacy(**rules).apply(result) == Withheld("results")
     leaving(privacy(), result)
+
+
+def test_expressions_in_the_rules():
+    rules = privacy(never='lower(kind) == "door"', readings="all(cells) > 3")
+    sent = [{}, {"kind": "Door"}, {"inner": {"kind": "DOOR"}}, {"cells": [4, 1]}]
+    outcomes = [rules.apply(message({"kind": "air", "cells": [4]} | one)) for one in sent]
+    assert isinstance(outcomes[0], Leaves)
+    assert outcomes[1:] == [Withheld("never"), Withheld("never"), Withheld("readings")]
+    with pytest.raises(ConfigError, match=r"never: any.*cannot be enforced"):
+        settings(never='any(tags) == "private"')
+
+
+@pytest.mark.parametrize("test", ["any(cells) > 3", 'lower(name) == "ana"'])
+def test_a_result_cannot_reveal_a_hidden_value_through_an_expression(test):
+    conditions = {"out": f"exists t then when {test} per room"}
+    assert "uses" in with_conditions(conditions, without=["cells.0", "name"])[0].refusals["out"]
+    assert not with_conditions(conditions)[0].refusals
+
+
+def test_upstream_expressions_are_not_tested_on_values_that_will_change():
+    wanted = parse('power - limit == 0 and lower(topic) == "house/a"').normal_form
+    local = privacy(coarsen=[POWER]).local_filter(Route(prefix="house/").before_route(wanted))
+    assert local == parse("exists limit").normal_form
+
+
+def test_a_list_that_gives_way_to_stamps_is_marked_as_cut():
+    sent = msgspec.msgpack.decode(encoded(message({"cells": [4, 4, 4, 4, 1]}), 1000, 6))
+    assert (len(sent), parse("all(cells) > 3").evaluate(sent)) == (6, None)

@@ -225,3 +225,12 @@ def test_a_counter_with_a_reset_merges_by_time(gateways):
         whole.add(value, at_us)
     parts["a"].merge(parts["b"])
     assert parts["a"] == whole
+
+
+def test_a_summary_has_the_attributes_of_its_filters_expressions():
+    fleet = Fleet({"air": AIR.replace("exists no2", "no2 > limit and any(cells) < 3")}, gateways=1)
+    for no2, cell in ((1, 2), (2, 2), (4, 9), (8, 2), (16, 2)):
+        fleet.gateways[0].publish(district=1, no2=no2, limit=1, **{"cells.0": cell})
+        fleet.run(1)
+    assert sums(fleet) == [26]
+    assert SUMMARY in fleet.gateways[0].machine.recent[-1].attributes
