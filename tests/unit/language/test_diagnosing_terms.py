@@ -18,7 +18,7 @@ READING = {"a": 3, "b": 0, "s": "On", "cells.0": 3.5, "cells.1": 2.5, "payload.c
         ("a < b", "not_matched", "a is the number 3, b is the number 0"),
         ("a < c", "absent", "c is absent"),
         ("a / b > 1", "undefined", "no result, because a is the number 3, b is the number 0"),
-        ("all(cells) > 3", "not_matched", "cells.1 is the number 2.5"),
+        ("all(cells) > 3", "not_matched", "`cells.1` is the number 2.5"),
         ("all(cells) > 2", "cut", "the list may have more elements, because the publication has payload.cut"),
         ("any(s) == 1", "absent", "there is no list element s.*"),
     ],
