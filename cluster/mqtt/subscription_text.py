@@ -59,6 +59,7 @@ A `?` does not qualify if it ends a topic level or is followed by another `?`.
 _LIKE_A_FILTER = re.compile(r"[<>=]|\bthen\b|\bsince\s+\d|\$\w|\w\(")
 """Signs of a filter: a comparison, a rule, a context variable or a function call."""
 _LIKE_AN_EXPRESSION = re.compile(r"[+*]| [-/] |\b(?:abs|lower|any|all)\(")
+_REST_OF_A_DIVISION = re.compile(r" |[^/?]*(?:[<>]|[ =!]=)")
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,17})(\.[0-9]{1,30})?")
 
 
@@ -123,7 +124,7 @@ def read_subscription(
         written, _, rest = asked[len(where) + 1 :].partition("/")
         if not rest:
             raise FilterError(f"{where}/FILTER/TOPICS has no topics (a / inside the filter is written %2F)")
-        conditions.append(_filter_and_rule(_decoded(written), limits))
+        conditions.append(_before_topics(written, rest, limits))
         # The prefix is echoed as the client wrote it, not decoded, so that the client's own topic matching accepts it.
         echo, asked = f"{where}/{written}/", rest
     if behind_topics and (question_mark := _SUFFIX.search(asked)):
@@ -222,6 +223,21 @@ def _decoded(written: str) -> str:
             "% inside a filter in a topic is written %25", position=_ENCODED.sub("---", written).index("%")
         )
     return _ENCODED.sub(lambda found: chr(int(found[1], 16)), written)
+
+
+def _before_topics(written: str, topics: str, limits: FilterLimits) -> tuple[Tree, str, Past | None]:
+    """Parse the filter of `where/FILTER/TOPICS`, and refuse arithmetic whose `+` or `/` is not encoded."""
+    text = _decoded(written)
+    try:
+        return _filter_and_rule(text, limits, is_plain=True)
+    except FilterError:
+        # Delivered topics repeat the filter, and clients reject a topic with a wildcard.
+        if "+" in written:
+            _filter_and_rule(text, limits)
+            raise FilterError("+ inside a filter in a topic is written %2B", position=written.index("+")) from None
+        if _REST_OF_A_DIVISION.match(topics):
+            raise FilterError("/ inside a filter in a topic is written %2F", position=len(written)) from None
+    return _filter_and_rule(text, limits)
 
 
 def _behind_topics(text: str, limits: FilterLimits) -> tuple[tuple[Tree, str, Past | None], str]:

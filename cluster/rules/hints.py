@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import difflib
 import math
+import re
 from collections.abc import Collection, Iterator
 from fractions import Fraction
 
@@ -50,6 +51,9 @@ from cluster.wire.results import NAME_ATTRIBUTE
 
 Linear = dict[ValueNode | None, Fraction]
 """The nonzero coefficients of a linear combination, by term. For example, `2*x - 5` is {x: 2, None: -5}."""
+_QUOTED_OR_HYPHENATED = re.compile(
+    r""""(?:[^"\\]++|\\.)*+"|'[^']*+'|`[^`]*+`|(?<![\w.$])([A-Za-z_][\w.]*+(?:-[\w.]++)+)"""
+)
 
 
 def subscription_hints(text: str, conditions: Collection[str] | None = None) -> list[str]:
@@ -57,6 +61,11 @@ def subscription_hints(text: str, conditions: Collection[str] | None = None) -> 
     written, rule = read_subscription(text, WIDEST_LIMITS)
     filter = filter_tree(written)
     hints = filter_hints(filter, conditions)
+    hints += [
+        f"{name} is a subtraction; write `{name}` for one attribute, or put spaces around the -"
+        for name in dict.fromkeys(_QUOTED_OR_HYPHENATED.findall(written))
+        if name
+    ]
     if rule is not None and (hint := never_true(rule) or _stuck_alarm(widest(filter), rule)):
         hints.append(hint)
     return hints

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from cluster.language import tree
+from cluster.language.expression import elements_of, is_path
 from cluster.payloads.device_messages import READING, message_kind
 from cluster.payloads.presets import SIDE_TOPICS, STANDARD_TOPICS
 from cluster.rules.hints import filter_tree, sought_texts
@@ -72,7 +73,10 @@ class SideMessages:
         """Return whether `when` or `silent` uses a message."""
         if self._counts_all or self.is_sign_of_life(attributes):
             return True
-        return any(name in attributes and not unfit_name({name: one}, attributes) for name, one in self._needs.items())
+        present = (
+            name for name in self._needs if name in attributes or (is_path(name) and elements_of(name, attributes))
+        )
+        return any(not unfit_name({name: self._needs[name]}, attributes) for name in present)
 
 
 def _named_kinds(filter: tree.Tree) -> set[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from cluster.language.expression import is_path
 from cluster.language.printer import literal_text, name_text
 from cluster.wire.content import CONTENT, take_content
 
@@ -52,6 +53,10 @@ class Skips:
 def value_text(name: str, attributes: Mapping[str, Any]) -> str:
     """Describe an attribute of a skipped reading, as in `temp is "unavailable"`."""
     if name not in attributes:
+        if is_path(name):
+            return f"the list {name} has no usable element"
+        if f"{name}.0" in attributes:
+            return f"{name_text(name)} is a list, which needs any() or all()"
         return f"{name_text(name)} is missing"
     value = attributes[name]
     if isinstance(value, str) and len(value) > SHOWN_CHARACTERS:

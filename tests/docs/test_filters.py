@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from cluster import FilterError, parse
+from cluster import F, FilterError, parse
 from cluster.language import Filter, as_filter, normal_matches
 from tests.support.manual import code, page, table
 
@@ -43,11 +43,16 @@ def test_refusal(row: list[str]) -> None:
 
 
 def test_the_spellings_agree() -> None:
-    from cluster import F
-
     spellings = dict(table(TEXT, "form", "example"))
     text = parse(code(spellings["text"]))
     assert as_filter(eval(code(spellings["Python"]), {"F": F})) == text
     start = code(spellings["JSON"]).removesuffix(", ...]}")
     assert json.dumps(text.to_json()).startswith(start)
     assert isinstance(text, Filter)
+
+
+@pytest.mark.parametrize("row", table(TEXT, "text", "Python", "JSON"), ids=lambda row: row[0])
+def test_the_spellings_of_computed_values_agree(row: list[str]) -> None:
+    text, python, document = map(code, row)
+    assert as_filter(eval(python, {"F": F})) == as_filter(json.loads(document)) == parse(text)
+    assert parse(text).to_json() == json.loads(document)
