@@ -35,7 +35,8 @@ from cluster.language.expression import (
     Tested,
     ValueNode,
 )
-from cluster.language.predicates import COMPARE, truth_of
+from cluster.language.normal import BOOL, NUMBER, STRING
+from cluster.language.predicates import COMPARE, kind_of, truth_of
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST, Predicate, Scalar
 from cluster.language.variables import ContextName, bound_predicate, variables_of
 
@@ -159,17 +160,11 @@ def _compared(node: Compared, left: Evaluator, right: Evaluator) -> Evaluator:
                 return compare(value, constant) if type(value) is float or type(value) is int else None
 
             return number
-    ordered = node.operator not in ("==", "!=")
+    comparable = NUMBER | STRING | (BOOL if node.operator in ("==", "!=") else 0)
 
     def compared(attributes: Attributes, memory: Memory) -> bool | None:
         one, other = left(attributes, memory), right(attributes, memory)
-        if one is None or other is None:
-            return None
-        if type(one) is str or type(other) is str:
-            return compare(one, other) if type(one) is type(other) else None
-        if type(one) is bool or type(other) is bool:
-            return compare(one, other) if type(one) is type(other) and not ordered else None
-        return compare(one, other)
+        return compare(one, other) if kind_of(one) & kind_of(other) & comparable else None
 
     return compared
 

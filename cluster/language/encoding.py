@@ -6,6 +6,7 @@ Numbers keep their type and exact value: 64-bit integers stay integers, and floa
 from __future__ import annotations
 
 import math
+import re
 
 import msgspec
 
@@ -26,7 +27,7 @@ from cluster.language.polygon import area_of
 from cluster.language.terms import term_of
 from cluster.language.tree import TERM, is_term
 
-_TERM = TERM.encode()
+_TERM = re.compile(TERM.encode())
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(NormalForm)
 _CONJUNCTIONS = msgspec.msgpack.Decoder(list[msgspec.Raw])
@@ -48,7 +49,7 @@ def decode_normal(data: bytes) -> NormalForm:
     try:
         form = _DECODER.decode(data)
         _check(form)
-        if _TERM in data:
+        if _TERM.search(data):
             for name in filter(is_term, {getattr(atom, "attribute", "") for atoms in form for atom in atoms}):
                 term_of(name)
     except (msgspec.DecodeError, ValueError, FilterError, RecursionError) as error:

@@ -15,6 +15,7 @@ from cluster.language.predicates import is_inside, kind_of, truth_of
 from cluster.language.terms import term_of, tested_term
 from cluster.language.tree import (
     And,
+    Comparison,
     IsNotTrue,
     Not,
     Or,
@@ -26,6 +27,8 @@ __all__ = ["evaluate", "is_inside", "kind_of"]
 
 def evaluate(tree: Tree, attributes: Mapping[str, object]) -> bool | None:
     """Return whether the filter holds for the attributes: True, False, or None for unknown."""
+    if type(tree) is Comparison and tree.attribute >= "\1":  # the usual predicate, and no term
+        return truth_of(tree, attributes)
     if isinstance(tree, And):
         values = [evaluate(operand, attributes) for operand in tree.operands]
         return False if False in values else None if None in values else True

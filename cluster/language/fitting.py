@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import difflib
 import heapq
+import re
 import unicodedata
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cache, lru_cache
@@ -57,7 +58,7 @@ from cluster.language.normal import (
     NormalForm,
     OneOf,
 )
-from cluster.language.printer import name_text
+from cluster.language.printer import expression_text, name_text
 from cluster.language.terms import term_of
 from cluster.language.tree import Membership, Range, StringMatch, is_term
 
@@ -71,6 +72,7 @@ KINDS = (NULL, BOOL, NUMBER, STRING)
 """The value types, in the order in which `Seen.names` lists an attribute's counts."""
 _KIND_INDEX: dict[type, int] = {type(None): 0, bool: 1, int: 2, float: 2, str: 3}
 _WORDS = {NULL: "null", BOOL: "true or false", NUMBER: "a number", STRING: "text"}
+_INDEX = re.compile(r"\.[0-9]+(?![^.])")
 _ALIKE = str.maketrans({"0": "o", "1": "l", "i": "l", "|": "l", "5": "s", "-": None, "_": None, ".": None, " ": None})
 """Maps commonly confused characters to one form, and removes separators."""
 
@@ -144,13 +146,15 @@ class Misfit(msgspec.Struct, frozen=True):
     wanted: tuple[str, ...] = ()
     """Names of the types that the filter accepts; empty if it requires the attribute to be absent."""
     alike: str = ""
-    """A similar observed attribute name to suggest, or ""."""
+    """A similar observed attribute name to suggest, the path of a list such as `tags.*`, or ""."""
 
     def __str__(self) -> str:
         name, count = name_text(self.attribute), f"{self.readings:,}"
         if not self.having:
             subject = f"of {count} readings none has" if self.readings > 1 else "the only reading has no"
             described = f"{subject} {name}"
+            if is_path(self.alike):
+                return f"{described}. To test the list, write {expression_text(Element('any', self.alike))}"
             return f"{described}. Did you mean {name_text(self.alike)}?" if self.alike else described
         if not self.wanted:
             return f"all of {count} readings have {name}, and the filter asks for those without it"
@@ -211,8 +215,16 @@ def _misfit(name: str, mask: int, seen: Seen) -> Misfit:
     found = tuple(_WORDS[kind] for kind, count in zip(KINDS, counts, strict=True) if count)
     wanted = tuple(_WORDS[kind] for kind in KINDS if kind & mask)
     fitting = [other for other in seen.names if seen.kinds(other) & mask & ~ABSENT]
-    alike = "" if found else name_like(name, fitting) or name_like(name, seen.names)
+    alike = "" if found else _list_named(name, seen) or name_like(name, fitting) or name_like(name, seen.names)
     return Misfit(name, seen.readings, min(sum(counts), seen.readings), found, wanted, alike)
+
+
+def _list_named(name: str, seen: Seen) -> str:
+    """Return the path of a list that a filter tests as a single value: `tags.*` for `tags`, or ""."""
+    for other in seen.names:
+        if _INDEX.sub("", other) == name or (other.startswith(name) and _INDEX.match(other, len(name))):
+            return _INDEX.sub(".*", other)
+    return ""
 
 
 def _needs(atom: AnyAtom) -> Iterator[tuple[str, int]]:

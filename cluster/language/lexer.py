@@ -31,7 +31,7 @@ KEYWORDS = frozenset(
     | {"exists", "missing", "within", "near", "true", "false", "null"}
 )
 
-_IDENTIFIER = r"[A-Za-z_][A-Za-z0-9_]*(?:\.[A-Za-z_][A-Za-z0-9_]*)*"
+_IDENTIFIER = r"[A-Za-z_][A-Za-z0-9_]*+(?:\.[A-Za-z_][A-Za-z0-9_]*+)*"
 _INDICES = r"\.\*(?:\.(?:\*|[A-Za-z0-9_]+))*"
 PLAIN_NAME = re.compile(_IDENTIFIER)
 PLAIN_PATH = re.compile(_IDENTIFIER + _INDICES)
@@ -40,7 +40,7 @@ TIME_UNIT = "|".join(sorted(UNITS, key=len, reverse=True))
 _TOKEN = re.compile(
     rf"""
     [ \t\r\n]*+ (?:
-      ({_IDENTIFIER}(?:{_INDICES})?)                                                # 1 word or path
+      ({_IDENTIFIER}(?:{_INDICES}|))                                                # 1 word or path
     | ((?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?)(?![A-Za-z0-9_.])         # 2 number
     | (<>|[<>=!]=|[<>=(),+*/-])                                                     # 3 symbol
     | "([^"\\]*+(?:\\.[^"\\]*+)*+)"                                                 # 4 string with escapes
@@ -75,7 +75,7 @@ _HINTS = {
 _UNTERMINATED = {'"': "a string", "'": "a string", "`": "a name"}
 
 
-def tokens_of(text: str, limits: FilterLimits) -> list[Token]:
+def tokens_of(text: str, limits: FilterLimits, *, is_rule: bool = False) -> list[Token]:
     """Split a filter's text into tokens. Invalid text yields an `error` token, which the parser reports.
 
     Raises:
@@ -113,6 +113,8 @@ def tokens_of(text: str, limits: FilterLimits) -> list[Token]:
                 add(("quoted", _checked_name(value.replace("``", "`"), limits), position))
             elif group == _CONTEXT:
                 add(("context", value[1:], position))
+            elif is_rule and len(value) == 1 and "0" <= value <= "9":  # a digit may touch a word, as in `5readings`
+                add(("literal", int(value), position))
             elif group == _TIME:
                 add(("time", value, position))
             else:

@@ -75,13 +75,13 @@ class Parser(Generic[Condition]):
     """Maximum number of values in one expression. Evaluation can recurse once per value."""
     blames_operand: ClassVar[bool] = False
     """Whether the error for an invalid range or pattern points at its first literal instead of its operator."""
+    _computes = False  # whether operations were counted as predicates
 
     def __init__(self, tokens: list[Token], limits: FilterLimits) -> None:
         self.tokens = tokens  # each is (kind, value, position); see `lexer.py`
         self.at = 0  # index of the next token
         self.limits = limits
         self._predicates = self._values = 0
-        self._computes = False  # whether operations were counted as predicates
 
     def condition_or_value(self) -> Condition | ValueNode:
         """Parse a condition or a value, up to the first token that cannot continue it."""
@@ -196,7 +196,7 @@ class Parser(Generic[Condition]):
         kind = self.operator
         if kind in TESTS and isinstance(left, ValueNode):
             self._count_predicate(position)
-            negated, predicate = self._test(TESTED)
+            negated, predicate = self._test(TESTED, kind)
             return self._leaf(built_at(position, expression.with_test, left, predicate, negated=negated), position)
         if kind not in tree.COMPARISONS:
             return left
@@ -204,6 +204,8 @@ class Parser(Generic[Condition]):
         self.at += 1
         left, right_at = self._value(left, position), self.position
         right = self._right_side(left, kind, depth)
+        if self.kind in tree.COMPARISONS:
+            raise self.error("comparisons cannot be chained: join them with and, or use between")
         return self._leaf(built_at(right_at, expression.compared, kind, left, right), position)
 
     def _right_side(self, left: ValueNode, operator: str, depth: int) -> ValueNode:
@@ -242,7 +244,7 @@ class Parser(Generic[Condition]):
             return self._function(str(value), position, depth + 1)
         if kind in ("name", "quoted"):
             return PresentValue(self.name())
-        raise self._no_value("expected a value, an attribute or a function")
+        raise self._no_value("expected a value")
 
     def _function(self, name: str, position: int, depth: int) -> ValueNode:
         function = name.lower()
@@ -266,13 +268,14 @@ class Parser(Generic[Condition]):
         if kind == "literal":
             self.at += 1
             return value
-        if not self.accept("-") or self.kind != "literal":
+        self.at += kind == "-"
+        kind, value, _ = self.tokens[self.at]
+        if kind != "literal":
             raise self._no_value("expected a value")
-        value = self.tokens[self.at][VALUE]
-        if isinstance(value, str | bool):
+        if isinstance(value, (str, bool)):
             raise self.error("a minus sign must be followed by a number")
         self.at += 1
-        return -value if type(value) is float else built_at(position, tree.literal, -value)
+        return -value if -value >= tree.INTEGER_LOWEST else built_at(position, tree.literal, -value)
 
     def _argument(self) -> Scalar | ContextName:
         value = self.tokens[self.at][1]
@@ -288,8 +291,10 @@ class Parser(Generic[Condition]):
         if self.tokens[self.at][KIND] == "is":
             raise self.error("'is not true' needs its expression in parentheses")
         self.expect(")")
+        if self.tokens[self.at][KIND] != "is":
+            return inside
         is_condition = not isinstance(inside, ValueNode) or (isinstance(inside, Constant) and inside.value is True)
-        if self.kind != "is" or not is_condition:
+        if not is_condition:
             return inside
         if not self._accept_is_not_true():
             self.at += self.blames_operand
@@ -304,9 +309,9 @@ class Parser(Generic[Condition]):
         self.at += 3
         return True
 
-    def _test(self, attribute: str) -> tuple[bool, Predicate]:
+    def _test(self, attribute: str, kind: str) -> tuple[bool, Predicate]:
         """Parse a test such as `between 1 and 2` or `not in (1)`. Return whether it is negated, and the predicate."""
-        kind, position = self.operator, self.position
+        position = self.tokens[self.at][POSITION]
         if kind == "is":
             self.at += 1
             return self.accept("not"), tree.KindTest(attribute, self._type_name())

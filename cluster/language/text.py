@@ -7,7 +7,7 @@ any literal.
 from __future__ import annotations
 
 import re
-from typing import Any, ClassVar
+from typing import Any, ClassVar, get_args
 
 from cluster.errors import FilterError
 from cluster.language import expression, terms, tree
@@ -25,6 +25,7 @@ from cluster.language.variables import ContextName
 
 THEN = "then"
 """After a complete filter, this word starts the subscription's rule. Anywhere else it is an attribute name."""
+_TREES = frozenset(get_args(Tree))
 _TRUE: list[Token] = [("literal", True, 0), ("end", "", 0)]
 _EVERYTHING_THEN = re.compile(r"\s*\*\s*(?=then\b)", re.IGNORECASE)
 _TOPIC_PATTERN = re.compile(r"""\s*+["']?(#|[^\s"'`<>=()/]*+/[^\s"'`<>=()]*+)["']?(?:\s*+\Z|\s++(?:then|and|or)\b)""")
@@ -75,7 +76,7 @@ class _FilterParser(Parser[Tree]):
         self._text = text
 
     def parse(self, *, allows_rule: bool) -> tuple[Tree, int | None]:
-        if self.kind == "end":
+        if self.tokens[0][KIND] == "end":
             raise self.error("an empty filter")
         try:
             found = self._condition(self._chain(0), self.tokens[0][POSITION])
@@ -129,16 +130,16 @@ class _FilterParser(Parser[Tree]):
                     return tree.Comparison(attribute, operator, value)  # the lexer has validated the name and the value
         else:
             self.at += 1
-            if self.operator in TESTS:
+            if operator in TESTS or (operator := self.operator) in TESTS:
                 self._count_predicate(position)
-                negated, predicate = self._test(attribute)
+                negated, predicate = self._test(attribute, operator)
                 return tree.Not(predicate) if negated else predicate
         self.at = start
         return None
 
     def _condition(self, node: Tree | ValueNode, position: int) -> Tree:
-        if type(node) is tree.Comparison:
-            return node
+        if type(node) in _TREES:  # several times faster than `isinstance`
+            return node  # type: ignore[return-value]
         self._values = 0  # `true` was counted as a value
         return super()._condition(node, position)
 
@@ -164,5 +165,5 @@ class _FilterParser(Parser[Tree]):
         if kind == "context" and not self._allows_context:
             raise self.error(f"${value:.40} has no value here: only a client's own subscriptions have a context")
         if kind in ("name", "quoted"):
-            raise self.error("expected a value, not another attribute (put strings in quotes)")
+            raise self.error("this test works with a value, not with another attribute (put strings in quotes)")
         return self.literal() if kind == "-" else super()._argument()

@@ -29,6 +29,7 @@ _CONSTRUCTORS: dict[type, Callable[..., Predicate]] = {
     Range: tree.between,
     Membership: tree.member_of,
     StringMatch: tree.string_match,
+    tree.KindTest: tree.kind_test,
     WithinBox: tree.within,
     NearPoint: tree.near,
     WithinPolygon: tree.within_polygon,

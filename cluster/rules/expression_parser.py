@@ -53,7 +53,7 @@ class ExpressionParser(Parser[ConditionNode]):
     functions = (*Parser.functions, *FUNCTIONS)
 
     def __init__(self, text: str, limits: FilterLimits = DEFAULT_LIMITS) -> None:
-        super().__init__(tokens_of(text, limits), limits)
+        super().__init__(tokens_of(text, limits, is_rule=True), limits)
 
     def condition(self) -> ConditionNode:
         position = self._begin()

@@ -13,11 +13,9 @@ import re
 from collections.abc import Collection, Iterator
 from fractions import Fraction
 
-from msgspec.structs import replace
-
 from cluster.errors import FilterError
 from cluster.language import tree
-from cluster.language.context import names_of, widest
+from cluster.language.context import names_in, widest
 from cluster.language.expression import (
     FLIPPED,
     Absolute,
@@ -32,6 +30,7 @@ from cluster.language.expression import (
     NotTrue,
     Placed,
     PresentValue,
+    RuleFunction,
     Tested,
     ValueNode,
     children,
@@ -42,6 +41,7 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normalise import normal_form
 from cluster.language.patterns import MATCHES, topic_pattern_fault
 from cluster.language.printer import expression_text, literal_text, name_text, text_of
+from cluster.language.terms import tree_of_condition
 from cluster.language.text import template_of_text
 from cluster.language.tree import Comparison, Membership, StringMatch, Tree
 from cluster.rules.expression import Aggregate, HowMany, LastTold, LastValue
@@ -147,18 +147,16 @@ def _readings_with(node: ConditionNode, outcome: bool) -> Tree:
         return join([_readings_with(one, outcome) for one in node.operands])
     if isinstance(node, Negated) or (isinstance(node, NotTrue) and not outcome):
         return _readings_with(node.operand, not outcome)
-    match node:
-        case Compared(operator, PresentValue(name), Constant(value)):
-            predicate: tree.Predicate = Comparison(name, operator, value)
-        case Compared(operator, Constant(value), PresentValue(name)):
-            predicate = Comparison(name, FLIPPED[operator], value)
-        case Tested(PresentValue(name), test):
-            predicate = replace(test, attribute=name)
-        case Placed(predicate):
-            pass
-        case _:  # it depends on earlier readings, or on arithmetic
-            return tree.EVERYTHING
-    if names_of(predicate):  # the values of `$names` are not known here
+    # Earlier readings and the values of `$names` are not known here.
+    if (
+        isinstance(node, NotTrue)
+        or any(isinstance(one, RuleFunction) for one in walk(node))
+        or names_in(expression_text(node))
+    ):
+        return tree.EVERYTHING
+    try:
+        predicate = node.predicate if isinstance(node, Placed) else tree_of_condition(node)
+    except FilterError:  # only a rule accepts it, as with `1 < 2`
         return tree.EVERYTHING
     return predicate if outcome else tree.Not(predicate)
 

@@ -122,7 +122,7 @@ def test_a_random_walk_is_seldom_reindexed():
     ("read", "text", "position", "said"),
     [
         (parse, "a > $x", 4, "$x has no value here"),
-        (template_of_text, "$x < a", 0, "the value on the right"),
+        (template_of_text, "$x < 1", 0, "needs an attribute"),
         (template_of_text, "a > $1", 4, "as in $limit"),
         (template_of_text, "near($lat, $lon, 1, 2, 3)", 5, "an attribute's name, found $lat"),
         (template_of_text, "near(a, b, $lat, $lon, -1)", 0, "must not be negative"),

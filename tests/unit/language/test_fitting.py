@@ -105,3 +105,11 @@ def test_joining_gives_the_same_result_as_recording_together() -> None:
     seen = seen_of(CITY)
     seen.join(seen_of(TEXT))
     assert seen == seen_of(CITY + TEXT)
+
+
+@pytest.mark.parametrize(("name", "advice"), [("tags", "tags"), ("rx.id", "rx.*.id"), ("rx", "rx.*.id")])
+def test_a_list_that_is_tested_as_one_value_is_pointed_to_any(name: str, advice: str) -> None:
+    seen = Seen()
+    seen.add({"tags.0": "urgent", "rx.0.id": "a"})
+    assert str(fit_of(parse(f'{name} contains "urgent"'), seen)).endswith(f"write any({advice})")
+    assert fit_of(parse(f'any({advice}) contains "urgent"'), seen).possible

@@ -171,6 +171,14 @@ def test_a_hyphen_without_spaces_gets_a_warning() -> None:
     assert not subscription_hints("a - b < 1e-5 and `a-b` == 'c-d'")
 
 
+def test_a_digit_may_touch_the_next_word_in_a_rule() -> None:
+    assert parse_rule("when mean(a, 5readings) > 1per k") == parse_rule("when mean(a, 5 readings) > 1 per k")
+
+
+def test_an_alarm_that_its_computed_filter_keeps_from_ending_gets_a_warning() -> None:
+    assert "can never end" in subscription_hints("any(c) < 3 then when any(c) < 3 per k")[0]
+
+
 def test_rules_use_lists_only_in_comparisons() -> None:
     for text in ("when mean(any(c), 1m) > 1 per k", "top 1 by any(c) desc within 1m"):
         with pytest.raises(FilterError, match="no single value"):

@@ -188,7 +188,7 @@ def test_keywords_take_what_people_have() -> None:
     [
         (
             {"when": "temp >", "per": "a"},
-            "when: expected a value, an attribute or a function, found the end at position 6",
+            "when: expected a value, found the end at position 6",
         ),
         ({"when": "temp > 8 lasting 5", "per": "a"}, "when: expected the end, found 'lasting' at position 9"),
         ({"when": "temp > 8", "top": 3}, "'when' and 'top' are rules of their own"),
