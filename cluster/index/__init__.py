@@ -4,7 +4,8 @@ Python interface:
     index             the `Index` class
     batch             validates and decodes a batch of publications
     hits              the result of matching a batch
-    verifying         verifies the polygons and topic patterns that the compiled code only approximates
+    computing         runs the computations that filters share, such as `temp - setpoint`
+    verifying         verifies the tests, such as polygons, that the compiled code only approximates
     answers           converts hits to the columns of a result message
     memory            reusable buffers for compiled code
 

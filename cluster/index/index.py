@@ -19,6 +19,7 @@ import numpy as np
 
 from cluster.index import kernels
 from cluster.index.batch import DecodedBatch
+from cluster.index.computing import Computations, extended
 from cluster.index.hits import HEAD, Found, Hits, empty_hits, joined
 from cluster.index.kernel import layout, outcomes
 from cluster.index.memory import Memory, ReusableBuffer, address
@@ -43,6 +44,7 @@ class Index:
         self._rows_per_publication = 4.0  # a moving average of the hits, which sizes the result buffer
         self._removals = 0
         self._exact: dict[int, ExactFilter] = {}  # by subscription
+        self._computations = Computations(self._view)
         self._touched: dict[int, int] = {}  # by a region's start: how many of its bytes may occupy memory
         for index, size in enumerate(layout.POOL_SIZES):
             self._set(layout.H_POOL_BYTES + 8 * index, size)
@@ -66,7 +68,7 @@ class Index:
         """
         if not 0 <= subscription < _MODULUS or not 0 <= client < _SIGN:
             raise ValueError(f"subscription {subscription} or client {client} is out of range")
-        normal_form, exact = approximated(normal_form)
+        normal_form, exact = approximated(normal_form, self._computations)
         size = len(normal_form)
         if size > layout.ENCODED_BYTES:
             raise ValueError(f"a normal form of {size} bytes is larger than {layout.ENCODED_BYTES}")
@@ -82,7 +84,11 @@ class Index:
             raise ValueError("a string, set or conjunction of the normal form is too large for the index")
         if outcome == outcomes.TOO_MANY_ATTRIBUTES:
             raise MemoryError("the index knows as many attributes as it can")
-        if exact is not None:
+        if exact is not None and exact.computations:
+            self._computations.assign(subscription % _MODULUS, exact.computations, exact.deferred)
+        elif subscription % _MODULUS in self._computations.used_by:
+            self._computations.assign(subscription % _MODULUS, {}, set())
+        if exact is not None and exact.is_widened:
             self._exact[subscription % _MODULUS] = exact
         elif self._exact:
             self._exact.pop(subscription % _MODULUS, None)
@@ -91,6 +97,8 @@ class Index:
         if not 0 <= subscription < _MODULUS:
             return False
         self._exact.pop(subscription, None)
+        if subscription in self._computations.used_by:
+            self._computations.assign(subscription, {}, set())
         if subscription >= _SIGN:  # the compiled code takes signed integers
             subscription -= _MODULUS
         if not kernels.remove(self._m, subscription):
@@ -105,9 +113,25 @@ class Index:
 
         If `buffer` is given, the hits are valid only until its next use.
         """
-        count = batch.count
-        if count == 0:
+        if batch.count == 0:
             return empty_hits()
+        hits = self._search_computed(batch, buffer) if self._computations.used_by else self._search(batch, buffer)
+        return verified(hits, batch, self._exact) if self._exact and hits.count else hits
+
+    def _search_computed(self, batch: DecodedBatch, buffer: ReusableBuffer | None) -> Hits:
+        if due := self._computations.due_in_python(batch):
+            parts = []
+            for first, part in extended(batch, due):
+                parts.append(self._search(part, None if first else buffer))
+                if first:
+                    parts[-1].runs[:, 0] += first
+            hits = parts[0] if len(parts) == 1 else joined(parts)
+        else:
+            hits = self._search(batch, buffer)
+        return self._search_computed(batch, buffer) if self._computations.take_undecided() else hits
+
+    def _search(self, batch: DecodedBatch, buffer: ReusableBuffer | None) -> Hits:
+        count = batch.count
         rows = _ROWS_MIN + int(1.125 * self._rows_per_publication * count)
         parts: list[Hits] = []
         first = 0
@@ -124,7 +148,7 @@ class Index:
             rows = max(2 * rows, 2 * needed + _ROWS_MIN)
         hits = parts[0] if len(parts) == 1 else joined(parts)
         self._rows_per_publication += 0.25 * (hits.count / count - self._rows_per_publication)
-        return verified(hits, batch, self._exact) if self._exact and hits.count else hits
+        return hits
 
     def fold(self, units: int = _FOLD_UNITS) -> bool:
         """Do optional idle-time maintenance: re-index filters and shrink tables. Return whether more remains.

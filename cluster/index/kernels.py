@@ -25,6 +25,8 @@ _ARGUMENTS = {
     "walk": 6,
     "add": 5,
     "remove": 2,
+    "pin": 3,
+    "unpin": 2,
     "sweep": 2,
     "match": 6,
     "answer": 6,

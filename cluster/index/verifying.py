@@ -1,45 +1,63 @@
-"""Verifies the tests that the compiled index only approximates: polygons, and topic patterns such as `a/+/b/#`."""
+"""Verifies the tests that the compiled index only approximates: polygons, topic patterns and deferred terms."""
 
 from __future__ import annotations
 
 from itertools import accumulate
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgpack
 import numpy as np
 
 from cluster.index.batch import DecodedBatch
+from cluster.index.computing import Computations
 from cluster.index.hits import Hits
+from cluster.index.kernel.layout import ENCODED_BYTES
+from cluster.language.computations import TERM_BYTES, Computation, with_derived, without_derived
 from cluster.language.encoding import decode_normal, encode_normal
 from cluster.language.holds import normal_matches
 from cluster.language.normal import InPolygon, NormalForm
 from cluster.language.polygon import Area, area_of
 from cluster.language.topics import is_topic_test
 
-_POLYGON, _MATCHES = b"POLYGON", b"\xa7matches"
-"""Every encoded normal form with such a test contains one of these."""
-
-ExactFilter = tuple[NormalForm, list[Area]]
-"""A filter in normal form, and its polygons, which are held so that `area_of` does not parse them again."""
+_ATOMS_MAX = 2_000  # in a conjunction of the compiled index
+_DEFERRED_CONJUNCTIONS_MAX = 16  # verifying more would cost more than the computation
 
 
-def approximated(encoded: bytes) -> tuple[bytes, ExactFilter | None]:
-    """Remove the polygon and `matches` tests from an encoded filter.
+class ExactFilter(NamedTuple):
+    form: NormalForm
+    areas: list[Area]
+    """The polygons, which are held so that `area_of` does not parse them again."""
+    computations: dict[str, Computation]
+    deferred: set[str]
+    """The computations that run only during verification."""
+    is_widened: bool
+    """Whether the compiled index has a wider filter, so that its hits must be verified."""
 
-    Returns the wider filter that remains, and the original against which its matches must be verified. The latter is
-    None if there are no such tests.
+
+def approximated(encoded: bytes, running: Computations) -> tuple[bytes, ExactFilter | None]:
+    """Return an encoded filter as the compiled index can match it, and the exact filter if it may differ.
+
+    Terms become derived attributes. Polygons, `matches` tests and the tests of deferred computations are removed.
 
     Raises:
         CodecError: The normal form is malformed.
     """
-    form = decode_normal(encoded) if _POLYGON in encoded or _MATCHES in encoded else ()
-    wider = form and tuple(
+    has_terms = encoded.find(TERM_BYTES) >= 0
+    if not has_terms and encoded.find(b"POLYGON") < 0 and encoded.find(b"\xa7matches") < 0:
+        return encoded, None
+    form, computations = with_derived(decode_normal(encoded)) if has_terms else (decode_normal(encoded), {})
+    known = tuple(
         tuple(atom for atom in atoms if not (isinstance(atom, InPolygon) or is_topic_test(atom))) for atoms in form
     )
-    if wider == form:
-        return encoded, None
+    deferred = running.deferrable(computations) if has_terms and len(form) <= _DEFERRED_CONJUNCTIONS_MAX else set()
+    if deferred and not all(without_derived(atoms, deferred) for atoms in known):
+        deferred = set()  # every publication would have to be verified
+    if has_terms and (max(map(len, known)) > _ATOMS_MAX or len(encode_normal(known)) > ENCODED_BYTES):
+        deferred = set(computations)  # the rewriting has made an accepted filter too large
+    wider = tuple(without_derived(atoms, deferred) for atoms in known) if deferred else known
     areas = [area_of(atom.area) for atoms in form for atom in atoms if isinstance(atom, InPolygon)]
-    return encode_normal(wider if all(wider) else ((),)), (form, areas)  # an empty conjunction matches everything
+    exact = ExactFilter(form, areas, computations, deferred, wider != form)
+    return encode_normal(wider if all(wider) else ((),)), exact  # an empty conjunction matches everything
 
 
 def verified(hits: Hits, batch: DecodedBatch, filters: dict[int, ExactFilter]) -> Hits:
@@ -54,10 +72,18 @@ def verified(hits: Hits, batch: DecodedBatch, filters: dict[int, ExactFilter]) -
     kept = np.ones(hits.count, np.bool_)
     decoded = -1  # the index of the publication in `attributes`; none yet
     attributes: dict[str, Any] = {}
+    complete: dict[str, Any] = {}  # `attributes`, and those derived by the computations in `done`
+    done: set[str] = set()
     for hit, (publication, subscription) in enumerate(zip(hits.publication.tolist(), subscriptions, strict=True)):
         if subscription in filters:
             if publication != decoded:
                 decoded = publication
                 attributes = msgpack.unpackb(batch.payload[starts[publication] : starts[publication + 1]])
-            kept[hit] = normal_matches(filters[subscription][0], attributes)
+                complete, done = attributes.copy(), set()
+            exact = filters[subscription]
+            for name in exact.computations:
+                if name not in done:
+                    done.add(name)
+                    complete |= exact.computations[name].derive(attributes)
+            kept[hit] = normal_matches(exact.form, complete)
     return hits if kept.all() else Hits.of(hits.publication[kept], hits.client[kept], hits.subscription[kept])

@@ -30,6 +30,7 @@
     leaves          the normal forms of single predicates
     combine         simplifies the atoms on one attribute
     holds           evaluates a normal form
+    computations    rewrites terms as values that subscriptions share, and counts their cost
     covering        decides whether one filter matches everything that another matches
     counterexample  finds a reading that one filter matches and another does not
     encoding        serialises a normal form

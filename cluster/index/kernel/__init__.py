@@ -1,6 +1,6 @@
 """The source of `../kernels.bc`, in Python for numba.
 
-A broker runs the bitcode, and imports only the constants in `layout`, `entries` and `outcomes` from here.
+A broker runs the bitcode, and imports only the constants in `layout`, `entries`, `programs` and `outcomes` from here.
 Read `layout` first. `m` is always the address of the index's memory, and a `place` is usually an index within a block.
 
 Adding subscriptions:
@@ -15,6 +15,8 @@ Matching:
     walk              parses publications
     entries           the parser's value kinds and error codes
     setting           marks the predicates that a publication makes true
+    calculating       calculates values such as `temp - setpoint`
+    programs          the format of those calculations
     search            the main loop
     blocks            searches a cluster for one publication
     groups            searches a cluster for 16 publications at once

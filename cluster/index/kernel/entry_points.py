@@ -55,6 +55,20 @@ def remove(m: int, subscription: int) -> int:
     return 1
 
 
+def pin(m: int, name: int, size: int) -> int:
+    """Return the id of an attribute name, which stays valid until `unpin`."""
+    attribute = predicates.add_attribute(m, name, size)
+    predicates.use_attribute(m, attribute)
+    predicates.settle(m)
+    return attribute
+
+
+def unpin(m: int, attribute: int) -> int:
+    predicates.drop_attribute(m, attribute)
+    predicates.settle(m)
+    return 0
+
+
 def sweep(m: int, steps: int) -> int:
     forgetting = numbers.forget(m, H_PREDICATES, H_PREDICATES_FREE, P_NEXT, P_LISTED, steps)
     if numbers.forget(m, H_ATTRIBUTES, H_ATTRIBUTES_FREE, A_NEXT, A_LISTED, steps):
@@ -77,4 +91,4 @@ def owned(found: int, owners: int, slot: int) -> int:
     return owning.owned(found, owners, slot)
 
 
-ENTRY_POINTS: tuple[Callable[..., int], ...] = (count_attributes, walk, add, remove, sweep, match, answer, owned)
+ENTRY_POINTS: list[Callable[..., int]] = [count_attributes, walk, add, remove, pin, unpin, sweep, match, answer, owned]

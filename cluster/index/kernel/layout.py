@@ -66,7 +66,7 @@ P_HEADS = _region()  # u32: hash buckets
 # Attributes that at least one subscription refers to.
 A_NAME = _region()  # ref of the name's bytes
 A_KEY = _region()  # hash of the name
-A_USES = _region()  # u32: reference count from atoms and predicates
+A_USES = _region()  # u32: reference count from atoms, predicates and programs
 A_CLUSTERS = _region()  # u32: first cluster filed under the attribute's presence
 A_VALUES = _region()  # u32: number of equality predicates on the attribute
 A_LISTED = _region()  # u32: the attribute's first filed string condition
@@ -146,7 +146,10 @@ POOL = _region()  # first of the pools of blocks, by size. See pool.py
     H_GROUP,  # sequence number of the current publication group
     H_ROWS,  # number of attribute ids in S_ROWS
     H_GROUPING,  # whether publications are currently searched SLOTS at a time instead of singly
-) = (HEADER + 8 * index for index in range(41))
+    H_PROGRAMS,  # address of an array with the addresses of the programs, which Python owns; see programs.py
+    H_PROGRAM_COUNT,
+    H_UNDECIDED,  # whether any program is marked as undecided
+) = (HEADER + 8 * index for index in range(44))
 H_POOL_USED = HEADER + 1024  # blocks used, by size class
 H_POOL_BYTES = HEADER + 2048  # block size in bytes, by size class
 
@@ -158,7 +161,7 @@ TOUCHED_STEP = (1 << 24) + STAGGER
 S_RECORD = SCRATCH + (1 << 25)  # the record being built
 S_KEY = SCRATCH + (2 << 25)  # the cluster key being built
 S_VALUES = SCRATCH + (3 << 25)  # doubles: bounds of the entry being filed, or the publication's values by column
-S_STACK = SCRATCH + (4 << 25)  # nodes still to visit
+S_STACK = SCRATCH + (4 << 25)  # nodes still to visit, or the operands of a program
 S_ACTIVE = SCRATCH + (5 << 25)  # u32: true predicates that have clusters filed under them
 S_PRESENT = SCRATCH + (6 << 25)  # u32: attributes present in the current publication
 S_FREED = SCRATCH + (7 << 25)  # u32: attributes whose reference count may have dropped to zero

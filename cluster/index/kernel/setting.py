@@ -15,7 +15,7 @@ String predicates are tested one by one, so a direct-mapped cache stores which o
 
 from __future__ import annotations
 
-from cluster.index.kernel import filing, predicates, strings
+from cluster.index.kernel import calculating, filing, predicates, strings
 from cluster.index.kernel.compiled import compiled
 from cluster.index.kernel.entries import BOOLEAN, ENTRY_BYTES, ENTRY_DERIVED, ENTRY_NAME, ENTRY_VALUE, NIL, TEXT
 from cluster.index.kernel.inputs import PREFIX
@@ -38,6 +38,7 @@ from cluster.index.kernel.layout import (
     H_CACHE_HAND,
     H_GROUP,
     H_PREDICATES,
+    H_PROGRAM_COUNT,
     H_PUBLICATIONS,
     H_ROWS,
     H_STAMP,
@@ -243,6 +244,8 @@ def set_values(m: int, slot: int, payload: int, entry: int, attributes: int) -> 
         else:
             number = double_of(derived) if kind > BOOLEAN else _NAN
             store_double(m + A_NUMBER + 8 * attribute, number)
+    if load64(m + H_PROGRAM_COUNT):
+        present = calculating.calculate(m, stamp, present)
     active = 0
     # The samples of values fill quickly at the start, and then take one publication in 32.
     sampled = publications < 512 or publications & 31 == 0

@@ -8,6 +8,7 @@ from typing import Protocol
 
 import numpy as np
 
+from cluster.index.computing import Computations
 from cluster.index.kernel import layout as at
 from cluster.index.kernel.inputs import EQUAL, PREFIX, SET, STRING, SUFFIX
 from cluster.index.kernel.structures import (
@@ -46,9 +47,10 @@ _ARGUMENTS = {TRUE: 0, RANGE: 2, KINDS: 0, EXACT: 2, NOT_IN: 1, NOT_STRING: 0, N
 
 
 class Mapped(Protocol):
-    """What the check needs from an index: its memory and its number of subscriptions."""
+    """What the check needs from an index: its memory, its computations and its number of subscriptions."""
 
     _map: mmap.mmap
+    _computations: Computations
 
     def __len__(self) -> int: ...
 
@@ -73,6 +75,7 @@ class _Checker:
         self._check_records()
         self._check_clusters()
         self._check_predicates()
+        self._check_programs()
         self._check_attributes()
         self._check_cache()
         self._check_pool()
@@ -341,6 +344,13 @@ class _Checker:
             assert found == owners.get(predicate, set()), "a set's links are wrong"
         assert not self._predicate_uses, f"predicates {self._predicate_uses} are used and do not exist"
         self._values, self._strings, self._affixes = values, strings, affixes
+
+    def _check_programs(self) -> None:
+        programs = self._index._computations._programs
+        assert self._get(at.H_PROGRAM_COUNT) == len(programs)
+        for program in programs:
+            for attribute in program.pinned:
+                self._use(self._attribute_uses, attribute)
 
     def _check_attributes(self) -> None:
         attributes = self._table(at.H_ATTRIBUTE_BUCKETS, at.A_HEADS, at.A_NEXT, at.A_HASH)
