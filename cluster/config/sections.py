@@ -129,6 +129,8 @@ class ClientLimits(Settings, frozen=True):
     sources: Maximum announced sources per client. Further sources are always wanted.
     cluster_sources: Maximum announced sources in the cluster. Further sources are always wanted. Users who have few
     sources share a reserve of another quarter.
+    computed_steps: Maximum cost per publication of the distinct expressions in one user's filters, per connection
+    point. `a - b` takes 3 steps. Clients without a user count as one user.
     """
 
     connections: Positive = 200_000
@@ -145,6 +147,7 @@ class ClientLimits(Settings, frozen=True):
     subscriptions: Annotated[int, Meta(ge=1, le=1 << 19)] = 10_000
     sources: Annotated[int, Meta(ge=0)] = 1_000
     cluster_sources: Annotated[int, Meta(ge=0)] = 20_000
+    computed_steps: Annotated[int, Meta(ge=0)] = 10_000
 
 
 class FilterSettings(Settings, frozen=True):

@@ -281,7 +281,7 @@ class Parts:
             table=table,
             out=out,
             gate=gate,
-            filter_quotas=FilterQuotas(),
+            filter_quotas=FilterQuotas(config.client_limits.computed_steps),
             config=config,
             changes=changes,
             durable_sessions=durable_sessions,

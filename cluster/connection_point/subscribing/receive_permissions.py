@@ -143,7 +143,7 @@ class ReceivePermissions:
         (self._waiting.appendleft if session.durable is None else self._waiting.append)(session)
 
     def _charge_filters_to(self, session: Session, user: str) -> None:
-        session.subscriptions.held.charge_to(self.filter_quotas.account(user) if user else None)
+        session.subscriptions.held.charge_to(None if session.is_condition else self.filter_quotas.account(user))
 
     def install(self, changed: set[str]) -> None:
         """Reapply permissions after the users file has changed. `changed` names the affected users."""

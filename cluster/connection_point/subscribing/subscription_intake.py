@@ -136,7 +136,7 @@ class SubscriptionIntake:
             parsed = job.take()
             accepted = self._accept(session, frame, parsed)
             replay = self._replays.check(session, frame, parsed)
-            self._check_quota(session, frame.number, len(accepted.normal_form))
+            self._check_quota(session, frame.number, accepted.normal_form)
         except RefusedError as error:
             self._refuse(session, frame.request, error)
             return cost + MERGE_US * (Work.merges - merges_before)
@@ -190,9 +190,9 @@ class SubscriptionIntake:
             self._counters["refused_subscriptions"] += limit < self._limits.subscriptions
             raise RefusedError(f"{limit} subscriptions are open", code="too_many", limit=limit)
 
-    def _check_quota(self, session: Session, number: int, size: int) -> None:
-        held, limit = session.subscriptions.held, session.permission.limits.filter_bytes
-        if reason := held.refusal({number: size}, limit):
+    def _check_quota(self, session: Session, number: int, form: bytes) -> None:
+        if refusal := session.subscriptions.held.refusal({number: form}, session.permission.limits.filter_bytes):
+            reason, limit = refusal
             self._counters["refused_subscriptions"] += 1
             raise RefusedError(reason, code="too_many", limit=limit)
 

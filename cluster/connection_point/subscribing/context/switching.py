@@ -285,12 +285,11 @@ class ContextSwitching:
         return change
 
     def _check_quota(self, session: Session, change: ContextChange) -> None:
-        limit = session.permission.limits.filter_bytes
-        if limit is not None:
-            sizes = {number: len(one.form(session.permission, self._limits)) for number, one in change.filings.items()}
-            if reason := session.subscriptions.held.refusal(sizes, limit):
-                self._counters["refused_subscriptions"] += 1
-                raise FilterError(reason, limit=limit)
+        forms = {number: one.form(session.permission, self._limits) for number, one in change.filings.items()}
+        if refusal := session.subscriptions.held.refusal(forms, session.permission.limits.filter_bytes):
+            reason, limit = refusal
+            self._counters["refused_subscriptions"] += 1
+            raise FilterError(reason, limit=limit)
 
     def _normalise(self, session: Session, number: int, filing: Filing) -> Iterator[int]:
         """Compute a filter's normal form, subject to the user's CPU budget for filters. Raises FilterError."""

@@ -1,9 +1,10 @@
-"""The per-user quota on filter size."""
+"""The per-user quotas on the size and cost of filters."""
 
 from __future__ import annotations
 
 import pytest
 
+from cluster.config import ClientLimits, Config
 from cluster.errors import FilterError, RefusedError
 from cluster.testing import LocalCluster
 from tests.support.conversation import simulated
@@ -80,3 +81,50 @@ async def test_a_stored_session_over_the_quota_stays_whole_and_counts_until_it_e
             await streams[0].update("n > 0")
             await kept.close(end_session=True)
             await new.subscribe(LARGE)
+
+
+SIX_STEPS = Config(client_limits=ClientLimits(computed_steps=6))
+
+
+@simulated
+async def test_an_expression_counts_once_per_user():
+    async with LocalCluster(config=SIX_STEPS, users=users()) as cluster, connect(cluster, "ana/1") as first:
+        shared = [await first.subscribe(f"a - b > {n}") for n in range(3)]
+        async with connect(cluster, "ana/2") as second, connect(cluster, "bo") as other:
+            await second.subscribe("a - b > 9")
+            own = await second.subscribe("a + b > 0")
+            await own.update("a / b > 0")
+            with pytest.raises(RefusedError, match=r"9 steps per publication, but client_limits\.computed_steps is 6"):
+                await shared[0].update("a * b > 0")
+            await first.subscribe("a > 0")
+            await other.subscribe("a * b > 0")
+        await shared[0].update("a * b > 0")
+
+
+@simulated
+async def test_clients_without_a_user_share_their_steps_and_the_context_counts():
+    async with LocalCluster(config=SIX_STEPS) as cluster, cluster.connect() as one, cluster.connect() as other:
+        await one.subscribe("a * 2 > 0")
+        closed = await one.subscribe("a * 3 > 0")
+        await other.set_context(factor=2)
+        await other.subscribe("a * $factor > 0")
+        with pytest.raises(FilterError, match="computed_steps"):
+            await other.set_context(factor=4)
+        await closed.close()
+        await other.set_context(factor=4)
+
+
+@simulated
+async def test_expressions_move_with_their_sessions_and_key_groups():
+    config = Config(client_limits=ClientLimits(computed_steps=67))
+    async with LocalCluster(config=config) as cluster:
+        await cluster.admin.scale(connection_points=2)
+        async with cluster.connect("kept", durable=True, connection_point=1) as kept:
+            streams = [await kept.subscribe(f"a - b > {n} and any(t) == 'x'") for n in range(8)]
+            for sizes in ({"matchers": 3}, {"connection_points": 1}, {"matchers": 1}):
+                await cluster.admin.scale(**sizes)
+                await kept.publish({"a": 7, "b": 1, "t.0": "x"})
+                assert [len(await rest(stream)) for stream in streams] == [1] * 6 + [0] * 2
+        async with cluster.connect() as new:
+            with pytest.raises(RefusedError, match="70 steps"):
+                await new.subscribe("a + b > 0")
