@@ -18,6 +18,8 @@ class DeviceClient(asyncio.Protocol, ABC):
 
     FILTERS = False
     """Whether the broker filters by content. If not, subscribers receive everything."""
+    TESTED: tuple[str, float] = "no2", 0
+    """The expression that a content filter tests, and by how much its value is below `no2`."""
 
     def __init__(self, name: str, qos: int = 0, take: Callable[[list[bytes]], None] | None = None) -> None:
         self.name = name
@@ -112,6 +114,12 @@ class KittiwakeClient(MosquittoClient):
     """An MQTT 3.1.1 client that puts its content filter in a `where/` topic prefix."""
 
     FILTERS = True
+
+
+class ComputingClient(KittiwakeClient):
+    """Filters by the difference of two attributes."""
+
+    TESTED = "no2 - temperature", 21.5
 
 
 class RangeTopicClient(MosquittoClient):
@@ -243,3 +251,12 @@ class ActiveMqClient(DeviceClient):
             elif head.startswith((b"CONNECTED", b"RECEIPT")):
                 self._answered.set()
         return payloads, rest
+
+
+class ActiveMqComputingClient(ActiveMqClient):
+    """Tests the difference of two JMS headers. Other STOMP headers are strings, which selectors cannot subtract."""
+
+    TESTED = "JMSXGroupSeq - JMSPriority", 4
+
+    def publication(self, payload: bytes, no2: int) -> bytes:
+        return f"SEND\ndestination:/topic/{TOPIC}\nJMSXGroupSeq:{no2}\npriority:4\n\n".encode() + payload + b"\0"

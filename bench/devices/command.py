@@ -43,7 +43,16 @@ from bench.common.environment import environment
 from bench.common.printing import show
 from bench.common.process import rss_mb
 from bench.common.workers import Workers
-from bench.devices.clients import TOPIC, ActiveMqClient, DeviceClient, KittiwakeClient, MosquittoClient, NatsClient
+from bench.devices.clients import (
+    TOPIC,
+    ActiveMqClient,
+    ActiveMqComputingClient,
+    ComputingClient,
+    DeviceClient,
+    KittiwakeClient,
+    MosquittoClient,
+    NatsClient,
+)
 from bench.devices.load import devices, subscribers
 from bench.devices.measuring import BrokerResults, at_rate
 from bench.devices.table import BROKERS, SCENARIO_NAMES, run_table
@@ -90,12 +99,14 @@ async def load(
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, BrokerResults]:
     found = {}
+    others = OTHERS | {"activemq": ActiveMqComputingClient} if options.computed else OTHERS
+    client = ComputingClient if options.computed else KittiwakeClient
     for name in options.beside:
         if command_of(name) is None:
             print(f"bench.devices: {name} is not installed; skipping it")
             continue
         async with other_broker(name, directory) as broker:
-            found[name] = await load(broker, OTHERS[name], options)
+            found[name] = await load(broker, others[name], options)
 
     def start(
         command: str, checkout: Path = THIS_CHECKOUT, **sections: Any
@@ -105,19 +116,19 @@ async def measure(options: argparse.Namespace, directory: str) -> dict[str, Brok
     command = "edge" if options.edge else "up"
     if options.baseline:
         async with start("up", options.baseline) as broker:
-            found["baseline"] = await load(broker, KittiwakeClient, options)
+            found["baseline"] = await load(broker, client, options)
     async with start(command) as broker:
-        found["kittiwake"] = await load(broker, KittiwakeClient, options)
+        found["kittiwake"] = await load(broker, client, options)
     if options.split:
         async with start(command, mqtt={"payloads": [{"topic": f"{TOPIC}/#", "split": True}]}) as broker:
-            found["split"] = await load(broker, KittiwakeClient, options, options.split)
+            found["split"] = await load(broker, client, options, options.split)
         for rate, own in found["split"]["rates"].items():
             if (single := found["kittiwake"]["rates"].get(rate)) and single["cpu_us"]["broker"]:
                 times = round(own["cpu_us"]["broker"] / single["cpu_us"]["broker"], 2)
                 own["cpu_times"] = {"single_messages": times, "goal_at_most": SPLIT_GOAL}
     for stores in ("matched", "all") if options.storing else ():
         async with start("up", output={"path": "output", "all": stores == "all"}) as broker:
-            found[f"storing {stores}"] = await load(broker, KittiwakeClient, options)
+            found[f"storing {stores}"] = await load(broker, client, options)
     for rate, own in found["storing all"]["rates"].items() if options.storing else ():
         others = {"no_output": found["kittiwake"]["rates"], "matched_only": found["storing matched"]["rates"]}
         own["cpu_times"] = {
@@ -140,6 +151,7 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--warm-up", type=float, default=0, help="warm-up seconds (default: half of --seconds)")
     parser.add_argument("--qos", type=int, choices=(0, 1), default=0, help="QoS of MQTT publications")
     parser.add_argument("--filters", type=int, default=0, help="number of subscribers with a content filter")
+    parser.add_argument("--computed", action="store_true", help="the filters test the difference of two attributes")
     parser.add_argument(
         "--beside", nargs="*", choices=list(OTHERS), default=["mosquitto"], help="brokers to compare with"
     )
@@ -159,6 +171,8 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
         raise SystemExit("bench.devices: every number must be positive")
     if options.split and (options.filters or not 2 <= options.split <= SPLIT_MAX):
         raise SystemExit(f"bench.devices: --split takes 2 to {SPLIT_MAX} readings, and no --filters")
+    if options.computed and not options.filters:
+        raise SystemExit("bench.devices: --computed needs --filters")
     if options.edge and options.table is not None:
         raise SystemExit("bench.devices: with --table, select the edge by --brokers edge")
     if options.brokers and options.table is None:
@@ -177,7 +191,7 @@ def main(arguments: list[str] | None = None) -> int:
         return run_table(options)
     with tempfile.TemporaryDirectory(prefix="kittiwake-devices-") as directory, contextlib.redirect_stdout(sys.stderr):
         brokers = asyncio.run(measure(options, directory))
-    results = {name: getattr(options, name) for name in ("clients", "seconds", "qos", "filters")}
+    results = {name: getattr(options, name) for name in ("clients", "seconds", "qos", "filters", "computed")}
     if options.json:
         results |= brokers
     else:

@@ -116,7 +116,9 @@ async def _subscribers(kind: type[DeviceClient], port: int, filters: int, pipe: 
         wanted = range(VALUES * number // count, VALUES * (number + 1) // count)
         client = kind(f"subscriber-{number}", take=partial(tally.take, wanted))
         await client.connect(port)
-        await client.request(client.subscription(f"no2 >= {wanted.start} and no2 < {wanted.stop}" if filters else ""))
+        tested, offset = kind.TESTED
+        condition = f"{tested} >= {wanted.start - offset} and {tested} < {wanted.stop - offset}"
+        await client.request(client.subscription(condition if filters else ""))
 
     for begin in range(0, count, CONNECTING):
         await asyncio.gather(*map(subscribe, range(begin, min(begin + CONNECTING, count))))
