@@ -19,8 +19,8 @@ from cluster.language.context import Context
 from cluster.readings.ordering import by_time
 from cluster.readings.source import Publication, ReadingsError
 from cluster.readings.times import Times, spelled_as_in, survey_times
+from cluster.rules.durations import SECOND
 from cluster.rules.keys import key_values
-from cluster.rules.lexer import SECOND
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.rows import RuleBudget, RuleLimits, RuleResult
 from cluster.rules.trial import Trial

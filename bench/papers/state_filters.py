@@ -15,7 +15,7 @@ from bench.papers.measuring import Reading
 from cluster.config import FoldingSettings
 from cluster.language import parse
 from cluster.language.context import NO_CONTEXT
-from cluster.rules.lexer import SECOND
+from cluster.rules.durations import SECOND
 from cluster.rules.rows import RuleBudget, RuleLimits
 from cluster.rules.subscription import read_subscription
 from cluster.rules.trial import Trial

@@ -4,7 +4,7 @@ A rule consumes the publications that match the subscription's filter, and emits
 rule is a `RunningRule`, and its state for one key is a *row*. Rules run in connection points; this package does no I/O.
 See docs/reference/rules.md for the language.
 
-    lexer              reads and writes durations
+    durations          reads and writes durations
     expression         the functions that rules add to expressions
     expression_parser  parses expressions
     spans              the lengths of windows and periods, and calendar periods in a time zone

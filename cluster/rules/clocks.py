@@ -11,7 +11,7 @@ from __future__ import annotations
 import msgspec
 
 from cluster.helpers.timestamps import EARLIEST
-from cluster.rules.lexer import SECOND
+from cluster.rules.durations import SECOND
 
 EARLIEST_US = round(EARLIEST) * SECOND
 _LONG_AGO_US = -(1 << 62)  # earlier than every timestamp

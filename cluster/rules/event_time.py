@@ -28,8 +28,8 @@ from typing import Any
 
 from cluster.helpers.timestamps import unambiguous_seconds_at
 from cluster.rules.clocks import ASSUMED, EARLIEST_US, INHERITED, JITTER_US, OWN, KeyClock
+from cluster.rules.durations import SECOND
 from cluster.rules.keys import Key
-from cluster.rules.lexer import SECOND
 from cluster.rules.needs import SKEW_US, combines_devices, reach_us
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.rows import RuleInput, RuleResult, decode_attributes, seconds_text, size_of

@@ -22,6 +22,7 @@ from cluster.language.parser import Parser, built_at
 from cluster.language.tree import Scalar
 from cluster.language.variables import predicate_of
 from cluster.rules import expression
+from cluster.rules.durations import SECOND, microseconds
 from cluster.rules.expression import (
     AGGREGATES,
     Aggregate,
@@ -32,7 +33,6 @@ from cluster.rules.expression import (
     RowFunction,
     Selected,
 )
-from cluster.rules.lexer import SECOND, microseconds
 from cluster.rules.spans import MAX_MONTHS, MAX_READINGS, Months, ReadingCount, Span
 
 FUNCTIONS = ("distance", "previous", "told", "how_many", *AGGREGATES)

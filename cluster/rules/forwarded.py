@@ -28,8 +28,8 @@ from typing import Any
 import msgspec
 
 from cluster.payloads.reading_time import first_accepted_s
+from cluster.rules.durations import SECOND
 from cluster.rules.keys import Key
-from cluster.rules.lexer import SECOND
 from cluster.rules.needs import SKEW_US, combines_devices, reach_us
 from cluster.rules.outages import Outages
 from cluster.rules.parsed import ParsedRule

@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from cluster.rules.lexer import SECOND
+from cluster.rules.durations import SECOND
 from cluster.rules.summary import summary_in
 from cluster.rules.table import RowTable
 

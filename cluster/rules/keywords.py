@@ -13,8 +13,8 @@ from cluster.errors import FilterError
 from cluster.helpers.duration import Duration, seconds_of
 from cluster.language import tree
 from cluster.language.replay_clauses import PastKeywords
+from cluster.rules.durations import SECOND
 from cluster.rules.expression_parser import COUNTED_UNITS, ExpressionParser, checked_duration
-from cluster.rules.lexer import SECOND
 from cluster.rules.parsed import OPTIONS, RULES, ExpectedKeys, ParsedRule, checked
 from cluster.rules.parser import CONDITIONS, COUNTS, NAMES, OPTION_WORDS, SPANS, TIMES, parse_option
 from cluster.rules.spans import zone_named

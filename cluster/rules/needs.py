@@ -28,9 +28,9 @@ from cluster.language.normal import ANY_KIND, BOOL, NUMBER, STRING
 from cluster.language.tree import KindTest, Range, StringMatch, attributes_of
 from cluster.language.variables import ContextName
 from cluster.rules.compiled import RowMemory
+from cluster.rules.durations import SECOND
 from cluster.rules.expression import Aggregate, Distance, HowMany, LastTold, LastValue, Selected, is_stateful
 from cluster.rules.keys import AttributeKey, GridCell
-from cluster.rules.lexer import SECOND
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.windows import NEVER
 

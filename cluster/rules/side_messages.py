@@ -16,9 +16,9 @@ from cluster.language import tree
 from cluster.language.expression import elements_of, is_path
 from cluster.payloads.device_messages import READING, message_kind
 from cluster.payloads.presets import SIDE_TOPICS, STANDARD_TOPICS
+from cluster.rules.durations import SECOND
 from cluster.rules.hints import filter_tree, sought_texts
 from cluster.rules.keys import Key
-from cluster.rules.lexer import SECOND
 from cluster.rules.needs import alarms_on_absence, key_needs, reach_us, unfit_name, value_needs
 from cluster.rules.parsed import ParsedRule
 

@@ -16,7 +16,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 import msgspec
 
 from cluster.errors import FilterError
-from cluster.rules.lexer import SECOND, time_text
+from cluster.rules.durations import SECOND, time_text
 
 HOUR = 3600 * SECOND
 DAY = 24 * HOUR

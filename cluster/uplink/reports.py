@@ -21,8 +21,8 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NormalForm
 from cluster.payloads.decoded import CUT
 from cluster.payloads.reading_time import EDGE_TIME, ORIGIN_TIME, first_accepted_s
+from cluster.rules.durations import SECOND
 from cluster.rules.keys import Key, Per
-from cluster.rules.lexer import SECOND
 from cluster.rules.needs import ValueCheck, key_needs, value_needs
 from cluster.rules.parser import parse_rule
 from cluster.rules.report import BY_TIME, ReportRule
