@@ -4,6 +4,7 @@
     tree            the syntax tree and its validating constructors
     expression      the syntax tree of arithmetic, functions and lists, shared with rules
     terms           keeps expressions in a filter's tree, as computed attributes
+    inputs          the attributes that a filter with terms reads
     limits          size limits
 
     lexer           splits text into tokens

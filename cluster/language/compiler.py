@@ -212,7 +212,7 @@ def _quantified(element: Element, condition: Evaluator) -> Evaluator:
         scope = dict(attributes)
         for value in elements:
             scope[_ELEMENT] = value
-            truth = condition(scope, memory)
+            truth: bool | None = condition(scope, memory)
             if truth is decisive:
                 return decisive
             if truth is None:
