@@ -1,6 +1,6 @@
 """Translates the computed values of filters (`cluster/language/terms.py`) into Spark SQL with the same results.
 
-A value's type is known only per row, so a value is a struct with the fields of FIELDS. Those of other types are null,
+A value's type is known only per row, so a value is a struct with the fields of _FIELDS. Those of other types are null,
 and an integer has both `n` and `i`. No expression can fail, whether or not Spark is in ANSI mode.
 """
 
@@ -10,30 +10,28 @@ from cluster.language import expression as nodes
 from cluster.language.tree import INTEGER_HIGHEST, INTEGER_LOWEST
 from cluster.spark.attributes import literal
 
-FIELDS = {"n": "double", "i": "decimal(20,0)", "s": "string", "b": "boolean", "is_null": "boolean"}
+_FIELDS = {"n": "double", "i": "decimal(20,0)", "s": "string", "b": "boolean", "is_null": "boolean"}
 _NAMES = "concat(map_keys(numbers), map_keys(integers), map_keys(strings), map_keys(flags), nulls)"
 
 
 def value_sql(node: nodes.Node) -> str:
     """Return the struct of an expression. Inside `each_sql`, the variable `element` is the name of a list's element."""
-    match node:
-        case nodes.Constant(str(text)):
-            return _struct(s=literal(text))
-        case nodes.Constant(bool(flag)):
-            return _struct(b=str(flag))
-        case nodes.Constant(number):
-            return _struct(n=f"'{float(number)!r}'", i=f"'{number}'" if type(number) is int else "NULL")
-        case nodes.PresentValue(name):
-            return _stored(literal(name))
-        case nodes.Element():
-            return _stored("element")
-        case nodes.Lowered(operand):
-            return _struct(s=f"lower({value_sql(operand)}.s)")
-        case nodes.Absolute(operand):
-            return _let("x", value_sql(operand), _struct(n="abs(x.n)", i="abs(x.i)"))
-    assert isinstance(node, nodes.Arithmetic | nodes.Compared), node
-    result = (_compared if isinstance(node, nodes.Compared) else _calculated)(node.operator)
-    return f"zip_with(array({value_sql(node.left)}), array({value_sql(node.right)}), (x, y) -> {result})[0]"
+    upwards = list(nodes.walk(node))[::-1]
+    leaves, steps = ([one for one in upwards if bool(nodes.children(one)) is is_step] for is_step in (False, True))
+    if not steps:
+        return _leaf(node)
+    # Each step appends its result to an array that starts with the leaves. Nested SQL would repeat each operand, and so
+    # grow exponentially. Nested lambdas would exceed the 100 passes of Spark's analyser.
+    places = {id(one): place for place, one in enumerate(leaves + steps)}
+    codes: dict[str, int] = {}
+    program = []
+    for step in steps:
+        operands = [places[id(one)] for one in nodes.children(step)]
+        program.append(f"array({codes.setdefault(_operation(step), len(codes))}, {operands[0]}, {operands[-1]})")
+    cases = " ".join(f"WHEN {code} THEN {sql}" for sql, code in codes.items())
+    result = f"zip_with(array(known[step[1]]), array(known[step[2]]), (x, y) -> CASE step[0] {cases} END)"
+    start = f"array({', '.join(map(_leaf, leaves))})"
+    return f"element_at(aggregate(array({', '.join(program)}), {start}, (known, step) -> concat(known, {result})), -1)"
 
 
 def each_sql(path: str, node: nodes.Node) -> str:
@@ -46,18 +44,31 @@ def is_element_sql(name: str, path: str) -> str:
 
 
 def _struct(**given: str) -> str:
-    fields = (f"'{name}', CAST({given.get(name, 'NULL')} AS {kind})" for name, kind in FIELDS.items())
+    fields = (f"'{name}', CAST({given.get(name, 'NULL')} AS {kind})" for name, kind in _FIELDS.items())
     return f"named_struct({', '.join(fields)})"
 
 
-def _stored(name: str) -> str:
+def _leaf(node: nodes.Node) -> str:
+    match node:
+        case nodes.Constant(str(text)):
+            return _struct(s=literal(text))
+        case nodes.Constant(bool(flag)):
+            return _struct(b=str(flag))
+        case nodes.Constant(number):
+            return _struct(n=f"'{float(number)!r}'", i=f"'{number}'" if type(number) is int else "NULL")
+    name = literal(node.name) if isinstance(node, nodes.PresentValue) else "element"
     n, i, s, b = (f"{column}[{name}]" for column in ("numbers", "integers", "strings", "flags"))
-    return _struct(n=f"coalesce({n}, double({i}))", i=i, s=s, b=b, is_null=f"array_contains(nulls, {name})")
+    return _struct(n=f"coalesce({n}, double({i}))", i=i, s=s, b=b, is_null=f"IF(array_contains(nulls, {name}), true, NULL)")
 
 
-def _let(variable: str, value: str, body: str) -> str:
-    """Bind a variable. Repeating its value instead would make the query exponential in the expression's depth."""
-    return f"transform(array({value}), {variable} -> {body})[0]"
+def _operation(node: nodes.Node) -> str:
+    """Return a node's result for the operands `x` and `y`."""
+    if isinstance(node, nodes.Lowered):
+        return _struct(s="lower(x.s)")
+    if isinstance(node, nodes.Absolute):
+        return _struct(n="abs(x.n)", i="abs(x.i)")
+    assert isinstance(node, nodes.Arithmetic | nodes.Compared), node
+    return (_compared if isinstance(node, nodes.Compared) else _calculated)(node.operator)
 
 
 def _compared(sign: str) -> str:

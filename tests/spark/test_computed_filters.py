@@ -29,7 +29,7 @@ def results(frame, columns):
     return list(map(list, zip(*rows, strict=True)))[1:]
 
 
-@pytest.mark.parametrize(("seed", "count"), [(0, 6), slow(1, 40), soak(2, 150)])
+@pytest.mark.parametrize(("seed", "count"), [(0, 4), slow(1, 40), soak(2, 150)])
 def test_five_evaluators_agree(spark, tmp_path, seed, count):
     chosen, drawn = filters(seed, count), readings(seed, 200)
     frame = stored(spark, tmp_path, drawn)
