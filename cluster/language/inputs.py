@@ -7,14 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from cluster.language.computations import LIST_STEPS
 from cluster.language.covering import names_of
 from cluster.language.expression import is_path, path_pattern
 from cluster.language.normal import ABSENT, ANY_KIND, AnyAtom, Conjunction, Kinds, NormalForm
 from cluster.language.terms import Term, inputs_of, term_of
 from cluster.language.tree import Tree, attributes_of, is_term
-
-_ELEMENTS = 32
-"""The length of a list that `extra_work` assumes."""
 
 
 def tree_inputs(tree: Tree) -> frozenset[str]:
@@ -44,9 +42,9 @@ def terms_in(*atoms: AnyAtom) -> dict[str, Term]:
 
 
 def extra_work(form: NormalForm) -> int:
-    """Estimate the number of operations that computing a filter's terms takes for one publication."""
+    """Estimate the operations that a filter's terms take per publication outside the index, where none is shared."""
     terms = (term for atoms in form for term in terms_in(*atoms).values())
-    return sum((1 + term.operations) * (_ELEMENTS if term.path else 1) for term in terms)
+    return sum((1 + term.operations) * (LIST_STEPS if term.path else 1) for term in terms)
 
 
 def required(atom: AnyAtom) -> frozenset[str]:

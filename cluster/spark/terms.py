@@ -58,7 +58,8 @@ def _leaf(node: nodes.Node) -> str:
             return _struct(n=f"'{float(number)!r}'", i=f"'{number}'" if type(number) is int else "NULL")
     name = literal(node.name) if isinstance(node, nodes.PresentValue) else "element"
     n, i, s, b = (f"{column}[{name}]" for column in ("numbers", "integers", "strings", "flags"))
-    return _struct(n=f"coalesce({n}, double({i}))", i=i, s=s, b=b, is_null=f"IF(array_contains(nulls, {name}), true, NULL)")
+    is_null = f"IF(array_contains(nulls, {name}), true, NULL)"
+    return _struct(n=f"coalesce({n}, double({i}))", i=i, s=s, b=b, is_null=is_null)
 
 
 def _operation(node: nodes.Node) -> str:
