@@ -99,14 +99,14 @@ async def load(
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, BrokerResults]:
     found = {}
-    others = OTHERS | {"activemq": ActiveMqComputingClient} if options.computed else OTHERS
+    peers = OTHERS | {"activemq": ActiveMqComputingClient} if options.computed else OTHERS
     client = ComputingClient if options.computed else KittiwakeClient
     for name in options.beside:
         if command_of(name) is None:
             print(f"bench.devices: {name} is not installed; skipping it")
             continue
         async with other_broker(name, directory) as broker:
-            found[name] = await load(broker, others[name], options)
+            found[name] = await load(broker, peers[name], options)
 
     def start(
         command: str, checkout: Path = THIS_CHECKOUT, **sections: Any
