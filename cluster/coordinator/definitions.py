@@ -8,6 +8,8 @@ again with empty state. The *version* counts the changes of the whole list.
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from msgspec.structs import replace
 
 from cluster.conditions.asking import accepted_tree
@@ -17,10 +19,12 @@ from cluster.conditions.placement import check_place
 from cluster.config import Config
 from cluster.coordinator.divisions import parts_after
 from cluster.coordinator.stored_state import StoredState
-from cluster.errors import NotPermittedError, RefusedError
+from cluster.errors import FilterError, NotPermittedError, RefusedError
 from cluster.helpers.quota import may_take
+from cluster.language.computations import steps_of_tree
 from cluster.language.inputs import tree_inputs
 from cluster.language.limits import WIDEST_LIMITS
+from cluster.language.text import template_of_text
 from cluster.messages import ConditionReport, Definition
 from cluster.messages.conditions import ConditionState, PartReport
 from cluster.rules.carrying import can_carry
@@ -79,6 +83,7 @@ class DefinitionList:
             if not replaces:
                 how = _difference(former, wanted)
                 raise RefusedError(f"{wanted.name!r} is already defined, {how}; replace or remove it", code="exists")
+        self._check_steps(wanted)
         check_sources(wanted, {one.name: one for one in self.by_name.values() if _may_read(permission, one)})
         if wanted.of:
             check_sources(wanted, self.by_name)  # a cycle may include conditions that the user cannot read
@@ -138,6 +143,21 @@ class DefinitionList:
         if user_limit is not None and held >= user_limit:
             reason = f"user {user!r} has {user_limit} conditions and shared rules, as many as its role allows"
             raise RefusedError(reason, code="too_many", limit=user_limit)
+
+    def _check_steps(self, wanted: Definition) -> None:
+        """Refuse a filter whose new expressions make those of its owner's conditions too expensive."""
+        steps, limit = dict(_steps(wanted.filter)), self.config.client_limits.computed_steps
+        new = set(steps)
+        for one in self.by_name.values() if steps else ():
+            if one.user == wanted.user:
+                new.difference_update(_steps(one.filter))
+                steps |= _steps(one.filter) if one.name != wanted.name else {}
+        if new and (total := sum(steps.values())) > limit:
+            reason = (
+                f"the filters of this user's conditions and shared rules would take {total:,} steps per publication, "
+                f"but client_limits.computed_steps is {limit:,}"
+            )
+            raise RefusedError(reason, code="too_many", limit=limit)
 
     def configure(self) -> None:
         """Synchronise the list with the configuration. Unchanged conditions keep their state."""
@@ -292,6 +312,14 @@ def _keeps_state(former: Definition, wanted: Definition) -> bool:
     if wanted.past and not state_replaces_replay:
         return False
     return bool(former.of) == bool(wanted.of) and can_carry(old, new)
+
+
+@lru_cache(4096)
+def _steps(filter: str) -> dict[str, int]:
+    try:  # `accepted_tree` would also normalise the filter, which can take 250 ms
+        return steps_of_tree(template_of_text(filter, WIDEST_LIMITS))
+    except FilterError:
+        return {}  # it never reaches the matchers
 
 
 def _attributes_read(condition: Definition) -> frozenset[str]:

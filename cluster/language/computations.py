@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache, partial
 from hashlib import blake2b
 from itertools import chain, product
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -42,7 +42,7 @@ from cluster.language.expression import (
 from cluster.language.normal import ABSENT, BOOL, NOTHING, NUMBER, AnyAtom, GeoAtom, Interval, Kinds, NormalForm, OneOf
 from cluster.language.predicates import kind_of
 from cluster.language.terms import Term, term_of
-from cluster.language.tree import TERM, Membership, is_term
+from cluster.language.tree import TERM, Membership, Tree, attributes_of, is_term
 
 TERM_BYTES = TERM.encode()
 """Every encoded normal form with a term contains these bytes."""
@@ -92,6 +92,16 @@ def steps_of(encoded: bytes | None) -> dict[str, int]:
     if encoded is None or encoded.find(TERM_BYTES) < 0:
         return {}
     return {one.name: one.steps for one, _ in _replacements(decode_normal(encoded)).values()}
+
+
+def steps_of_tree(tree: Tree) -> dict[str, int]:
+    """Like `steps_of`, without normalising. A term counts as its summary only if its negation has one too."""
+    steps = {}
+    for text in filter(is_term, attributes_of(tree)):
+        found = _on_summary(text, True) and _on_summary(text, False)
+        computation = found[0] if found else _of_term(text)
+        steps[computation.name] = computation.steps
+    return steps
 
 
 def without_derived(atoms: Iterable[Any], names: set[str]) -> Atoms:
@@ -167,7 +177,8 @@ def _on_summary(text: str, truth: bool) -> tuple[Computation, list[Atoms]] | Non
     if kind == NUMBER and operator[0] in "<>":
         summary, is_upper, is_open = _of_list(element.path, operand, _extremes), operator[0] == "<", "=" not in operator
         name = summary.name + ("highest" if is_upper == of_all else "lowest")
-        low, high = (None, values[0]) if is_upper else (values[0], None)
+        bound = cast(float, values[0])
+        low, high = (None, bound) if is_upper else (bound, None)
         choices = [(Interval(name, low, high, is_open and not is_upper, is_open and is_upper),)]
     elif operator == ("!=" if of_all else "==") and not other_kinds and all(map(_is_short, values)):
         summary = _of_list(element.path, operand, _members)
