@@ -148,8 +148,9 @@ async def test_a_narrowed_role_applies_to_what_a_sink_holds(tmp_path):
             assert receiver.numbers == [7, 399]
 
 
+@pytest.mark.parametrize("receive", ["n >= 8", "n * 2 >= 16"])
 @conversation
-async def test_a_narrowed_role_applies_to_the_outbox_of_a_link(tmp_path):
+async def test_a_narrowed_role_applies_to_the_outbox_of_a_link(tmp_path, receive):
     home = tmp_path / "home"
     home.mkdir()
     write_users(home, out={"receive": "all"}, sensor={"publish": "all"})
@@ -166,7 +167,7 @@ async def test_a_narrowed_role_applies_to_the_outbox_of_a_link(tmp_path):
         async with linked(tmp_path / "link", settings, line.url, sends_all=True) as link:
             await publish(source, [{"n": n} for n in range(10)], user="sensor", password="sensor")
             await until(lambda: link.forward.status().waiting == 10)
-            write_users(home, out={"receive": "n >= 8"}, sensor={"publish": "all"})
+            write_users(home, out={"receive": receive}, sensor={"publish": "all"})
             await apply_users(source, home)
             line.heal()
             assert [one.attributes["n"] for one in await take(readings, 2)] == [8, 9]

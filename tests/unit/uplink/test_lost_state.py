@@ -102,14 +102,15 @@ def test_a_source_that_is_restored_from_a_disk_image_skips_no_reading_whose_firs
     assert [one.sequence for one in source.arrivals] == [51]
 
 
-@pytest.mark.parametrize("name", ["wave.{}", "sensor{}"])
-def test_the_values_of_a_full_mqtt_message_give_way_to_the_stamps(name):
+@pytest.mark.parametrize(("name", "last", "cut"), [("wave.{}", 249, 3), ("sensor{}", 250, None)])
+def test_the_values_of_a_full_mqtt_message_give_way_to_the_stamps(name, last, cut):
     site = Site()
     values = {name.format(number): number for number in range(253)}
     site.sensor.publish({"\0content": f"1@{values}", **values, "station": "a", "topic": "t"})
     site.run()
     [got] = site.reader.received
-    assert (len(got), got["station"], got["edge.publisher"], got[name.format(250)]) == (256, "a", "sensor", 250)
+    assert (len(got), got["station"], got["edge.publisher"], got[name.format(last)]) == (256, "a", "sensor", last)
+    assert got.get("payload.cut") == cut
 
 
 def test_a_retained_message_without_a_key_crosses_once_if_the_process_dies_while_it_requests_the_values():
