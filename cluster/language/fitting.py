@@ -29,8 +29,6 @@ import msgspec
 
 from cluster.language.covering import names_of
 from cluster.language.expression import (
-    Absolute,
-    Arithmetic,
     Compared,
     Constant,
     Element,
@@ -40,6 +38,7 @@ from cluster.language.expression import (
     Tested,
     children,
     is_path,
+    walk,
 )
 from cluster.language.filter import Filter
 from cluster.language.holds import kinds_of
@@ -60,7 +59,7 @@ from cluster.language.normal import (
 )
 from cluster.language.printer import expression_text, name_text
 from cluster.language.terms import term_of
-from cluster.language.tree import Membership, Range, StringMatch, is_term
+from cluster.language.tree import KindTest, Membership, Range, StringMatch, is_term
 
 MAX_NAMES = 1000
 COMPARED = 8
@@ -236,23 +235,28 @@ def _needs(atom: AnyAtom) -> Iterator[tuple[str, int]]:
             yield from ((one, mask if required(atom) else ANY_KIND) for one, mask in _operands(term_of(name).node))
 
 
-def _operands(node: Node, mask: int = ANY_KIND & ~ABSENT) -> Iterator[tuple[str, int]]:
-    """Yield the attributes of an expression, with the types for which the expression has a result."""
+def _operands(root: Node) -> Iterator[tuple[str, int]]:
+    for node in walk(root):
+        for child in children(node):
+            match child:
+                case PresentValue(name) | Element(_, name):
+                    yield name, operand_kinds(node)
+
+
+def operand_kinds(node: Node) -> int:
+    """Return the types of operand for which an operator, function or test has a result."""
     match node:
-        case PresentValue(name) | Element(_, name):
-            yield name, mask
-        case Arithmetic() | Absolute():
-            mask = NUMBER
         case Lowered() | Tested(_, StringMatch()):
-            mask = STRING
-        case Compared(_, _, Constant(value)) | Tested(_, Range(_, value)):
-            mask = kinds_of((value,))
+            return STRING
+        case Compared(_, Constant(value)) | Compared(_, _, Constant(value)):
+            return kinds_of((value,))
+        case Tested(_, Range(_, int() | float() | str() as low)):  # not a `$name`
+            return kinds_of((low,))
         case Tested(_, Membership(_, values)):
-            mask = kinds_of(values)
-        case Compared():
-            mask = BOOL | NUMBER | STRING
-    for child in children(node):
-        yield from _operands(child, mask)
+            return kinds_of(values)
+        case Tested(_, KindTest()):
+            return ANY_KIND & ~ABSENT
+    return BOOL | NUMBER | STRING if isinstance(node, Compared | Tested) else NUMBER
 
 
 def _mask(atom: AnyAtom) -> int:

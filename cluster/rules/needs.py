@@ -9,7 +9,6 @@ from cluster.language.context import Context
 from cluster.language.expression import (
     AnyOf,
     Compared,
-    Constant,
     Element,
     Lowered,
     Negated,
@@ -23,9 +22,9 @@ from cluster.language.expression import (
     is_path,
     walk,
 )
-from cluster.language.fitting import Fit, Seen, misfits_of
+from cluster.language.fitting import Fit, Seen, misfits_of, operand_kinds
 from cluster.language.normal import ANY_KIND, BOOL, NUMBER, STRING
-from cluster.language.tree import KindTest, Range, StringMatch, attributes_of
+from cluster.language.tree import KindTest, Membership, attributes_of
 from cluster.language.variables import ContextName
 from cluster.rules.compiled import RowMemory
 from cluster.rules.durations import SECOND
@@ -77,8 +76,6 @@ def _reads(node: Node, kinds: int) -> Iterator[tuple[str, int]]:
             return
         case Element():
             yield node.path, kinds
-        case Lowered():
-            kinds = STRING
         case Distance():
             yield from ((node.latitude, NUMBER), (node.longitude, NUMBER))
         case Placed(KindTest() as test):
@@ -87,28 +84,20 @@ def _reads(node: Node, kinds: int) -> Iterator[tuple[str, int]]:
             yield from ((name, NUMBER) for name in sorted(attributes_of(node.predicate)))
         case HowMany():
             yield node.name, VALUE
-        case Compared():
-            # A constant fixes the type of the other side. Without one, an equality or a comparison of plain values
-            # works for any type, and everything else is arithmetic.
-            constants = [_KINDS[type(one.value)] for one in (node.left, node.right) if isinstance(one, Constant)]
-            is_equality = node.operator in ("==", "!=")
+        case Compared("<" | "<=" | ">" | ">=") if operand_kinds(node) == VALUE:
             plain = PresentValue | LastValue | LastTold | ContextName | Element | Lowered
-            is_plain = all(isinstance(one, plain) for one in children(node))
-            untyped = VALUE if is_equality or is_plain else NUMBER
-            kinds = constants[0] if constants else untyped
+            kinds = VALUE if all(isinstance(one, plain) for one in children(node)) else NUMBER
         case Tested(_, KindTest() as test):
             kinds = {"number": NUMBER, "string": STRING, "bool": BOOL}.get(test.kind, ANY_KIND)
-        case Tested(_, Range() as between):
-            kinds = _KINDS.get(type(between.low), VALUE)
-        case Tested():
-            kinds = STRING if isinstance(node.predicate, StringMatch) else VALUE
+        case Tested(_, Membership()):  # its values may be `$names`
+            kinds = VALUE
         case Aggregate():
             kinds = VALUE if node.function in ("count", "first", "last", "previous") else NUMBER
         # `x where c` yields x, so it passes on the types that its parent accepts.
         case Selected():
             pass
         case _:
-            kinds = NUMBER
+            kinds = operand_kinds(node)
     for child in children(node):
         yield from _reads(child, kinds)
 
