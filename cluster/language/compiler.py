@@ -14,6 +14,7 @@ import msgspec
 
 from cluster.errors import FilterError
 from cluster.helpers import fast_paths
+from cluster.helpers.cut_lists import is_whole
 from cluster.language import expression
 from cluster.language.expression import (
     TESTED,
@@ -45,8 +46,6 @@ Memory = Any
 """What a rule keeps of a key's earlier readings. Only a RuleFunction reads it."""
 Evaluator = Callable[[Attributes, Memory], Any]
 
-CUT = "payload.cut"
-"""The attribute that marks a reading which has lost values to a limit (`payloads/decoded.py`)."""
 _ELEMENT = "\0element"  # the name under which a comparison sees a list's current element
 _ARITHMETIC: dict[str, Callable[[Any, Any], Any]] = {
     "+": operator.add,
@@ -207,8 +206,7 @@ def _quantified(element: Element, condition: Evaluator) -> Evaluator:
         elements = expression.elements_of(path, attributes)
         if not elements:
             return None
-        # A reading does not record which of its lists was cut, so each may have had more elements.
-        result = None if CUT in attributes else not decisive
+        result = not decisive if is_whole(path, attributes) else None
         scope = dict(attributes)
         for value in elements:
             scope[_ELEMENT] = value

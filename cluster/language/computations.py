@@ -24,8 +24,8 @@ from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from cluster.helpers.cut_lists import is_whole
 from cluster.language.combine import Atoms, combine
-from cluster.language.compiler import CUT
 from cluster.language.encoding import decode_normal
 from cluster.language.expression import (
     Compared,
@@ -201,7 +201,7 @@ def _of_list(path: str, operand: Node, summarise: _Summary) -> Computation:
             inputs = {one: attributes.get(one) for one in term.names}
             values = [term.compute(inputs | {_ELEMENT: value}) for value in values]
         derived = {name + key: value for key, value in summarise(values).items()}
-        if CUT not in attributes and len(set(map(kind_of, values))) == 1:
+        if is_whole(path, attributes) and len(set(map(kind_of, values))) == 1:
             derived[name + "uniform"] = values[0]
         return derived
 

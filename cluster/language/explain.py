@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from cluster.helpers.cut_lists import CUT
 from cluster.language import geo, normal
 from cluster.language.alike import difference
-from cluster.language.compiler import CUT
 from cluster.language.evaluate import evaluate, kind_of
 from cluster.language.inputs import among
 from cluster.language.printer import literal_text, name_text, text_of

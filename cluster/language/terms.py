@@ -157,6 +157,8 @@ def bound_term(predicate: Predicate, context: Mapping[str, Scalar]) -> Tree | No
 
 def mistaken_literal(left: ValueNode, operator: str, right: str) -> str:
     """Return why the text of a comparison's right side looks like a mistyped literal, as in `state == on`, or ""."""
+    if right.lower() == "then":
+        return f"expected a value before 'then'; for an attribute of that name, write `{right}`"
     if _NOT_FINITE.fullmatch(right):
         return "NaN and infinities are refused"
     if _DATE.fullmatch(right):

@@ -20,6 +20,7 @@ import numpy.typing as npt
 import pyarrow as pa
 from msgspec.structs import replace
 
+from cluster.helpers.cut_lists import CUT, WHOLE_LISTS
 from cluster.language.evaluate import evaluate, is_inside
 from cluster.language.inputs import among
 from cluster.language.terms import Term, term_of
@@ -38,7 +39,6 @@ from cluster.language.tree import (
     Tree,
     is_term,
 )
-from cluster.payloads.decoded import CUT
 
 COLUMNS = ("numbers", "integers", "strings", "flags", "nulls")
 
@@ -195,7 +195,7 @@ class _Batch:
         return self.attributes[name]
 
     def _compute(self, term: Term) -> _Attribute:
-        inputs = {*term.names, term.path, CUT} if term.path else term.names
+        inputs = {*term.names, term.path, CUT, WHOLE_LISTS} if term.path else term.names
         readings: list[dict[str, Any]] = [{} for _ in range(self.batch.num_rows)]
         for column in COLUMNS:
             entries = self._entries(column)

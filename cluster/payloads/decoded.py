@@ -10,6 +10,7 @@ import math
 from typing import Any, Final, NamedTuple
 
 from cluster.errors import RejectedError
+from cluster.helpers import cut_lists
 
 Value = bool | int | float | str | None
 Pairs = list[tuple[str, Any]]
@@ -17,8 +18,7 @@ Pairs = list[tuple[str, Any]]
 BROKEN: Final = math.nan
 """The placeholder for a malformed value. NaN never becomes an attribute, so the value is skipped and counted."""
 
-CUT: Final = "payload.cut"
-"""The attribute with the number of values that a reading has lost to a limit. A complete reading lacks it."""
+CUT: Final = cut_lists.CUT
 
 READINGS_MAX: Final = 1000
 """Maximum number of readings that one message is split into."""

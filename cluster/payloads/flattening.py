@@ -13,7 +13,8 @@ from itertools import chain
 from operator import length_hint
 from typing import Any, Final
 
-from cluster.payloads.decoded import CUT, Value
+from cluster.helpers.cut_lists import CUT, WHOLE_LISTS, outer_list, whole_lists
+from cluster.payloads.decoded import Value
 from cluster.payloads.text import number_if_obvious
 
 ATTRIBUTES: Final = 256
@@ -33,8 +34,10 @@ _VALUE_BYTES: Final = 12
 """An upper bound for an attribute's encoded size, apart from the characters of its name and string value."""
 _STEPS_PER_ATTRIBUTE: Final = 4  # bounds the lists and list elements that are examined, relative to the capacity
 _SKIPS_KEPT: Final = 16  # the maximum length of `Collector.skips` without tracing
+_CUT_NAMES_MAX: Final = 64  # with more in `Collector.cut_names`, no list counts as complete
 _CUTS_EXAMINED: Final = 4096
 """Once a full publication has cost this many values, an object's further members are only counted."""
+_NO_NAMES: Final[frozenset[str]] = frozenset()
 _NO_SPACE: Final = "beyond the limits of a publication"
 
 
@@ -68,8 +71,8 @@ class Collector:
     """
 
     __slots__ = (
-        "_lists_queued", "_string_bytes", "capacity", "copies", "cut", "found", "is_blind", "lists", "raw_text_name",
-        "skipped", "skips",
+        "_lists_queued", "_string_bytes", "capacity", "copies", "cut", "cut_names", "found", "is_blind", "lists",
+        "raw_text_name", "skipped", "skips",
     )  # fmt: skip
 
     def __init__(self, capacity: int, string_bytes: int, *, traces: bool = False) -> None:
@@ -79,6 +82,8 @@ class Collector:
         self.skipped = 0
         self.cut = 0
         """How many of the skipped values were sound, but beyond a limit."""
+        self.cut_names: frozenset[str] = _NO_NAMES
+        """The lists, objects and single values that they belong to. "" is the whole payload."""
         self.skips: list[tuple[str, str]] = []
         """The name and the reason for the first skipped values, or with `traces` for all."""
         self.is_blind = False
@@ -135,6 +140,9 @@ class Collector:
         self.skipped += count
         if reason is _NO_SPACE:
             self.cut += count
+            is_tracked = count and len(self.cut_names) <= _CUT_NAMES_MAX
+            if is_tracked and (outer := outer_list(name.removesuffix("."))) not in self.cut_names:
+                self.cut_names |= {outer}
         if count and (has_names or not name):
             self.is_blind = True
         if count and (len(self.skips) < _SKIPS_KEPT or self.copies is not None):
@@ -145,6 +153,8 @@ class Collector:
         self.skipped, self.cut = self.skipped + other.skipped, self.cut + other.cut
         self.skips += other.skips[: _SKIPS_KEPT - len(self.skips)] if self.copies is None else other.skips
         self.is_blind |= other.is_blind
+        if len(self.cut_names) <= _CUT_NAMES_MAX:
+            self.cut_names |= other.cut_names
 
     def put_first(self, attributes: dict[str, Value]) -> None:
         """Add attributes that take precedence. If there are then too many, the last ones are dropped."""
@@ -153,11 +163,26 @@ class Collector:
             self.skip(self.found.popitem()[0])
 
     def finish(self) -> dict[str, Value]:
-        """Return the attributes, with CUT if a limit has cost values."""
+        """Return the attributes, with CUT and WHOLE_LISTS if a limit has cost values."""
         if self.cut and self.capacity > 1:
+            was_cut = CUT in self.found  # by another broker, so any list may be incomplete
+            self.found.pop(WHOLE_LISTS, None)
             self.put_first({CUT: 0})
-            self.found[CUT] = self.cut  # including the value that has made space for it
+            if not was_cut and self._whole_lists():
+                self.put_first({CUT: 0, WHOLE_LISTS: ""})
+                self.found[WHOLE_LISTS] = self._whole_lists()  # making space may have cut another list
+            self.found[CUT] = self.cut  # including the values that have made space
         return self.found
+
+    def _whole_lists(self) -> str:
+        if "" in self.cut_names or len(self.cut_names) > _CUT_NAMES_MAX:
+            return ""
+        cut, text = tuple(f"{name}." for name in self.cut_names), ""
+        lists = (outer for name in self.found if not name.startswith(cut) and (outer := outer_list(name)) != name)
+        for name in dict.fromkeys(lists):
+            if name and "," not in name and _fits(text + name, min(NAME_BYTES, self._string_bytes)):
+                text += f"{name},"
+        return text[:-1]
 
     def queue_list(self, elements: list[Any], prefix: str = "", depth: int = 0) -> None:
         if self._lists_queued >= _STEPS_PER_ATTRIBUTE * self.capacity:
@@ -233,6 +258,9 @@ def drop_excess(attributes: dict[str, Any], expendable: Iterable[str], excess: i
         attributes[CUT] = excess = excess + 1
     for name in names[:excess]:
         del attributes[name]
+    if whole := whole_lists(attributes):
+        cut = set(map(outer_list, names[:excess]))
+        attributes[WHOLE_LISTS] = ",".join(name for name in whole if name not in cut)
     return min(excess, len(names))
 
 

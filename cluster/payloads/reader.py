@@ -447,6 +447,7 @@ class PayloadReader:
                     continue
                 # Each reading inherits the envelope's values, but its own take precedence.
                 if inherited.found:
+                    collector.cut_names |= inherited.cut_names
                     collector.add_members(one for one in inherited.found.items() if one[0] not in collector.found)
                 if collector.lists:
                     self._expand_lists(collector, message)

@@ -15,6 +15,7 @@ from pyspark.sql import Column, DataFrame
 from pyspark.sql import functions as F
 
 from cluster.config.ngsi import SERVER_CLIENT_ID
+from cluster.helpers.cut_lists import CUT, WHOLE_LISTS, outer_list
 from cluster.language import tree
 from cluster.language.denormalise import tree_of_normal
 from cluster.language.expression import Quantified, Tested
@@ -24,7 +25,6 @@ from cluster.language.patterns import split_like
 from cluster.language.terms import term_of
 from cluster.language.tree import Scalar, Tree
 from cluster.output.evaluate import doubles_around
-from cluster.payloads.decoded import CUT
 from cluster.spark.attributes import all_of, any_of
 from cluster.spark.places import inside
 from cluster.spark.terms import each_sql, value_sql
@@ -95,9 +95,11 @@ def _quantified(node: Quantified) -> Column:
         results = _test_each(test.predicate, F.expr(each_sql(path, test.operand)))
     else:
         results = F.expr(each_sql(path, test))["b"]
+    listed = F.array_remove(F.split(F.col("strings")[WHOLE_LISTS], ","), "")
+    is_whole = ~_exists(_stored(CUT)) | F.array_contains(listed, outer_list(path))
 
     def is_decided(each: Column) -> Column:  # `array_contains` is null if it finds only a null
-        return F.array_contains(each, is_any) | F.when((F.size(each) > 0) & ~_exists(_stored(CUT)), False)
+        return F.array_contains(each, is_any) | F.when((F.size(each) > 0) & is_whole, False)
 
     return F.transform(F.array(results), is_decided)[0] == is_any
 

@@ -13,13 +13,13 @@ from typing import Any, NamedTuple
 import msgspec
 
 from cluster.errors import FilterError
+from cluster.helpers.cut_lists import CUT, WHOLE_LISTS
 from cluster.language import normal_matches, parse
 from cluster.language.context import NO_CONTEXT
 from cluster.language.expression import is_path
 from cluster.language.inputs import among, atom_inputs
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NormalForm
-from cluster.payloads.decoded import CUT
 from cluster.payloads.reading_time import EDGE_TIME, ORIGIN_TIME, first_accepted_s
 from cluster.rules.durations import SECOND
 from cluster.rules.keys import Key, Per
@@ -78,7 +78,7 @@ class RunningReport:
         tested = {name for atoms in (*form, *permitted) for name in atom_inputs(*atoms)}
         self._names = {*tested, *key_needs(parsed), *value_needs(parsed), EDGE_TIME, ORIGIN_TIME, ORIGIN_CLUSTER}
         if any(map(is_path, self._names)):
-            self._names.add(CUT)
+            self._names |= {CUT, WHOLE_LISTS}
         if SUMMARY in self._names:
             raise FilterError(f"it uses the attribute {SUMMARY}, which a summary overwrites")
 

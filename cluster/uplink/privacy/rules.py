@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
+from cluster.helpers.cut_lists import WHOLE_LISTS
 from cluster.language.covering import names_of
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import parse
@@ -265,6 +266,7 @@ class Privacy:
             if (name not in secret or self._is_only_coarsened(paths[name]))
             and (self._only is None or name in self._only or name in computed.names)
         }
+        attributes.pop(WHOLE_LISTS, None)  # it may name a private list, or one that has just lost elements
         for coarsener in self._coarseners:
             coarsened = coarsener.coarsened(attributes, paths)
             if coarsener.is_place:  # two coordinates are never equal by chance, whoever has copied them

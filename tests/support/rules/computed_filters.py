@@ -37,7 +37,8 @@ def readings(seed, count, numbers=NUMBERS):
             found |= {name.format(at): value(usual) for at in rng.sample(range(12), rng.randrange(4))}
         return found | {name: 1 for name in ("payload.cut", "cells.x", "cells.0.1", "\0=a - b") if rng.random() < 0.1}
 
-    return [reading() | {"n": n} for n in range(count)]
+    whole = ({}, *({"payload.whole_lists": one} for one in ("cells", "x,rx", 1)))
+    return [reading() | whole[n % 4] | {"n": n} for n in range(count)]
 
 
 def filters(seed, count):
@@ -101,7 +102,8 @@ def _filter(rng, depth):
     text, sql = _comparison(rng, (f"{word}({path})", "element"))
     # With false < unknown < true, OR is the maximum and AND the minimum.
     rank = f"if(element = 'payload.cut', 2, coalesce(1 + 2 * ({sql})::int, 2))"
-    among = f"regexp_full_match(element, '{LISTS[path]}') or element = 'payload.cut'"
+    is_whole = f"list_contains(string_split(strings['payload.whole_lists'], ','), '{path.partition('.')[0]}')"
+    among = f"regexp_full_match(element, '{LISTS[path]}') or (element = 'payload.cut' and {is_whole} is not true)"
     return text, f"(select [false, null, true][{aggregate}({rank})] from {_NAMES} where {among})"
 
 

@@ -11,7 +11,8 @@ import pytest
 
 from cluster import F, FilterError, parse
 from cluster.errors import CodecError
-from cluster.language import as_filter, compiler, decode_normal, encode_normal, normal_matches, tree_of_normal
+from cluster.helpers.cut_lists import CUT
+from cluster.language import as_filter, decode_normal, encode_normal, normal_matches, tree_of_normal
 from cluster.language.context import bound
 from cluster.language.evaluate import evaluate
 from cluster.language.limits import WIDEST_LIMITS, FilterLimits
@@ -21,7 +22,6 @@ from cluster.language.text import template_of_text, tree_of_text
 from cluster.language.tree import TERM, attributes_of
 from cluster.mqtt.packets import Properties
 from cluster.mqtt.subscription_text import read_subscription
-from cluster.payloads.decoded import CUT
 from cluster.rules.compiled import RowMemory
 from cluster.rules.expression_parser import ExpressionParser
 from cluster.rules.hints import subscription_hints
@@ -123,10 +123,6 @@ def test_a_damaged_term_is_not_decoded(text: str) -> None:
         decode_normal(encode_normal(((OneOf(TERM + text, (1,)),),)))
 
 
-def test_the_language_knows_the_mark_of_a_cut_reading() -> None:
-    assert compiler.CUT == CUT
-
-
 def test_functions_remain_attribute_names() -> None:
     assert as_filter((F.any > 1) & (F.abs.lower == "x")) == parse('any > 1 and abs.lower == "x"')
     assert as_filter(F.any(F.any).not_in([1]) | (F.a == F.b)) == parse("ANY(any) not in (1) or a == `b`")
@@ -213,3 +209,16 @@ def test_ambiguous_mqtt_topics_are_explained() -> None:
     for text, escape in (("where/a + b > 2/t", "%2B"), ("where/a/b > 2/t", "%2F"), ("where/a > b / 2/t", "%2F")):
         with pytest.raises(FilterError, match=escape):
             read_subscription(text, Properties())
+
+
+def test_an_alarm_on_a_list_that_may_be_empty_gets_a_warning() -> None:
+    (hint,) = subscription_hints("true then when any(faults) == 'hot' per k")
+    rule = f"when any(faults) == 'hot' {hint.partition('add: ')[2]} per k"
+    assert not subscription_hints(f"true then {rule}")
+    assert ValueCheck(parse_rule(rule), {}).unusable({"k": 1}) is None
+
+
+def test_then_is_a_value_only_in_backticks() -> None:
+    assert parse("x > `then`").text == "x > `then`"
+    with pytest.raises(FilterError, match="expected a value before"):
+        parse("x > then")

@@ -98,8 +98,8 @@ def test_a_long_list_displaces_neither_scalars_nor_short_lists():
     payload = {"wave": list(range(1000)), "f": [{"xy": [1, 2]}], "l.0": "own", "l": ["listed"], "last": {"t": 3}}
     reader = PayloadReader()
     found = reader.attributes("t", json.dumps(payload).encode(), 1)
-    assert found.items() >= {"last.t": 3, "f.0.xy.1": 2, "l.0": "own", "wave.248": 248}.items()
-    assert (len(found), reader.losses.skipped) == (255, 752)
+    assert found.items() >= {"last.t": 3, "f.0.xy.1": 2, "l.0": "own", "wave.247": 247}.items()
+    assert (len(found), reader.losses.skipped) == (255, 753)
 
 
 @pytest.mark.parametrize("publication_bytes", [2048, 4096, 1 << 20])

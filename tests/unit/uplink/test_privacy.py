@@ -321,3 +321,9 @@ def test_upstream_expressions_are_not_tested_on_values_that_will_change():
 def test_a_list_that_gives_way_to_stamps_is_marked_as_cut():
     sent = msgspec.msgpack.decode(encoded(message({"cells": [4, 4, 4, 4, 1]}), 1000, 6))
     assert (len(sent), parse("all(cells) > 3").evaluate(sent)) == (6, None)
+
+
+def test_a_cut_reading_does_not_name_a_private_list():
+    reading = message({"people": {"anabel": [0.25]}, "wave": [1] * 300})
+    assert reading.attributes["payload.whole_lists"] == "people.anabel"
+    assert "anabel" not in repr(leaving(privacy(without=["people.*"]), reading))
