@@ -91,8 +91,9 @@ def _answer(subscription: str, publication: GivenPublication, config_path: str |
     text, rule = (subscription, None) if named or by_id else read_subscription(subscription)
     filter = None if named or by_id else filter_in_context(text, context)
     packer = AttributePacker(Limits(attributes=limits.attributes, string_bytes=limits.string_bytes))
+    given = publication.with_flat_lists(limits.attributes, limits.string_bytes)
     try:
-        attributes = msgspec.msgpack.decode(packer.pack(publication.attributes))
+        attributes = msgspec.msgpack.decode(packer.pack(given))
     except RejectedError as error:
         # A matcher would reject the reading for the same reason.
         rejected: DeliveryStatus = {"code": "rejected", "detail": error.reason}

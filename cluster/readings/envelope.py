@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from typing import IO, Any
 
 import msgspec
 
 from cluster.errors import RejectedError
+from cluster.payloads.flattening import flattened
 from cluster.readings.tabular import LINE_BYTES_MAX
+from cluster.readings.values import ValueRefused, flatten
 
 ENVELOPE = {"publisher", "sequence", "time", "filters", "attributes"}
 ENVELOPE |= {"what", "per", "at", "since", "rank", "number"}
@@ -21,6 +24,13 @@ class GivenPublication(msgspec.Struct):
     attributes: dict[str, Any]
     publisher: str = ""
     sequence: int = 0
+
+    def with_flat_lists(self, attributes: int, string_bytes: int) -> dict[str, Any]:
+        """Return the attributes, with any lists numbered and cut at these limits like those of an MQTT payload."""
+        lists: list[str] = []
+        with suppress(ValueRefused):  # the caller validates the values
+            flatten(self.attributes, lists)
+        return flattened(self.attributes, attributes, string_bytes).found if lists else self.attributes
 
 
 def read_publication(file: IO[bytes]) -> GivenPublication:

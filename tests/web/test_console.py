@@ -50,7 +50,7 @@ async def test_nothing_is_answered_without_the_key_and_the_cluster_cannot_be_sca
             assert (await console.http.post(f"/cluster/{name}", headers=headers)).status == 404
         for junk in (b"[", b'{"text": "\xff"}', b'{"text": "\\ud800"}', b"[" * 9_999, b'{"other": 1}'):
             assert (await console.http.post("/cluster/try", data=junk, headers=headers)).status == 400
-        for line in ("{", '{"a": [1]}', '{"a": NaN}', '{"a": "\\ud800"}', '{"attributes": {}, "publisher": "a"}'):
+        for line in ("{", '{"a": NaN}', '{"a": "\\ud800"}', '{"attributes": {}, "publisher": "a"}'):
             await console.ask("why", 400, line=line, client="lab")
         assert "no row 7" in (await console.ask("why", 503, row=[0, 7]))["error"]
         await console.ask("status", token=new_key(console.config))

@@ -39,7 +39,8 @@ def pasted(line: str, config: Config) -> SeenPublication:
     if bool(read.publisher) != (0 < read.sequence < 1 << 64):
         raise RejectedError("a publisher and its sequence, from 1 on, name a publication together; one is missing")
     packer = AttributePacker(Limits(attributes=limits.attributes, string_bytes=limits.string_bytes))
-    return SeenPublication(msgspec.msgpack.decode(packer.pack(read.attributes)), read.publisher, read.sequence)
+    given = read.with_flat_lists(limits.attributes, limits.string_bytes)
+    return SeenPublication(msgspec.msgpack.decode(packer.pack(given)), read.publisher, read.sequence)
 
 
 async def find(text: str, before: Mapping[int, int], config: Config) -> Document:

@@ -17,6 +17,8 @@ from click.testing import CliRunner, Result
 
 import actors.clients.admin_client
 from actors.cli import main
+from actors.web.console.why import pasted
+from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.language import parse
 from cluster.testing import LocalCluster
@@ -82,6 +84,12 @@ def why(*arguments: str, stdin: str | bytes = "") -> Result:
     result = CliRunner().invoke(main, ["why", *arguments], input=stdin, catch_exceptions=False)
     assert "Traceback" not in result.output
     return result
+
+
+def test_lists_are_read_as_in_a_payload(admin: FakeAdmin) -> None:
+    assert why("any(pack.cells) < 3", "-", stdin='{"pack": {"cells": [3.3, 2.9]}}').exit_code == 0
+    assert "payload.cut" in why("any(cells) < 3", "-", stdin=json.dumps({"cells": [3.3] * 400 + [1]})).stdout
+    assert pasted('{"cells": [3.3]}', Config()).attributes == {"cells.0": 3.3}
 
 
 def test_a_filter_needs_no_cluster(admin: FakeAdmin) -> None:
@@ -151,7 +159,6 @@ def test_what_is_no_publication_has_no_answer(data: str | bytes, said: str) -> N
     ("data", "said"),
     [
         ('{"a": NaN}', "only finite numbers"),
-        ('{"a": [1]}', "attribute 'a' is a list"),
         ('{"": 1}', "name is empty"),
         ('{"a": 18446744073709551616}', "integers go from"),
         ('{"a": "\\ud800"}', "lone surrogate"),
