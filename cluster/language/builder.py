@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NoReturn
 
+from cluster.errors import FilterError
 from cluster.helpers.values import ValueLike
 from cluster.language import expression, tree
 from cluster.language.expression import (
@@ -130,6 +131,8 @@ class Computed:
 
     def between(self, low: Operand, high: Operand) -> Expression:
         """Match values from `low` to `high`, inclusive."""
+        if isinstance(low, Computed) or isinstance(high, Computed):
+            raise FilterError("between takes literals; compare with other attributes by >= and <=")
         return _tested(self, tree.between(TESTED, low, high))
 
     def in_(self, values: Iterable[Operand]) -> Expression:
@@ -200,10 +203,11 @@ class Attribute(Computed):
             raise AttributeError(name)
         return Attribute(f"{self._name}.{name}")
 
-    def __call__(self, operand: Computed | str) -> Computed:
+    def __call__(self, operand: Computed | str | None = None) -> Computed:
         """Apply `F.abs`, `F.lower`, `F.any` or `F.all` to a value, or to the attribute with this name."""
-        if self._name not in expression.FUNCTIONS:
-            raise TypeError(f"{self!r} is an attribute; the functions are F.{', F.'.join(expression.FUNCTIONS)}")
+        if self._name not in expression.FUNCTIONS or operand is None:  # such as `F.state.lower()`
+            functions = ", F.".join(expression.FUNCTIONS)
+            raise TypeError(f"{self!r} is an attribute; the functions are F.{functions}, as in F.lower(F.state)")
         return Computed(expression.called(self._name, _node(F[operand] if isinstance(operand, str) else operand)))
 
     def exists(self) -> Expression:

@@ -19,8 +19,9 @@ from cluster.helpers.cut_lists import CUT
 from cluster.language import geo, normal
 from cluster.language.alike import difference
 from cluster.language.evaluate import evaluate, kind_of
-from cluster.language.inputs import among
-from cluster.language.printer import literal_text, name_text, text_of
+from cluster.language.expression import Element
+from cluster.language.inputs import among, list_meant
+from cluster.language.printer import expression_text, literal_text, name_text, text_of
 from cluster.language.terms import term_of, tested_term
 from cluster.language.tree import (
     EVERYTHING,
@@ -200,7 +201,7 @@ def _term_finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
     if term.path:
         elements, others = among((term.path,), attributes), {one: attributes[one] for one in shown}
         if not elements:
-            return Finding("absent", f"there is no list element {term.path}")
+            return Finding("absent", f"there is no list element {term.path}{_list_note(term.path, attributes)}")
         deciding = [one for one in elements if term.compute(others | {one: attributes[one]}) is value]
         if not deciding:
             return Finding("cut", f"the list may have more elements, because the publication has {CUT}")
@@ -315,9 +316,14 @@ def _unknown_finding(name: str, attributes: Mapping[str, object], kinds: list[in
     return Finding(code, _attribute_text(name, attributes) + (f", not {wanted}" if code == "other_type" else ""))
 
 
+def _list_note(name: str, attributes: Mapping[str, object]) -> str:
+    path = list_meant(name, attributes)
+    return path and f"; to test the list, write {expression_text(Element('any', path))}"
+
+
 def _attribute_text(name: str, attributes: Mapping[str, object]) -> str:
     if name not in attributes:
-        return f"{name_text(name)} is absent"
+        return f"{name_text(name)} is absent{_list_note(name, attributes)}"
     value = attributes[name]
     if value is None:
         return f"{name_text(name)} is null"

@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import difflib
 import heapq
-import re
 import unicodedata
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cache, lru_cache
@@ -42,7 +41,7 @@ from cluster.language.expression import (
 )
 from cluster.language.filter import Filter
 from cluster.language.holds import kinds_of
-from cluster.language.inputs import among, required
+from cluster.language.inputs import among, list_meant, required
 from cluster.language.normal import (
     ABSENT,
     ANY_KIND,
@@ -71,7 +70,6 @@ KINDS = (NULL, BOOL, NUMBER, STRING)
 """The value types, in the order in which `Seen.names` lists an attribute's counts."""
 _KIND_INDEX: dict[type, int] = {type(None): 0, bool: 1, int: 2, float: 2, str: 3}
 _WORDS = {NULL: "null", BOOL: "true or false", NUMBER: "a number", STRING: "text"}
-_INDEX = re.compile(r"\.[0-9]+(?![^.])")
 _ALIKE = str.maketrans({"0": "o", "1": "l", "i": "l", "|": "l", "5": "s", "-": None, "_": None, ".": None, " ": None})
 """Maps commonly confused characters to one form, and removes separators."""
 
@@ -214,16 +212,8 @@ def _misfit(name: str, mask: int, seen: Seen) -> Misfit:
     found = tuple(_WORDS[kind] for kind, count in zip(KINDS, counts, strict=True) if count)
     wanted = tuple(_WORDS[kind] for kind in KINDS if kind & mask)
     fitting = [other for other in seen.names if seen.kinds(other) & mask & ~ABSENT]
-    alike = "" if found else _list_named(name, seen) or name_like(name, fitting) or name_like(name, seen.names)
+    alike = "" if found else list_meant(name, seen.names) or name_like(name, fitting) or name_like(name, seen.names)
     return Misfit(name, seen.readings, min(sum(counts), seen.readings), found, wanted, alike)
-
-
-def _list_named(name: str, seen: Seen) -> str:
-    """Return the path of a list that a filter tests as a single value: `tags.*` for `tags`, or ""."""
-    for other in seen.names:
-        if _INDEX.sub("", other) == name or (other.startswith(name) and _INDEX.match(other, len(name))):
-            return _INDEX.sub(".*", other)
-    return ""
 
 
 def _needs(atom: AnyAtom) -> Iterator[tuple[str, int]]:

@@ -5,6 +5,7 @@ Code that reasons about attributes by name must ask here, because the name of a 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable
 
 from cluster.language.computations import LIST_STEPS
@@ -13,6 +14,8 @@ from cluster.language.expression import is_path, path_pattern
 from cluster.language.normal import ABSENT, ANY_KIND, AnyAtom, Conjunction, Kinds, NormalForm
 from cluster.language.terms import Term, inputs_of, term_of
 from cluster.language.tree import Tree, attributes_of, is_term
+
+_INDEX = re.compile(r"\.[0-9]+(?![^.])")
 
 
 def tree_inputs(tree: Tree) -> frozenset[str]:
@@ -35,6 +38,17 @@ def among(inputs: Iterable[str], names: Iterable[str]) -> list[str]:
     plain = frozenset(inputs)
     paths = [path_pattern(one).fullmatch for one in plain if is_path(one)]
     return [name for name in names if name in plain or (paths and any(matches(name) for matches in paths))]
+
+
+def list_meant(name: str, names: Iterable[str]) -> str:
+    """Return the path of the list among `names` that an absent input may mean: `rx.*.rssi` for `rx.rssi`, or ""."""
+    name = name.replace(".*", "")
+    first_level = name.partition(".")[0] + "."
+    for other in (one for one in names if one.startswith(first_level)):
+        bare = _INDEX.sub("", other)
+        if bare != other and (bare == name or (other.startswith(name) and _INDEX.match(other, len(name)))):
+            return _INDEX.sub(".*", other)
+    return ""
 
 
 def terms_in(*atoms: AnyAtom) -> dict[str, Term]:

@@ -63,6 +63,7 @@ _ESCAPES = {'"': '"', "\\": "\\", "/": "/", "b": "\b", "f": "\f", "n": "\n", "r"
 
 NOT_A_NUMBER = "not a number: use digits before and after the point, no leading zeros, no plus, nothing attached"
 _NUMBER_START = re.compile(r"\.?[0-9]")
+_INDEX_AFTER_NAME = re.compile(r"(?:(?<=[A-Za-z_])|(?<=[A-Za-z_][0-9]))\.[0-9]")
 _HINTS = {
     "&": "write and",
     "|": "write or",
@@ -70,6 +71,7 @@ _HINTS = {
     "~": "write not",
     "@": "only the kittiwake command reads an area from @FILE; here, write its GeoJSON or WKT in quotes",
     "$": "a name follows it at once, as in $limit",
+    "[": "write `cells.0` for one element of a list, any(cells) or any(rx.*.rssi) for each, and in (1, 2) for values",
     "{": "pass the JSON form as an object, not as text",
 }
 _UNTERMINATED = {'"': "a string", "'": "a string", "`": "a name"}
@@ -184,6 +186,8 @@ def _complaint(text: str, position: int) -> str:
     character = text[position]
     if character in _UNTERMINATED:
         return f"{_UNTERMINATED[character]} that doesn't end (opened by {character})"
+    if _INDEX_AFTER_NAME.match(text, position):
+        return "a name with a list index needs backticks, as in `cells.0`"
     if _NUMBER_START.match(text, position):
         return NOT_A_NUMBER
     hint = _HINTS.get(character)

@@ -253,6 +253,8 @@ class Parser(Generic[Condition]):
         self.expect("(")
         operand: ValueNode
         if function in expression.QUANTIFIERS:
+            if self.kind == "*":
+                raise self.error(f"a name that starts with * needs backticks, as in {function}(`*.temp`)")
             path = self.tokens[self.at][VALUE]
             operand = PresentValue(str(path) if self.accept("path") else self.name())
             if self.kind != ")":
@@ -324,6 +326,8 @@ class Parser(Generic[Condition]):
         self.at += 1
         try:
             if kind == "in":
+                if self.kind in ("name", "quoted"):
+                    raise self.error("expected '(' after in (to search a list, write any(tags) == 'x')", found=True)
                 return negated, predicate_of(tree.Membership, attribute, self._list(self._argument))
             if self.blames_operand:
                 position = self.tokens[self.at][POSITION]

@@ -30,6 +30,7 @@ _TRUE: list[Token] = [("literal", True, 0), ("end", "", 0)]
 _EVERYTHING_THEN = re.compile(r"\s*\*\s*(?=then\b)", re.IGNORECASE)
 _TOPIC_PATTERN = re.compile(r"""\s*+["']?(#|[^\s"'`<>=()/]*+/[^\s"'`<>=()]*+)["']?(?:\s*+\Z|\s++(?:then|and|or)\b)""")
 """Finds an MQTT topic filter in place of a filter's first predicate."""
+_HYPHENATED = re.compile(r"[\w.]++(?:-[\w.]++)++(?!\()")
 
 
 def tree_of_text(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> Tree:
@@ -94,6 +95,15 @@ class _FilterParser(Parser[Tree]):
         if kind == "is":
             raise self.error("'is not true' needs its expression in parentheses")
         raise self.error("expected and, or, or the end", found=True)
+
+    def name(self) -> str:
+        # As a subtraction, `battery-level < 20` would never match, and a subscriber cannot always be sent a warning.
+        if self.kind == "name" and (found := _HYPHENATED.match(self._text, self.position)):
+            raise self.error(
+                f"ambiguous hyphen: write `{found[0]:.60}` for one attribute, put strings in quotes, "
+                "or put spaces around the - to subtract"
+            )
+        return super().name()
 
     def _is_then(self, at: int) -> bool:
         kind, value, _ = self.tokens[at]

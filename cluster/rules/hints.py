@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import difflib
 import math
-import re
 from collections.abc import Collection, Iterator
 from fractions import Fraction
 
@@ -25,6 +24,7 @@ from cluster.language.expression import (
     Compared,
     ConditionNode,
     Constant,
+    Lowered,
     Negated,
     Node,
     NotTrue,
@@ -42,7 +42,7 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normalise import normal_form
 from cluster.language.patterns import MATCHES, topic_pattern_fault
 from cluster.language.printer import expression_text, literal_text, name_text, text_of
-from cluster.language.terms import tree_of_condition
+from cluster.language.terms import condition_of, tested_term, tree_of_condition
 from cluster.language.text import template_of_text
 from cluster.language.tree import Comparison, Membership, StringMatch, Tree
 from cluster.rules.expression import Aggregate, HowMany, LastTold, LastValue
@@ -52,9 +52,6 @@ from cluster.wire.results import NAME_ATTRIBUTE
 
 Linear = dict[ValueNode | None, Fraction]
 """The nonzero coefficients of a linear combination, by term. For example, `2*x - 5` is {x: 2, None: -5}."""
-_QUOTED_OR_HYPHENATED = re.compile(
-    r""""(?:[^"\\]++|\\.)*+"|'[^']*+'|`[^`]*+`|(?<![\w.$])([A-Za-z_][\w.]*+(?:-[\w.]++)+)"""
-)
 
 
 def subscription_hints(text: str, conditions: Collection[str] | None = None) -> list[str]:
@@ -62,14 +59,33 @@ def subscription_hints(text: str, conditions: Collection[str] | None = None) -> 
     written, rule = read_subscription(text, WIDEST_LIMITS)
     filter = filter_tree(written)
     hints = filter_hints(filter, conditions)
-    hints += [
-        f"{name} is a subtraction; write `{name}` for one attribute, or put spaces around the -"
-        for name in dict.fromkeys(_QUOTED_OR_HYPHENATED.findall(written))
-        if name
+    tests: list[Node | None] = [
+        condition_of(node) for node, _ in tree.walk(filter) if isinstance(node, tree.Predicate) and tested_term(node)
     ]
+    if rule is not None:
+        tests += (rule.when, rule.until, rule.only, rule.urgent)
+    hints += (hint for test in tests if test is not None for node in walk(test) if (hint := _computation_hint(node)))
     if rule is not None and (hint := never_true(rule) or _stuck_alarm(widest(filter), rule)):
         hints.append(hint)
     return hints
+
+
+def _computation_hint(node: Node) -> str:
+    """Return a hint if a node divides by zero, or looks for capitals in the result of `lower`. Otherwise ""."""
+    sought: tuple[object, ...] = ()
+    match node:
+        case Arithmetic("/", _, Constant(0)):
+            return f"{expression_text(node)} divides by zero, so it is always unknown"
+        case Compared("==" | "!=", Lowered(), Constant(value)):
+            sought = (value,)
+        case Tested(Lowered(), Comparison(_, "==" | "!=", value) | StringMatch(_, _, value)):
+            sought = (value,)
+        case Tested(Lowered(), Membership(_, values)):
+            sought = values
+    for text in sought:
+        if isinstance(text, str) and text != text.lower():
+            return f"lower() gives no capitals; write {literal_text(text.lower())} for {literal_text(text)}"
+    return ""
 
 
 def filter_tree(text: str) -> Tree:

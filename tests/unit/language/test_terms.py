@@ -162,8 +162,15 @@ def test_forgotten_quotes_are_refused(text: str) -> None:
         parse(text)
 
 
-def test_a_hyphen_without_spaces_gets_a_warning() -> None:
-    assert "write `battery-level`" in subscription_hints("battery-level < 20")[0]
+@pytest.mark.parametrize("text", ["pm-10 > 5", "pm-10 == 'a'", "a < pm-10", "any(pm-10) > 5", "exists pm-10"])
+def test_a_hyphen_after_a_name_is_refused(text: str) -> None:
+    with pytest.raises(FilterError, match="write `pm-10`"):
+        read_subscription(f"where/{text}/t", Properties())
+
+
+def test_other_hyphens_are_accepted() -> None:
+    assert parse("a-abs(b) > `c`-1") == parse("a - abs(b) > c - 1")
+    assert parse_rule("when a-b > 1 per k") == parse_rule("when a - b > 1 per k")
     assert not subscription_hints("a - b < 1e-5 and `a-b` == 'c-d'")
 
 
