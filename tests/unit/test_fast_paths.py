@@ -71,7 +71,7 @@ PATHS = {
     "large shares": (f"{DELIVERY}/notification_shares.py", "return _split_with_numpy("),
     "share of one": (f"{DELIVERY}/notification_shares.py", "index = chosen[0]"),
     "one split message": (f"{DELIVERY}/split_messages.py", "run=0, sequence=last)"),
-    "comparison with a number": ("cluster/rules/compiled.py", "return number"),
+    "comparison with a number": ("cluster/language/compiler.py", "return number"),
     "policy of one match": (f"{DELIVERY}/queue/outbox.py", "return ((rank, chunk,"),
     "policy of one notification": (f"{DELIVERY}/queue/outbox.py", "return ((max(ranks), chunk,"),
     "whole queue in a frame": (f"{DELIVERY}/queue/outbox.py", "chunk = joined([entry.chunk for entry in self._fresh])"),

@@ -14,7 +14,7 @@ from aiohttp.abc import AbstractResolver
 from yarl import URL
 
 from actors.sinks.consumer import DeliveryError, DestinationGoneError, StalledError, SuspectError, UndeliverableError
-from actors.sinks.sender import WebhookSender, retry_after_s
+from actors.sinks.sender import ThrottledError, WebhookSender, retry_after_s
 from actors.sinks.urls import AllowedUrls, http_url, is_refused
 from cluster.errors import ConfigError
 from tests.support.sinks import Receiver
@@ -42,7 +42,8 @@ def post(respond, url=None, **options):
 @pytest.mark.parametrize(
     ("status", "kind"),
     [(204, int), (409, SuspectError), (400, UndeliverableError), (413, UndeliverableError), (410, DestinationGoneError)]
-    + [(status, DeliveryError) for status in (401, 404, 429)]
+    + [(status, DeliveryError) for status in (401, 404)]
+    + [(429, ThrottledError)]
     + [(status, StalledError) for status in (502, 503, 504)],
 )
 def test_the_status_decides_what_follows(status, kind):
