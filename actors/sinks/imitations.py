@@ -17,15 +17,14 @@ from actors.sinks.messages import IMITATION, renamed
 from cluster.admin import Admin
 from cluster.client import Notification
 from cluster.errors import KittiwakeError
-from cluster.payloads.reading_time import EDGE_TIME
 from cluster.users.names import INTERNAL_USER
 from cluster.wire.results import (
-    FROM_DEVICE,
     NAME_ATTRIBUTE,
     NOTE_ATTRIBUTE,
     PUBLISHER_PREFIX,
     RESULT_SIGNS,
     SCOPE_ATTRIBUTE,
+    is_forwarded_result,
     reserved_names,
 )
 
@@ -70,7 +69,4 @@ def _is_from_broker(one: Notification) -> bool:
         return True
     if SCOPE_ATTRIBUTE in one.attributes and one.publisher.startswith(f"{INTERNAL_USER}/"):
         return True  # this edge has received the result from upstream
-    # A gateway forwards its results as readings. Only a role with `carry` can publish its stamps.
-    if (source := one.attributes.get("edge.publisher")) is None:  # privacy rules may hide it
-        return EDGE_TIME in one.attributes and FROM_DEVICE not in one.attributes
-    return str(source).startswith(PUBLISHER_PREFIX)
+    return is_forwarded_result(one.attributes)

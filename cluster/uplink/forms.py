@@ -25,7 +25,7 @@ from cluster.uplink.reading import Leaves, PrivacyRules, Reading, Withheld
 from cluster.wire.content import content_attributes, take_content
 from cluster.wire.frames import UNTIL_UNPUBLISHED
 from cluster.wire.reserved import RECORD_ATTRIBUTES
-from cluster.wire.results import FROM_DEVICE, PUBLISHER_PREFIX, RESULT_SIGNS
+from cluster.wire.results import FROM_DEVICE, PUBLISHER_PREFIX, RESULT_SIGNS, is_forwarded_result
 from cluster.wire.retention import REMOVALS, WITHDRAWALS, WITHDRAWN_BY, retention_of, take_removal
 
 TOPIC = "topic"
@@ -49,6 +49,15 @@ def gateway_stamp(reading: Reading) -> None:
             attributes["edge.time_error"] = reading.time_error_s
     if reading.publisher:
         attributes.setdefault("edge.publisher", reading.publisher)
+
+
+def _keep_attested(result: Reading) -> None:
+    """Let sinks still recognise the result of a gateway further down, whose stamps privacy rules may have removed."""
+    attributes = result.attributes
+    attributes.pop(FROM_DEVICE, None)
+    attributes.setdefault(EDGE_TIME, result.time_us // 1000 / 1000)
+    if not is_forwarded_result(attributes):  # the new stamp names that gateway as if it were a device
+        del attributes["edge.publisher"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +89,7 @@ class Route:
         if raw.is_notice:
             return Withheld(NOTICE if raw.key or isinstance(privacy.apply(raw), Withheld) else KEYLESS)
         is_result = raw.publisher.startswith(PUBLISHER_PREFIX)
+        is_relayed = "what" in raw.attributes and EDGE_TIME in raw.attributes and is_forwarded_result(raw.attributes)
         verdict = privacy.apply(raw)
         if isinstance(verdict, Withheld):
             return verdict
@@ -95,6 +105,8 @@ class Route:
             self.stamp(reading)
             if is_result:  # it repeats its reading, whose device must not be able to discredit it
                 reading.attributes.pop(FROM_DEVICE, None)
+            elif is_relayed:
+                _keep_attested(reading)
             elif not (reading.publisher or RESULT_SIGNS.isdisjoint(reading.attributes)):
                 reading.attributes[FROM_DEVICE] = True
         return verdict

@@ -83,6 +83,13 @@ def publisher_of(client_id: str) -> str:
     return client_id.partition(PART_SEPARATOR)[0] if is_part else client_id
 
 
+def is_forwarded_result(attributes: Mapping[str, Any]) -> bool:
+    """Return whether a gateway's stamps, which only a role with `carry` can publish, attest an apparent result."""
+    if (source := attributes.get("edge.publisher")) is None:  # privacy rules may hide it
+        return "edge.time" in attributes and FROM_DEVICE not in attributes
+    return str(source).startswith(PUBLISHER_PREFIX)
+
+
 def _prefix(name: str) -> str:
     return HIDDEN if name.startswith(SHARED_PREFIX) else ""
 
