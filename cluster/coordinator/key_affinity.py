@@ -25,7 +25,7 @@ ROUND_S = 60
 """About the longest time for which strays move before the load is measured again."""
 BLAMED_MEASUREMENTS = 6
 """Rebalancing counts as a correction if it begins within this many measurements."""
-FIRST_PAUSE_MS = 60_000
+FIRST_PAUSE_MS, PAUSE_MS_MAX = 60_000, 4 * 3_600_000
 _PASSES, _PRECISION = 500, 0.001
 
 
@@ -86,5 +86,6 @@ class AffinityPauses:
         """Begin a pause if strays have moved recently. Return its duration in seconds, or 0."""
         if not self._blamed:
             return 0
-        self.until_ms, self._pause_ms, self._blamed = now_ms + self._pause_ms, 4 * self._pause_ms, 0
+        self.until_ms, self._blamed = now_ms + self._pause_ms, 0
+        self._pause_ms = min(4 * self._pause_ms, PAUSE_MS_MAX)
         return (self.until_ms - now_ms) // 1000
