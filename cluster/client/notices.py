@@ -8,12 +8,15 @@ from collections.abc import Sequence
 
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.protocol import ClientProtocol
+from cluster.wire.frames import SESSION_MOVES
 
 LOG = logging.getLogger("kittiwake")
 FILTERS_NAMED = 3
 REASONS_LOGGED = 16
 """Maximum distinct reasons for failed connection attempts that are logged per outage."""
 FILTER_SHOWN = 100
+MOVE_S = 10.0
+"""How long the planned move of a durable session may take before it is logged as an outage."""
 
 
 class Notices:
@@ -25,13 +28,21 @@ class Notices:
         self._sessions = 0
         self._reasons: set[str] = set()
         self._not_renewed = ""
+        self._is_planned = False  # whether the latest outage began with a move of the durable session
+
+    def _is_routine(self) -> bool:
+        if not self._is_planned or self._lost_at is None:
+            return False
+        return asyncio.get_running_loop().time() - self._lost_at < MOVE_S
 
     def lost(self, reason: str, *, reconnect: bool) -> None:
         """Log a lost connection, once per outage."""
         if self._lost_at is None:
             self._lost_at = asyncio.get_running_loop().time()
             then = "trying to connect again" if reconnect else "the client ends"
-            LOG.warning("%s: connection lost: %s; %s", self._protocol.client_id, reason, then)
+            self._is_planned = reconnect and reason.endswith(SESSION_MOVES)
+            log = LOG.info if self._is_planned else LOG.warning
+            log("%s: connection lost: %s; %s", self._protocol.client_id, reason, then)
 
     def unconfirmed(self, reason: str) -> None:
         """Warn that the client ends with publications whose loss no exception reports."""
@@ -46,7 +57,7 @@ class Notices:
 
     def not_connected(self, reason: str) -> None:
         """Log a failed reconnection attempt, unless the same reason was already logged during this outage."""
-        if reason not in self._reasons and len(self._reasons) < REASONS_LOGGED:
+        if reason not in self._reasons and len(self._reasons) < REASONS_LOGGED and not self._is_routine():
             self._reasons.add(reason)
             LOG.warning("%s: cannot connect: %s; still trying", self._protocol.client_id, reason)
 
@@ -66,9 +77,10 @@ class Notices:
         self._reasons.clear()
         if self._lost_at is not None:
             away_s = asyncio.get_running_loop().time() - self._lost_at
-            self._lost_at = None
+            log = LOG.info if resumed and self._is_routine() else LOG.warning
+            self._lost_at, self._is_planned = None, False
             missed = "" if resumed or not has_streams else "; what others published in between is missed"
-            LOG.warning("%s: connected again after %.1f s%s", self._protocol.client_id, away_s, missed)
+            log("%s: connected again after %.1f s%s", self._protocol.client_id, away_s, missed)
         sessions = self._protocol.sessions
         if sessions > max(self._sessions, 1):
             LOG.warning("%s: %s", self._protocol.client_id, self._protocol.session_change)

@@ -1218,6 +1218,8 @@ ServerFrame = (
     | GroupAssignment
 )
 
+SESSION_MOVES = "the durable session moves to another connection point"
+"""A routine `Bye.reason`, although its code is `unavailable` if there is no address to redirect to."""
 RECONNECT_CODES = frozenset({"shutdown", "timeout", "slow", "moved", "too_many", "redirect", "unavailable"})
 """The disconnect codes (`Bye.code`) after which a client reconnects.
 

@@ -30,7 +30,7 @@ from cluster.helpers.quota import may_take
 from cluster.messages.ids import SESSION_MASK
 from cluster.users.gate import Gate
 from cluster.wire import frames
-from cluster.wire.frames import Bye
+from cluster.wire.frames import SESSION_MOVES, Bye
 
 TOKEN_FRAME_BYTES = 8192
 """When token logins are enabled, the size limit for the login frame (Hello) is at least this many bytes."""
@@ -38,8 +38,6 @@ RESERVE_DIVISOR, RESERVE_MAX = 16, 128
 """The *reserve* allows 1/16 more connections than the limit, up to 128, so that one user cannot lock out the others."""
 ROUTINE = frozenset({"redirect", "moved", "shutdown"})
 """The codes of Bye frames that are not logged, because they are part of normal operation."""
-SESSION_MOVES = "the durable session moves to another connection point"
-"""A reason that is routine too, although its code is `unavailable` if there is no address to redirect to."""
 LOST = "lost", "the connection has ended without a goodbye"
 
 

@@ -29,7 +29,7 @@ from itertools import islice
 import msgspec
 
 from cluster.connection_point.channel import PeerChannel
-from cluster.connection_point.clients.connections import SESSION_MOVES, Connections
+from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.durable import deduplication, moving
 from cluster.connection_point.durable.recent_publishers import MarksByDigest
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
@@ -43,7 +43,7 @@ from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import AboutHandover, CancelMove, PrepareMove, TransferSession
 from cluster.messages.ids import first_number
-from cluster.wire.frames import Bye
+from cluster.wire.frames import SESSION_MOVES, Bye
 from cluster.wire.sequences import Watermarks
 from cluster.wire.sink_queues import consumer_of
 

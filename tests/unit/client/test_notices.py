@@ -8,10 +8,13 @@ import re
 import pytest
 
 from cluster.client.address import ProtocolFactory
+from cluster.client.core.protocol import ClientProtocol
+from cluster.client.notices import MOVE_S, Notices
 from cluster.errors import ConnectionLostError
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from tests.support.clients.scripted_broker import Broker, run
+from tests.support.conversation import simulated
 from tests.support.waiting import until
 
 
@@ -117,3 +120,14 @@ def test_a_durable_session_that_had_ended_is_reported(caplog: pytest.LogCaptureF
 
     asyncio.run(main())
     assert "lab: the durable session has ended, and its queued notifications are lost" in caplog.messages
+
+
+@pytest.mark.parametrize(("away_s", "resumed", "warnings"), [(1, True, 0), (1, False, 1), (MOVE_S + 1, True, 2)])
+@simulated
+async def test_a_planned_move_warns_only_if_it_is_slow_or_loses_the_session(caplog, away_s, resumed, warnings):
+    notices = Notices(ClientProtocol("sink", 1, receive_window=1))
+    notices.lost(f"unavailable: {frames.SESSION_MOVES}", reconnect=True)
+    await asyncio.sleep(away_s)
+    notices.not_connected("unavailable: where the durable session lives is not known yet")
+    notices.opened(resumed, has_streams=True)
+    assert len(caplog.messages) == warnings
