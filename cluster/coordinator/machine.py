@@ -161,14 +161,14 @@ class Coordinator:
         queries = self._queries = Queries()
         self._logins = Logins(shared)
         self._groups = GroupLeases(shared)
-        self._partition_homes = PartitionHomes(shared, operations) if config.rebalancing.automatic else None
         self._attributes = AttributeQueries(shared)
         waves = Waves(shared)
         newcomers = Newcomers(shared, roster)
         leavers = self._leavers = Leavers(shared, roster)
         steps = self._steps = Steps(shared, roster, operations, newcomers, leavers, waves)
         scaling = ScaleRequests(shared, operations, waves, steps, config)
-        self._budgets = scaling.budgets
+        budgets = self._budgets = scaling.budgets
+        self._partition_homes = PartitionHomes(shared, operations, budgets) if config.rebalancing.automatic else None
         conditions = self._conditions = ConditionKeeper(shared, config, roster, operations, steps.flush)
         users = self._users = UserDistribution(shared, roster, conditions)
         repairs = self._repairs = Repairs(shared, operations, scaling)

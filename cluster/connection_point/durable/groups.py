@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from msgspec.msgpack import decode, encode
 
 from cluster.connection_point.durable.durable_sessions import DurableSessions
+from cluster.connection_point.durable.moving import can_spare_reader
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable.retiring import RetiringQueue
 from cluster.connection_point.durable.session import DurableSession
@@ -67,12 +68,9 @@ class GroupRelay:
                 self._sessions.end(session)
 
     def sessions_for(self, slots: Mapping[str, int]) -> list[tuple[Session, int]]:
-        """Return the partitions that are to move, each with its slot.
-
-        One near its quota stays, because `block` does not prevent drops while the reader reconnects.
-        """
+        """Return the partitions that are to move, each with its slot."""
         wanted = filter(None, map(self._resident.partitions.get, slots))
-        able = [one for one in wanted if one.queue.half_empty and one not in self._retiring]
+        able = [one for one in wanted if can_spare_reader(one) and one not in self._retiring]
         return [(self._table.sessions[one.number], slots[one.client_id]) for one in able]
 
     def report(self) -> None:

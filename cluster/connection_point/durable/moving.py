@@ -39,6 +39,11 @@ def position_after_move(session: DurableSession) -> int:
     return session.queue.next + RESERVED + SINK_OFFSET * bool(sink_of(session.client_id))
 
 
+def can_spare_reader(session: DurableSession) -> bool:
+    """Return whether a partition's reader may be disconnected for a move, during which `block` prevents no drops."""
+    return session.queue.half_empty or not any(one.policy.startswith("block") for one in session.subscriptions.values())
+
+
 def arrive(
     session: DurableSession, after: int, source: int, handover: int, subscriptions: dict[int, HeldSubscription]
 ) -> None:

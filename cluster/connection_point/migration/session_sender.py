@@ -362,7 +362,8 @@ class SessionSender:
             return False  # it has reconnected meanwhile, with TLS or through another machine
         has_sdk_client = session.connection is not None and not (session.is_condition or connection)
         # An SDK client is disconnected for a departure, but not merely to even out the load.
-        has_sdk_client = has_sdk_client and not (consumer_of(session.client_id) and session.as_durable.queue.half_empty)
+        if consumer_of(session.client_id) and moving.can_spare_reader(session.as_durable):
+            has_sdk_client = False
         return self.can_move(session) and not (has_sdk_client and move.is_optional)
 
     def _start_transfers(self, batch: list[DepartingSession]) -> None:

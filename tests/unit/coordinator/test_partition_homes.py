@@ -5,12 +5,16 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 
 from cluster.config import Config, Durable, Flow
 from cluster.connection_point.clients.connections import Connections
-from cluster.coordinator.partition_homes import plan_homes
+from cluster.coordinator.budgets import Budgets
+from cluster.coordinator.partition_homes import PartitionHomes, plan_homes
+from cluster.messages import CONNECTION_POINT, Log, Peer, Send
+from cluster.messages.groups import StoredPartition
 from cluster.rules.bucket_homes import bucket_homes
 from cluster.testing import LocalCluster
 from cluster.wire.groups import Partition
@@ -77,3 +81,50 @@ async def test_a_partition_stays_while_only_its_connection_keeps_it_from_droppin
         assert {one.attributes["n"] for one in await take(stream, 120)} == set(range(120))
         await asyncio.sleep(5)
         assert [len(machine_of(local, one).parts.resident_sessions) for one in connection_points_of(local)] == [1, 1]
+
+
+@simulated
+async def test_a_full_partition_that_does_not_block_moves_with_its_queue():
+    config = Config(durable=Durable(queue_messages=20), flow=Flow(receive_window=4))
+    async with LocalCluster(config=config) as local, local.connect() as client:
+        stream = await client.subscribe("exists n", group="g", per="n", partitions=2, policy="drop_oldest")
+        await client.publish_many({"n": n} for n in range(30))
+        await local.admin.scale(connection_points=2)
+        await asyncio.sleep(5)
+        assert [len(machine_of(local, one).parts.resident_sessions) for one in connection_points_of(local)] == [1, 1]
+        assert {one.attributes["n"] for one in await take(stream, 30)} == set(range(30))
+
+
+def requests(backlog, seconds, donor=None, taker=None):
+    """Return the instructions by second, while a sink's four queues stay at the first of two connection points."""
+    gauges = enumerate([donor or {}, taker or {}])
+    shared = SimpleNamespace(
+        sessions=SimpleNamespace(stored_at=lambda _: [0]),
+        current_view=SimpleNamespace(connection_points=(0, 1)),
+        records={Peer(CONNECTION_POINT, slot): SimpleNamespace(counters=one) for slot, one in gauges},
+        stored=SimpleNamespace(reload=None),
+    )
+    budgets = Budgets(shared, Config(durable=Durable(sessions=100)))
+    homes, sent = PartitionHomes(shared, SimpleNamespace(is_settled=True), budgets), {}
+    stored = {f"u/_sink/a/1.{one.number}of4": StoredPartition("*", str(one), backlog) for one in partitions(4)}
+    for second in range(seconds):
+        shared.now_ms, shared.out = 1000 * second, []
+        homes.tick(stored)
+        if shared.out:
+            sent[second] = shared.out
+    return sent
+
+
+def test_long_queues_move_one_at_a_time_and_a_stuck_one_holds_up_no_other():
+    asked = [tuple(send.message.slots) for (send,) in requests(70_000, 10).values()]
+    assert [len(one) for one in set(asked)] == [1, 1]
+
+
+def test_a_move_that_does_not_happen_is_requested_less_and_less_often():
+    assert list(requests(0, 400)) == [0, 2, 6, 14, 30, 62, 126, 246, 366]
+
+
+@pytest.mark.parametrize(("gauge", "limit"), [("durable_bytes", Durable().total_bytes), ("durable_sessions", 100)])
+def test_nothing_moves_to_a_full_connection_point(gauge, limit):
+    for used, expected in ((0, Send), (limit, Log)):
+        assert [type(one) for one in requests(100, 1, {gauge: limit // 2}, {gauge: used})[0]] == [expected]
