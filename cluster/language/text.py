@@ -75,6 +75,15 @@ class _FilterParser(Parser[Tree]):
         self._allows_context = allows_context
         self._is_plain = is_plain
         self._text = text
+        if is_plain:
+            self._stop_at_arithmetic()
+
+    def _stop_at_arithmetic(self) -> None:
+        """End the tokens at the first operator, so that a topic such as `t?a in (- 1)` or `t?----` stays a topic."""
+        for at, (kind, _, position) in enumerate(self.tokens):
+            if kind in expression.SIGNS and not (kind == "-" and self._text[position + 1 : position + 2].isdigit()):
+                self.tokens[at:] = [("error", f"unexpected {kind!r}", position), ("limit", 0, position)]
+                return
 
     def parse(self, *, allows_rule: bool) -> tuple[Tree, int | None]:
         if self.tokens[0][KIND] == "end":

@@ -201,6 +201,8 @@ def test_rules_use_lists_only_in_comparisons() -> None:
         ("where/a > 1e+2/t", 'topic == "t" and a > 100.0'),
         ("t?battery-level>5", 'topic == "t" and `battery-level` > 5'),
         ("t?floor=1-2", 'topic == "t" and floor == "1-2"'),
+        ("t?a in (- 1) and b>2", 'topic == "t" and `a in (- 1) and b` > 2'),
+        ("t?a in (-1)", 'topic == "t" and a in (-1)'),
         ("t?room=kitchen", 'topic == "t" and room == "kitchen"'),
         ("t?a > b", 'topic == "t" and a > b'),
         ("t?(a - b > 2)", 'topic == "t" and a - b > 2'),
@@ -209,6 +211,11 @@ def test_rules_use_lists_only_in_comparisons() -> None:
 def test_expressions_in_mqtt_topics(text: str, meaning: str) -> None:
     found = read_subscription(text, Properties())
     assert (text_of(found.filter), found.warning) == (meaning, "")
+
+
+@pytest.mark.parametrize("suffix", ["a in (- 1)", "a between - 1 and 2", "-" * 70, "a/" * 70, "a/" + "b" * 300])
+def test_a_topic_with_signs_after_a_question_mark_stays_a_topic(suffix: str) -> None:
+    assert read_subscription(f"t?{suffix}", Properties()).topic_filter == f"t?{suffix}"
 
 
 def test_ambiguous_mqtt_topics_are_explained() -> None:
