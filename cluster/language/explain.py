@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from cluster.helpers.cut_lists import CUT
+from cluster.helpers.cut_lists import CUT, WHOLE_LISTS
 from cluster.language import geo, normal
 from cluster.language.alike import difference
 from cluster.language.evaluate import evaluate, kind_of
@@ -204,7 +204,8 @@ def _term_finding(node: Predicate, attributes: Mapping[str, object]) -> Finding:
             return Finding("absent", f"there is no list element {term.path}{_list_note(term.path, attributes)}")
         deciding = [one for one in elements if term.compute(others | {one: attributes[one]}) is value]
         if not deciding:
-            return Finding("cut", f"the list may have more elements, because the publication has {CUT}")
+            cause = f"the publication has {CUT}" if CUT in attributes else f"{WHOLE_LISTS} does not name it"
+            return Finding("cut", f"the list may have more elements, because {cause}")
         shown = deciding + shown
     inputs = ", ".join(_attribute_text(one, attributes) for one in shown[:_INPUTS_SHOWN])
     inputs += f" and {len(shown) - _INPUTS_SHOWN} more" * (len(shown) > _INPUTS_SHOWN)

@@ -13,7 +13,7 @@ from itertools import chain
 from operator import length_hint
 from typing import Any, Final
 
-from cluster.helpers.cut_lists import CUT, WHOLE_LISTS, outer_list, whole_lists
+from cluster.helpers.cut_lists import CUT, WHOLE_LISTS, is_in_list, may_lack_elements, outer_list, whole_lists
 from cluster.payloads.decoded import Value
 from cluster.payloads.text import number_if_obvious
 
@@ -83,7 +83,7 @@ class Collector:
         self.cut = 0
         """How many of the skipped values were sound, but beyond a limit."""
         self.cut_names: frozenset[str] = _NO_NAMES
-        """The lists, objects and single values that they belong to. "" is the whole payload."""
+        """The lists, objects and single values that they belong to, and lists with a broken value. "" is all."""
         self.skips: list[tuple[str, str]] = []
         """The name and the reason for the first skipped values, or with `traces` for all."""
         self.is_blind = False
@@ -134,19 +134,24 @@ class Collector:
                 # A string that is merely too long is reported as exceeding a limit, not as broken.
                 is_sound = self.is_valid(value) or (kind is str and 4 * len(value) > self._string_bytes)
                 self.skip(name, _NO_SPACE if is_sound else "broken or binary")
+                if not is_sound and kind is not bytes and is_in_list(name):
+                    self._mark_incomplete(name)
 
     def skip(self, name: str, reason: str = _NO_SPACE, count: int = 1, *, has_names: bool = False) -> None:
         """Count values that do not become attributes. `name` may be the prefix of a list's elements."""
         self.skipped += count
         if reason is _NO_SPACE:
             self.cut += count
-            is_tracked = count and len(self.cut_names) <= _CUT_NAMES_MAX
-            if is_tracked and (outer := outer_list(name.removesuffix("."))) not in self.cut_names:
-                self.cut_names |= {outer}
+            if count:
+                self._mark_incomplete(name.removesuffix("."))
         if count and (has_names or not name):
             self.is_blind = True
         if count and (len(self.skips) < _SKIPS_KEPT or self.copies is not None):
             self.skips.append((name[:NAME_BYTES].removesuffix("."), reason))
+
+    def _mark_incomplete(self, name: str) -> None:
+        if len(self.cut_names) <= _CUT_NAMES_MAX and (outer := outer_list(name)) not in self.cut_names:
+            self.cut_names |= {outer}
 
     def take_skips(self, other: Collector) -> None:
         """Count the values that another collector has skipped as skipped by this one."""
@@ -163,9 +168,15 @@ class Collector:
             self.skip(self.found.popitem()[0])
 
     def finish(self) -> dict[str, Value]:
-        """Return the attributes, with CUT and WHOLE_LISTS if a limit has cost values."""
-        if self.cut and self.capacity > 1:
-            was_cut = CUT in self.found  # by another broker, so any list may be incomplete
+        """Return the attributes, with CUT if a limit has cost values, and WHOLE_LISTS if `all` needs it."""
+        if not self.cut_names or self.capacity <= 1:
+            return self.found
+        was_cut = may_lack_elements(self.found)  # by another broker, so any list may be incomplete
+        if not self.cut:  # an element was broken, or the envelope of a split reading was cut
+            whole = "" if was_cut else self._whole_lists()
+            if set(map(outer_list, filter(is_in_list, self.found))).difference(filter(None, whole.split(","))):
+                self.put_first({WHOLE_LISTS: whole})
+        if self.cut:
             self.found.pop(WHOLE_LISTS, None)
             self.put_first({CUT: 0})
             if not was_cut and self._whole_lists():
@@ -252,7 +263,8 @@ def drop_excess(attributes: dict[str, Any], expendable: Iterable[str], excess: i
 
     If a list loses elements, CUT is added, or `all` would take the remaining ones for the whole list.
     """
-    names = [name for name in expendable if name != CUT]
+    marker = CUT if CUT in attributes else WHOLE_LISTS
+    names = [name for name in expendable if name != marker]
     cuts_list = any(level.isdigit() for name in names[:excess] for level in name.split("."))
     if cuts_list and CUT not in attributes and excess < len(names):
         attributes[CUT] = excess = excess + 1

@@ -96,7 +96,7 @@ def _quantified(node: Quantified) -> Column:
     else:
         results = F.expr(each_sql(path, test))["b"]
     listed = F.array_remove(F.split(F.col("strings")[WHOLE_LISTS], ","), "")
-    is_whole = ~_exists(_stored(CUT)) | F.array_contains(listed, outer_list(path))
+    is_whole = ~(_exists(_stored(CUT)) | _exists(_stored(WHOLE_LISTS))) | F.array_contains(listed, outer_list(path))
 
     def is_decided(each: Column) -> Column:  # `array_contains` is null if it finds only a null
         return F.array_contains(each, is_any) | F.when((F.size(each) > 0) & is_whole, False)

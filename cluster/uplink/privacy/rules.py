@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from cluster.helpers.cut_lists import WHOLE_LISTS
+from cluster.helpers.cut_lists import CUT, WHOLE_LISTS, is_in_list, may_lack_elements
 from cluster.language.covering import names_of
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import parse
@@ -267,6 +267,8 @@ class Privacy:
             and (self._only is None or name in self._only or name in computed.names)
         }
         attributes.pop(WHOLE_LISTS, None)  # it may name a private list, or one that has just lost elements
+        if may_lack_elements(raw) and CUT not in attributes and any(map(is_in_list, attributes)):
+            attributes[WHOLE_LISTS] = ""  # or `all` would take the rest of a list for the whole
         for coarsener in self._coarseners:
             coarsened = coarsener.coarsened(attributes, paths)
             if coarsener.is_place:  # two coordinates are never equal by chance, whoever has copied them

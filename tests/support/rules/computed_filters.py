@@ -37,8 +37,8 @@ def readings(seed, count, numbers=NUMBERS):
             found |= {name.format(at): value(usual) for at in rng.sample(range(12), rng.randrange(4))}
         return found | {name: 1 for name in ("payload.cut", "cells.x", "cells.0.1", "\0=a - b") if rng.random() < 0.1}
 
-    whole = ({}, *({"payload.whole_lists": one} for one in ("cells", "x,rx", 1)))
-    return [reading() | whole[n % 4] | {"n": n} for n in range(count)]
+    whole = (*[{}] * 6, *({"payload.whole_lists": one} for one in ("cells", "x,rx", 1)))
+    return [reading() | whole[n % len(whole)] | {"n": n} for n in range(count)]
 
 
 def filters(seed, count):
@@ -101,9 +101,10 @@ def _filter(rng, depth):
     (word, aggregate), path = rng.choice((("any", "max"), ("all", "min"))), rng.choice(list(LISTS))
     text, sql = _comparison(rng, (f"{word}({path})", "element"))
     # With false < unknown < true, OR is the maximum and AND the minimum.
-    rank = f"if(element = 'payload.cut', 2, coalesce(1 + 2 * ({sql})::int, 2))"
+    is_marker = "element in ('payload.cut', 'payload.whole_lists')"
+    rank = f"if({is_marker}, 2, coalesce(1 + 2 * ({sql})::int, 2))"
     is_whole = f"list_contains(string_split(strings['payload.whole_lists'], ','), '{path.partition('.')[0]}')"
-    among = f"regexp_full_match(element, '{LISTS[path]}') or (element = 'payload.cut' and {is_whole} is not true)"
+    among = f"regexp_full_match(element, '{LISTS[path]}') or ({is_marker} and {is_whole} is not true)"
     return text, f"(select [false, null, true][{aggregate}({rank})] from {_NAMES} where {among})"
 
 

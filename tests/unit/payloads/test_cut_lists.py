@@ -5,10 +5,13 @@ from __future__ import annotations
 import json
 import random
 
+import pytest
+
 from cluster import parse
 from cluster.helpers.cut_lists import CUT, WHOLE_LISTS, whole_lists
 from cluster.payloads.flattening import drop_excess, flattened
 from cluster.payloads.reader import PayloadReader
+from cluster.payloads.rules import PayloadRule
 from tests.support.rules.computed_filters import indexed
 
 
@@ -19,6 +22,29 @@ def test_a_waveform_does_not_hide_that_all_cells_are_sound():
     assert [one.evaluate(reading) for one in filters] == [True, True, None]
     assert indexed(filters, [reading]) == [[0], [0], []]
     assert len(reading) == 256
+
+
+@pytest.mark.parametrize("cells", ["4, NaN", "-Infinity, 4", "4, NaN, 4"])
+def test_a_broken_element_leaves_its_list_undecided(cells):
+    reading = PayloadReader().attributes("t", b'{"cells": [%b], "fans": [1], "n": 1}' % cells.encode())
+    filters = [parse(one) for one in ("all(cells) > 3", "not any(cells) < 3", "any(cells) > 3", "all(fans) > 0")]
+    drop_excess(reading, [WHOLE_LISTS, "n"], 1)
+    assert [one.evaluate(reading) for one in filters] == [None, None, True, True]
+    assert indexed(filters, [reading]) == [[], [], [0], [0]]
+    assert CUT not in reading
+    assert WHOLE_LISTS in str(filters[0].explain(reading))
+
+
+def test_a_broken_value_beside_complete_lists_adds_no_attribute():
+    assert flattened({"a": float("nan"), "b": [float("nan")], "c": [1]}).found == {"c.0": 1}
+
+
+def test_every_split_reading_shows_that_a_list_of_its_envelope_was_cut():
+    payload = {"tags": ["a", "b" * 20_000], "object": [{"cells": [4]}] * 3}
+    reader = PayloadReader((PayloadRule(preset="chirpstack", split=True),))
+    readings = reader.readings("application/1/device/2/event/up", json.dumps(payload).encode())
+    for text, truth in (("all(tags) == 'a'", None), ("any(tags) == 'a'", True), ("all(cells) > 3", True)):
+        assert [parse(text).evaluate(one) for one in readings] == [truth] * 3
 
 
 def test_a_reading_that_is_cut_twice_has_no_whole_lists():

@@ -25,6 +25,7 @@ def test_a_broken_value_is_the_only_one_that_is_skipped(broken):
         "dht.t": 21.5,
         "l.0": 1,
         "l.2": 3,
+        "payload.whole_lists": "",
         "topic": "t",
     }
     assert (reader.losses.skipped, reader.losses.unread) == (3, 0)

@@ -327,3 +327,12 @@ def test_a_cut_reading_does_not_name_a_private_list():
     reading = message({"people": {"anabel": [0.25]}, "wave": [1] * 300})
     assert reading.attributes["payload.whole_lists"] == "people.anabel"
     assert "anabel" not in repr(leaving(privacy(without=["people.*"]), reading))
+
+
+@pytest.mark.parametrize("cells", [[4] * 300 + [1], [4, float("nan")]])
+def test_only_does_not_make_an_incomplete_list_look_whole(cells):
+    payload = {"t": 1, "cells": cells, "anabel": [7]}
+    left = leaving(privacy(only=["cells", "topic"]), message(payload))
+    assert [parse(f"{word}(cells) > 3").evaluate(left.attributes) for word in ("any", "all")] == [True, None]
+    assert "anabel" not in repr(left)
+    assert leaving(privacy(only=["t"]), message(payload)).attributes == {"t": 1}
