@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from cluster.client.channel import Channel
-from cluster.client.filters import filter_text
+from cluster.client.filters import filter_text, rule_warning
 from cluster.client.notices import LOG
 from cluster.errors import RefusedError
 from cluster.helpers.values import ValueLike, plain_value
@@ -63,11 +63,12 @@ class DefiningClient:
             ConnectionLostError: The client has ended.
         """
         sources = [of] if isinstance(of, str) else list(of)
+        text = filter_text(filter, rule)
         frame = Define(
             0,  # `Requests` assigns the request id
             "replace" if replace else "define",
             name,
-            filter_text(filter, rule),
+            text,
             sources,
             severity=severity,
             if_revision=if_revision,
@@ -76,6 +77,8 @@ class DefiningClient:
         (defined,) = await self._ask_conditions(frame)
         if defined.warning:
             LOG.warning("%s", defined.warning)
+        if hint := rule_warning(text):
+            LOG.warning("condition %r: %s", name, hint)
         return defined
 
     async def undefine(self, name: str) -> None:

@@ -134,3 +134,15 @@ def has_names(text: str) -> bool:
     from cluster.language.context import names_in
 
     return bool(names_in(text))
+
+
+def rule_warning(text: str) -> str:
+    """Return a warning about the rule of a condition that the broker has accepted, or ""."""
+    from cluster.language.limits import WIDEST_LIMITS
+    from cluster.rules.hints import rule_hint
+    from cluster.rules.subscription import read_subscription
+
+    try:
+        return rule_hint(read_subscription(text, WIDEST_LIMITS)[1])
+    except FilterError:  # the broker is newer than this SDK
+        return ""

@@ -135,7 +135,17 @@ def _stuck_alarm(filter: Tree, parsed: ParsedRule) -> str:
             f"the alarm can never end: the filter admits no reading for which {expression_text(end)} is "
             f"{str(outcome).lower()}; the filter must also match normal readings"
         )
-    if parsed.until is None and _seeks_element(parsed.when):
+    return _empty_list_hint(parsed)
+
+
+def rule_hint(parsed: ParsedRule | None) -> str:
+    """Return a warning that needs no analysis of the filter, and so is quick enough for an event loop, or ""."""
+    return "" if parsed is None else never_true(parsed) or _empty_list_hint(parsed)
+
+
+def _empty_list_hint(parsed: ParsedRule) -> str:
+    if parsed.when is not None and parsed.until is None and _seeks_element(parsed.when):
+        when = expression_text(parsed.when)
         return f"an empty list does not end the alarm; if the list can be empty, add: until ({when}) is not true"
     return ""
 

@@ -38,7 +38,7 @@ from cluster.language.normalise import Work
 from cluster.language.queue_policy import Policy, policy_of
 from cluster.messages import Definition, subscription_id
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
-from cluster.rules.hints import never_true
+from cluster.rules.hints import rule_hint
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.subscription import read_lifetime, read_subscription
 from cluster.wire import frames
@@ -218,7 +218,7 @@ class SubscriptionIntake:
         elif not session.supports_rules and read_lifetime(frame.filter)[0] is not None:
             raise FilterError("this client is too old for subscriptions with a lifetime")
         rule = parsed.rule if parsed.shared is None else read_subscription(frame.filter, WIDEST_LIMITS)[1]
-        hint = "" if rule is None else never_true(rule)
+        hint = rule_hint(rule)
         contextual = self._contexts.read(session, frame.number, parsed)
         normal_form = parsed.normal_form if contextual is None else contextual.filed_form(session.permission, limits)
         if session.durable is not None and queue_policy not in DURABLE_POLICIES:
