@@ -48,6 +48,7 @@ TERM_BYTES = TERM.encode()
 """Every encoded normal form with a term contains these bytes."""
 LIST_STEPS = 64
 """How many elements a list is assumed to have when its cost is counted."""
+_FULL_LIST_STEPS = 256  # replaces LIST_STEPS for an expression that a matcher interprets once per element
 
 _NAME_CHARACTERS = 257  # more than a published name can have, so that no publisher can forge a derived attribute
 _MEMBER_CHARACTERS_MAX = 256
@@ -144,7 +145,9 @@ def _computation(identity: str, node: Node, derive: Callable[..., dict[str, Any]
     lists = [max(one.path.split("*"), key=len) for one in nodes if isinstance(one, Element)]
     needs = max(lists + [one.name for one in nodes if isinstance(one, PresentValue)], key=len, default="")
     listed = sum(len(getattr(one.predicate, "values", ())) for one in nodes if isinstance(one, Tested))
-    steps = (len(nodes) + listed) * (LIST_STEPS if lists else 1)
+    steps = len(nodes) + listed
+    if lists:
+        steps = LIST_STEPS if isinstance(node, Element) else len(nodes) * _FULL_LIST_STEPS + listed * LIST_STEPS
     return Computation(name, partial(derive, name), node, steps, needs.encode())
 
 

@@ -128,3 +128,12 @@ async def test_expressions_move_with_their_sessions_and_key_groups():
         async with cluster.connect() as new:
             with pytest.raises(RefusedError, match="70 steps"):
                 await new.subscribe("a + b > 0")
+
+
+@simulated
+async def test_a_test_of_each_element_is_charged_for_the_longest_list():
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        for n in range(13):
+            await client.subscribe(f"any(tags) contains '{n}'")
+        with pytest.raises(RefusedError, match="10,752 steps"):
+            await client.subscribe("any(tags) contains 'x'")
