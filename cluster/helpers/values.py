@@ -51,7 +51,8 @@ def plain_value(value: Any) -> Any:
 
 
 def _library_scalar(value: Any) -> Any:
-    if getattr(value, "shape", None) == () and callable(getattr(value, "item", None)):
+    shape = getattr(value, "shape", None)  # for `F.a`, this is an attribute, whose `==` would build a filter
+    if isinstance(shape, tuple) and not shape and callable(getattr(value, "item", None)):
         if getattr(value, "mask", False):  # a gap in a masked array
             return None
         is_time = getattr(getattr(value, "dtype", None), "kind", None) in ("M", "m")

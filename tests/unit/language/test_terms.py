@@ -236,3 +236,8 @@ def test_then_is_a_value_only_in_backticks() -> None:
     assert parse("x > `then`").text == "x > `then`"
     with pytest.raises(FilterError, match="expected a value before"):
         parse("x > then")
+
+
+def test_an_attribute_in_place_of_a_literal_is_named_in_the_error() -> None:
+    with pytest.raises(FilterError, match="not Attribute"):
+        F.a.in_([F.b])
