@@ -172,7 +172,7 @@ async def test_a_client_that_reads_nothing_is_not_read_either(has_tls: bool, tmp
         deaf._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 14)
         requests = 20_000
         asked = asyncio.create_task(
-            _ask(writer, requests, lambda number: encode_frame(Subscribe(number, 0, "(" + "x" * 40, "block")))
+            _ask(writer, requests, lambda number: encode_frame(Subscribe(number, 0, "x" * 40, "block")))
         )
         machine: Any = cluster.roles[Peer(CONNECTION_POINT, 0)].machine
         while not any(one.full_ms is not None for one in machine.parts.table.connections.values()):
