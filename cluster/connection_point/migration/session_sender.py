@@ -153,6 +153,9 @@ class SessionSender:
             if durable.frozen_to is not None:
                 self._is_freezing = self._may_transfer = True
                 self._add(self._table.sessions[durable.number]).receiver = durable.frozen_to
+                if durable.mqtt is not None and durable.mqtt.will is not None:
+                    # The socket may have reached the receiver before the hold of its will reached the disk.
+                    durable.mqtt.will_hold_s = max(durable.mqtt.will_hold_s, STEP_MS // 1000)
         self._keep_marks()  # earlier releases did not store them
 
     def _keep_marks(self) -> None:
