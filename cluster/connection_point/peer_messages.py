@@ -357,8 +357,10 @@ class PeerMessages:
             case AboutHandover():
                 if not parts.divisions.received(content):
                     parts.session_sender.received(sender, content)
-            case PrepareMove() | TransferSession() | CancelMove() | CancelSocket():
+            case PrepareMove() | TransferSession() | CancelMove():
                 parts.session_receiver.received(sender, content)
+            case CancelSocket(client_id):
+                parts.session_receiver.cancel_socket(client_id, parts.held_wills.hold_s)
             case _:
                 parts.retained.received(sender, content, leaving=parts.client_departure.is_closed)
         parts.client_departure.schedule_check()

@@ -103,6 +103,11 @@ def test_logins_do_not_wait_for_a_socket_that_could_not_be_passed():
 
 
 @pytest.mark.full
+def test_a_will_does_not_wait_for_a_socket_that_could_not_be_passed():
+    assert play(90300019, forced="+fleet,+plain,+move,+aim,+crash,+slow-disks").failure is None
+
+
+@pytest.mark.full
 def test_devices_follow_their_keys_despite_crashes():
     outcomes = [play(seed, forced="placement,plain,crash,aim-moves") for seed in range(2)]
     assert [one.failure for one in outcomes] == [None, None]

@@ -46,7 +46,6 @@ from cluster.messages import (
     COORDINATOR_PEER,
     AboutHandover,
     CancelMove,
-    CancelSocket,
     DurableMoved,
     HomeFound,
     Peer,
@@ -135,7 +134,7 @@ class SessionReceiver:
             self._arrivals[durable.client_id] = ArrivingSession(*durable.arriving, self._table.sessions[durable.number])
         self._opening = dict(self._arrivals)
 
-    def received(self, sender: int, content: PrepareMove | TransferSession | CancelMove | CancelSocket) -> None:
+    def received(self, sender: int, content: PrepareMove | TransferSession | CancelMove) -> None:
         match content:
             case PrepareMove():
                 self._prepare(sender, content)
@@ -145,9 +144,13 @@ class SessionReceiver:
                 arrival = self._arrivals.get(client_id)
                 if arrival is not None and arrival.handover == handover and not arrival.finishing:
                     self._discard(client_id, arrival)
-            case CancelSocket(client_id):
-                if (durable := self._resident_sessions.find_any(client_id)) is not None:
-                    self._table.sessions[durable.number].awaits_socket = False
+
+    def cancel_socket(self, client_id: str, will_hold_s: int) -> None:
+        """Stop waiting for a socket that could not be passed. Its will is held only as for any other reconnect."""
+        if (durable := self._resident_sessions.find_any(client_id)) is not None:
+            self._table.sessions[durable.number].awaits_socket = False
+            if durable.mqtt is not None:
+                durable.mqtt.will_hold_s = min(durable.mqtt.will_hold_s, will_hold_s)
 
     def _answer(self, slot: int, handover: int, client_id: str, word: str) -> None:
         self._channel.send(slot, AboutHandover(handover, client_id, word))

@@ -87,6 +87,10 @@ class HeldWills:
         """Whether a will is held, or is due and not acknowledged."""
         return bool(self.held) or self._wills.is_busy
 
+    @property
+    def hold_s(self) -> int:
+        return self._settings.will_hold_s
+
     def hold(self, connection: Connection, at_least_s: int = 0) -> None:
         """Hold the will of a connection that is about to end."""
         durable = None if connection.session is None else connection.session.durable
