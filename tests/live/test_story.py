@@ -250,7 +250,9 @@ def test_a_port_that_is_taken_is_a_clear_error(small: Up, tmp_path: Path) -> Non
         assert other.process is not None
         assert other.process.returncode not in (0, None)
         assert "address already in use by cluster 'small'" in other.stderr
-        assert len(other.stderr.splitlines()) == 1, "nothing was started"
+        # The first step, which checks the ports, is reported if it takes two seconds.
+        lines = [line for line in other.stderr.splitlines() if "processes of an earlier cluster" not in line]
+        assert len(lines) == 1, "nothing was started"
         assert "Traceback" not in other.stderr
     finally:
         other.kill_everything()
