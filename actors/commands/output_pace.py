@@ -14,6 +14,7 @@ import select
 import stat
 import sys
 from collections.abc import Callable
+from importlib.util import find_spec
 from typing import IO
 
 PAGE_BYTES = 4096  # a full pipe or socket accepts about this much at a time
@@ -31,7 +32,8 @@ class OutputPace:
             self._descriptor = output.fileno()
             mode = os.fstat(self._descriptor).st_mode
         self._is_file = stat.S_ISREG(mode)
-        self._is_pipe = stat.S_ISFIFO(mode) and sys.platform == "linux"  # elsewhere, only the reader can measure it
+        can_measure = sys.platform == "linux" and find_spec("termios") is not None  # elsewhere, only the reader can
+        self._is_pipe = stat.S_ISFIFO(mode) and can_measure
         self._unread_bytes = self._own_bytes = 0  # in the pipe, and how many of those can be from this process
         self._recent_bytes = 0.0  # what the reader has taken, with exponential decay
         self._measured_s = 0.0
