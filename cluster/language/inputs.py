@@ -24,7 +24,7 @@ def tree_inputs(tree: Tree) -> frozenset[str]:
 
 
 def atom_inputs(*atoms: AnyAtom) -> frozenset[str]:
-    """Return what `tree_inputs` does, for the atoms of a normal form."""
+    """Return the attributes that these atoms of a normal form read."""
     return inputs_of([name for atom in atoms for name in names_of(atom)])
 
 

@@ -4,7 +4,7 @@ routes     the requests with which a browser registers, and the files that make 
 runner     reads the conditions' results from a durable session, and reports its health as the sink `web.push`
 outbox     delivers each alarm to each phone, with retries
 allowance  limits floods, so that the most severe alarms still pass
-services   tells a push service's failures from a phone's, and pauses a host that throttles
+services   distinguishes a push service's failures from a phone's, and pauses a host that throttles
 audience   decides which phones get an alarm, and words their messages
 records    stores the phones, and the alarms that they have yet to get
 listing    lists and deletes phones for the command line

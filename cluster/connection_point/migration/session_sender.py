@@ -154,7 +154,7 @@ class SessionSender:
                 self._is_freezing = self._may_transfer = True
                 self._add(self._table.sessions[durable.number]).receiver = durable.frozen_to
                 if durable.mqtt is not None and durable.mqtt.will is not None:
-                    # The socket may have reached the receiver before the hold of its will reached the disk.
+                    # The device may be connected at the receiver, and the crash may have lost `will_hold_s`.
                     durable.mqtt.will_hold_s = max(durable.mqtt.will_hold_s, STEP_MS // 1000)
         self._keep_marks()  # earlier releases did not store them
 

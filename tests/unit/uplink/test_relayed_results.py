@@ -1,4 +1,4 @@
-"""Sinks can tell a gateway's result from a device's imitation after a second hop, whatever either hop hides."""
+"""Sinks distinguish a gateway's result from a device's imitation after a second hop, whatever either hop hides."""
 
 from __future__ import annotations
 

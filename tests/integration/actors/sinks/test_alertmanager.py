@@ -1,4 +1,4 @@
-"""What a real Alertmanager tells its own receiver about the alarms of a sink."""
+"""What a real Alertmanager sends to its own receiver about the alarms of a sink."""
 
 from __future__ import annotations
 
