@@ -4,18 +4,24 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
+    inputs:
+      command:
+        description: The script to run instead of .ci/run, with its arguments.
+        type: string
+        required: true
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.ref }}-${{ inputs.command }}
   cancel-in-progress: true
 
 jobs:
   checks:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: ${{ inputs.command && 360 || 90 }}
     container:
       # `.ci/setup` installs Debian's packages as root. Ubuntu has Chromium only as a snap.
       image: python:3.11-bookworm
@@ -32,4 +38,11 @@ jobs:
       - name: Let git read the checkout, which belongs to the runner's user
         run: git config --system --add safe.directory '*'
       # The runner's own HOME does not belong to root either.
-      - run: HOME=/root .ci/run
+      - run: HOME=/root ${{ inputs.command || '.ci/run' }}
+      - name: Keep the output of the slow checks
+        if: failure() && inputs.command
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs-${{ job.container.id }}
+          path: /root/.local/state/kittiwake-checks/*.log
+          include-hidden-files: true

@@ -189,3 +189,9 @@ def test_a_soak_runs_new_seeds_until_its_time_is_over_and_its_failures_block_a_r
         result, ran = check("soak 1 --first 0", FAILS="a")
     assert (result.exit_code, ran) == (1, ["a 0", "a 300", "b 0", "b 300", "soak", "soak"])
     assert check("release")[0].exit_code == 1
+
+
+def test_the_scheduled_workflow_runs_every_part_of_the_release_checks():
+    workflow = (Path(__file__).parents[2] / ".github/workflows/slow-checks.yml").read_text()
+    parts = [part for line in workflow.splitlines() for part in line.partition(".ci/release")[2].split()]
+    assert sorted(parts) == sorted(plan.PARTS)
