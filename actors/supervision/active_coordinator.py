@@ -24,8 +24,7 @@ from actors.storage.start_check import replace_damaged_state
 from actors.storage.waiting import StoreWait
 from actors.supervision.draining import count_actors, follow_drains
 from actors.supervision.node_watch import NodeWatch
-from actors.supervision.processes import actor_class, actor_options, leave, list_nodes
-from actors.supervision.roles import RoleActor
+from actors.supervision.processes import leave, list_nodes
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.succession import StandbyActors, Succession, wait_for_port
 from actors.supervision.supervisor import RaySupervisor
@@ -63,6 +62,7 @@ class ActiveCoordinator:
         own: Whether Ray was started only for this cluster.
         policy: The scaling policy as JSON, or None for no autoscaler.
         process: This process.
+        make_process: Creates the actor for slices, given its name and node. Blocking.
         make_standby: See `StandbyActors.make`.
     """
 
@@ -77,6 +77,7 @@ class ActiveCoordinator:
         policy: bytes | None,
         succession: Succession,
         process: Candidate,
+        make_process: Callable[[str, str], Any],
         make_standby: Callable[[str, str, bool], Any],
     ) -> None:
         self._settings = settings
@@ -86,6 +87,7 @@ class ActiveCoordinator:
         self._own = own
         self._policy = policy
         self._succession = succession
+        self._make_process = make_process
         self._make_standby = make_standby
         self.process = process
         self._services: ClusterServices | None = None
@@ -196,12 +198,6 @@ class ActiveCoordinator:
         while not self._succession.is_confirmed:
             time.sleep(0.1)
         ray.kill(actor)
-
-    def _make_process(self, name: str, node: str) -> Any:
-        """Create a Ray actor that can become a broker process of any layer. Blocking."""
-        writes_output = self._settings.output.path is not None
-        options = actor_options(name, self._settings, self._own, on=node)
-        return actor_class(RoleActor).options(**options).remote(writes_output)
 
     def _make_supervisor(self, shell: Shell, address: tuple[str, int]) -> RaySupervisor:
         """Record this process as the active coordinator, and return the supervisor for the broker processes."""

@@ -36,6 +36,7 @@ from actors.supervision.processes import (
     nodes_alive,
     prepare_process,
 )
+from actors.supervision.roles import RoleActor
 from actors.supervision.standby import NAMES
 from actors.supervision.succession import Succession
 from cluster.config import Config, config_from
@@ -187,6 +188,7 @@ class CoordinatorActor:
             policy=policy,
             succession=self._succession,
             process=self._process,
+            make_process=self._make_process,
             make_standby=self._make_standby,
         )
         try:
@@ -194,6 +196,11 @@ class CoordinatorActor:
         except BaseException:
             self._active = None
             raise
+
+    def _make_process(self, name: str, node: str) -> Any:
+        _, _, _, is_private_ray, _ = self._arguments
+        options = actor_options(name, self._settings, is_private_ray, on=node)
+        return actor_class(RoleActor).options(**options).remote(self._settings.output.path is not None)
 
     def _make_standby(self, name: str, node: str, reserves_cpu: bool) -> Any:
         # Ray ignores the preferred node of an actor that reserves nothing, so such a standby is bound to its node.

@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import pytest
 from ray.actor import ActorClass
 
-from actors.supervision.active_coordinator import ActiveCoordinator
 from actors.supervision.coordinator import CoordinatorActor
 from actors.supervision.processes import without_former_nodes
 from cluster.config import Config
@@ -60,6 +59,6 @@ def test_of_two_nodes_with_one_address_and_port_only_the_newer_counts():
 
 def test_starting_processes_adds_no_actor_classes_to_ray(monkeypatch):
     monkeypatch.setattr(ActorClass, "_remote", lambda self, *_, **__: self)
-    coordinator = SimpleNamespace(_settings=Config(), _own=True, _arguments=(None, None, None, True, None))
-    for make, arguments in ((ActiveCoordinator._make_process, ("",)), (CoordinatorActor._make_standby, ("", True))):
+    coordinator = SimpleNamespace(_settings=Config(), _arguments=(None, None, None, True, None))
+    for make, arguments in ((CoordinatorActor._make_process, ("",)), (CoordinatorActor._make_standby, ("", True))):
         assert make(coordinator, "first", *arguments) is make(coordinator, "second", *arguments)
