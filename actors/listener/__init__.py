@@ -3,7 +3,10 @@
 clients            all connections of one process; passes their events to the state machine
 acceptor           listens on a port and accepts one connection per loop iteration
 shared_acceptor    an acceptor whose port all connection points of a machine share
+lobby              queues accepted sockets until there is time for their logins
 siblings           finds the cluster's other connection points on this machine
+socket_passing     passes client sockets to those connection points
+moving_sockets     takes a moving client's socket out of one event loop, and into another
 readiness          answers `GET /ready` for load balancers
 proxies            reads the PROXY protocol header of trusted load balancers
 client_socket      one SDK connection

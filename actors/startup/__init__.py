@@ -9,6 +9,7 @@ interrupting   lets signals interrupt a blocking call
 ray_output     filters Ray's console output
 progress       reports slow steps
 run_files      the registry of the clusters that run on this machine
+starting       lists the clusters that are still starting on this machine
 addresses      the addresses at which clients reach a running cluster
 run_record     finds a detached cluster through the store
 replacement    prepares the processes that replace a running detached cluster

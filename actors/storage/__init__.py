@@ -3,30 +3,30 @@
 database              opens SQLite files, and runs transactions
 checked_database      a SQLite file that notices damage, and continues with its sound rows
 checksums             writes and verifies the checksums of rows
-commit_records records how far each file was written
+commit_records        records how far each file was written
 damage                keeps and reports damaged files
 start_check           checks a whole data directory
 upgrade               copies a data directory's state before its format is raised
 postgres_upgrade      fences the writers of an older store, copies its state, and raises its format
-session_repair marks the sessions that damage has left with a gap
+session_repair        marks the sessions that damage has left with a gap
 postgres              connects to PostgreSQL, and fences its writers
 postgres_connection   one connection to the primary: atomic calls, and the detection of a failover
 store                 the coordinator's state and its history of operations, in SQLite
 postgres_coordinator  the coordinator's state in PostgreSQL
 lease                 records which coordinator is active, and its address
 store_calls           runs the coordinator's calls to the store off its event loop
-session_stores selects the store of a connection point's durable sessions, retained messages and dead letters
+session_stores        selects the store of a connection point's durable sessions, retained messages and dead letters
 session_store         the sessions in SQLite
 postgres_sessions     the sessions in PostgreSQL
-session_tables the tables and rows that both stores have
+session_tables        the tables and rows that both stores have
 session_log           decides what a commit writes to the log, and when the tables get a checkpoint
 net_effect            what the log's records change in the tables
-session_writer commits write batches to either store, on a thread
-session_import copies the sessions from SQLite to PostgreSQL
+session_writer        commits write batches to either store, on a thread
+session_import        copies the sessions from SQLite to PostgreSQL
 store_import          imports a whole data directory, and keeps a cluster from starting without that data
 output_writer         an exit point's matched output
 output_lock           marks the matched output as in use
-output_storage selects where the matched output's write-ahead files are stored
+output_storage        selects where the matched output's write-ahead files are stored
 store_output          the matched output with a store: takeover, recovery and abandoned slots
 store_disk            the matched output's write-ahead files as rows in PostgreSQL
 output_import         copies a local matched output to the store and object storage

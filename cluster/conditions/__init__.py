@@ -10,6 +10,7 @@
     alarms       identifies an alarm by its condition, typed key and kind
     mutes        decides which alarms a mute covers
     subjects     works out from a rule what its alarms are about
+    recipients   works out which sinks receive a condition's alarms
 
 The coordinator stores the definitions, and `connection_point/rules/conditions/` hosts the runners. See
 docs/reference/conditions.md.

@@ -1,23 +1,23 @@
 """Load a cluster's YAML configuration into validated, typed settings.
 
-sections    the whole configuration, and the sections that have no file of their own
-listeners   the settings of the client ports and of MQTT
-machines    the settings of Ray, the lanes and the store
-web         the settings of the web interface
-ngsi        the settings of the NGSI-v2 API
-sinks       the settings of webhooks and other sinks
-pipeline    the settings of the Spark pipeline
-logs        the settings of the log
-limits      load a file of limit values
+sections      the whole configuration, and the sections that have no file of their own
+listeners     the settings of the client ports and of MQTT
+machines      the settings of Ray, the lanes and the store
+web           the settings of the web interface
+ngsi          the settings of the NGSI-v2 API
+sinks         the settings of webhooks and other sinks
+pipeline      the settings of the Spark pipeline
+logs          the settings of the log
+limits        load a file of limit values
 limit_alarms  turn a condition that names a limit into a rule
-base        the base class of all sections
-paths       find the settings that name files
-documents   convert any YAML file to typed settings, with readable errors
-checks      find settings that contradict each other
-ports       find collisions between the ports of connection points
-mqtt_limits derive the size and time limits of MQTT clients
-loading     load a file as a Config
-changes     compare configurations, and apply the changes that a running cluster can take
+base          the base class of all sections
+paths         find the settings that name files
+documents     convert any YAML file to typed settings, with readable errors
+checks        find settings that contradict each other
+ports         find collisions between the ports of connection points
+mqtt_limits   derive the size and time limits of MQTT clients
+loading       load a file as a Config
+changes       compare configurations, and apply the changes that a running cluster can take
 """
 
 from cluster.config.base import Port, Positive, Settings

@@ -16,6 +16,7 @@
     reports         heartbeats and metrics
     transition      view changes, from Prepare to Retire or Abort
     recovery        replacing failed processes
+    rebalancing     evening out the load of the connection points
     sessions        where each client is logged in, and where its durable session is stored
     attributes      the attribute names and types of recent publications
     operators       operator requests and replies

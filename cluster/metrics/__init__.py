@@ -8,6 +8,7 @@ busiest       a sample-based estimate of the subscriptions with the most matches
 observed      the coordinator's snapshot of all slices for the autoscaler, and its own counters
 aggregates    rates, latencies and backlogs per slice and layer, for `kittiwake status`
 series        a slice's counters as Prometheus series
+health        the health verdict as a Prometheus metric
 """
 
 from __future__ import annotations

@@ -14,6 +14,7 @@ subscription_text   parses a subscription's text, which may include a content fi
 connection          the state machine of one client, which uses the modules below
 link                the connection's output buffers and negotiated settings
 login               converts CONNECT to Hello, resumes the session, and ends it
+client_ids          shortens client ids to the length that the cluster allows
 publishing          converts PUBLISH to Publish, and returns the acknowledgements
 plain_reading       a fast decoder for a device's typical PUBLISH
 receipts            deduplicates incoming QoS 2 messages in a persistent session
@@ -25,6 +26,7 @@ rule_results        formats the results of a subscription's rule
 system_messages     formats the broker's metrics under $SYS
 wanted              reports to a device whether its topic has subscribers
 exchanges           tracks outgoing PUBLISH packets until they are acknowledged
+moving              serialises a connection's state for another process
 
 Numbers in brackets, such as [3.1.2-8], cite normative statements of the MQTT 5.0 standard.
 """

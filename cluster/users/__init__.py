@@ -3,6 +3,7 @@
 document           the schema and validation of the users file
 names              valid user names, and the client ids that a user owns
 secrets            hashing of secrets and passwords
+verified           the passwords that have passed their slow check anywhere in the cluster
 tokens             JWT validation
 directory          authentication by an external HTTP service
 template           role filters with the placeholders `{user}` and `{client}`

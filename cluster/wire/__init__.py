@@ -9,6 +9,7 @@ reserved      the attribute names that clients may not publish
 results       how the result of a defined condition is encoded as attributes
 retention     how an uplink learns that a publication is retained or withdrawn
 groups        the names and policies of a worker group's partitions
+sink_queues   the names of a sink's durable sessions
 dead_letters  the JSON lines of a dead-letter file
 mqtt_state    the stored packet identifiers and will of a persistent MQTT session
 proxy_header  the header in which a load balancer reports a client's address

@@ -1,22 +1,16 @@
-"""The architecture page names every package, and the larger packages list all their files in `__init__.py`."""
+"""The architecture page names every package, and the packages list all their files in `__init__.py`."""
 
+import ast
 import re
-
-import pytest
 
 from tests.support.manual import ROOT, page
 
-MAPPED = (
-    "connection_point/delivery/queue",
-    "client",
-    "coordinator",
-    "rules",
-    "helpers",
-    "index",
-    "index/kernel",
-    "language",
-    "spark",
-)
+UNLISTED = {
+    "actors/commands": "its modules are named after the subcommands",
+    "cluster/sdk": "its docstring is the users' `help(kittiwake)`",
+}
+ROW = re.compile(r"^ *([\w./]+(?:, [\w./]+)*)(?:  |$)", re.MULTILINE)
+"""The first column of a list of files, with one name or several."""
 
 
 def test_the_architecture_page_names_every_package():
@@ -26,9 +20,14 @@ def test_the_architecture_page_names_every_package():
     assert [package for package in packages if f"`{package}/`" not in text] == []
 
 
-@pytest.mark.parametrize("package", MAPPED)
-def test_a_package_lists_its_files(package):
-    folder = ROOT / "cluster" / package
-    listed = re.findall(r"^    (\w+)/? {2,}\S", (folder / "__init__.py").read_text(encoding="utf-8"), re.MULTILINE)
-    there = {one.stem for one in folder.iterdir() if one.stem != "__init__" and (one.suffix == ".py" or one.is_dir())}
-    assert sorted(there - {"__pycache__"}) == sorted(set(listed) & there), f"{package}/__init__.py is out of date"
+def test_a_package_of_several_files_lists_them():
+    missing = {}
+    for path in (one for top in ("cluster", "autoscaler", "actors") for one in (ROOT / top).rglob("__init__.py")):
+        rows = ROW.findall(ast.get_docstring(ast.parse(path.read_text(encoding="utf-8"))) or "")
+        listed = {name.removesuffix(".py").rstrip("/") for row in rows for name in row.split(", ")}
+        there = {one.stem for one in path.parent.glob("[!_]*.py")}
+        there |= {one.parent.name for one in path.parent.glob("*/__init__.py")}
+        if len(there) > 1 and there - listed:
+            missing[str(path.parent.relative_to(ROOT))] = there - listed
+    assert {package: names for package, names in missing.items() if package not in UNLISTED} == {}
+    assert missing.keys() == UNLISTED.keys()

@@ -6,5 +6,6 @@ wills                 publishes a will unless its device has returned
 held_wills            the wills that wait for their client after a move or a restart
 detached_publishers   publishing for a client without its connection
 system_topics         the cluster's metrics for `$SYS`
+births                the aliases that Sparkplug births declare
 payload_rules         the payload reader for a configuration
 """

@@ -1,8 +1,9 @@
-"""The jobs of `kittiwake analyse`: store, series, exceedances, topk, interest, delay and report.
+"""The jobs of `kittiwake analyse`.
 
 A job module has pure DataFrame transformations and two entry points: `batch(log, options)` returns complete tables, and
 `follow(log, options)` returns streams that update them. COLUMNS lists the log columns that the job reads.
 
+    store, series, exceedances, topk, interest, delay, report    the jobs
     running   runs a job and reports progress
     options   the jobs' options
     tables    stores result tables
@@ -10,5 +11,6 @@ A job module has pure DataFrame transformations and two entry points: `batch(log
     averages  hourly, daily and yearly means
     excursions  single readings beyond their limits, and the time out of range
     closing   watermarks for streaming windows
+    limits    re-exports `cluster.readings.limits`
     facts, charts, svg, page    the data, charts and HTML of the report
 """
