@@ -5,7 +5,7 @@
 
 `w8` is eight workers, and `w1` the one-process broker. Any other size lists the numbers of connection points, access
 points, matchers and exit points. A plain third number means copies of one partition; `PxC` means P partitions with C
-copies each. `docs/benchmarks/scaling.md` describes the workloads, slowed time and the results.
+copies each. `docs/benchmarks/capacity.md` describes the workloads, slowed time and the results.
 
 `--baseline DIR` also measures another checkout, so a runner may use only APIs that both checkouts have.
 """

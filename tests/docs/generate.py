@@ -263,7 +263,9 @@ PAGES = {
 
 TOPICS = {
     "reference/commands.md": (
-        Topic("cluster", "Running a cluster", "kittiwake (demo|up|reload|stop|status|top|web|ngsi|config|completion)"),
+        Topic("cluster", "Running a cluster", "kittiwake (demo|up|stop|status|top)"),
+        Topic("config", "Configuration and shell completion", "kittiwake (config|reload|completion)"),
+        Topic("servers", "The web and NGSI servers", "kittiwake (web|ngsi)"),
         Topic("edge", "Running an edge", "kittiwake edge"),
         Topic("link", "Linking brokers", "kittiwake link"),
         Topic("scaling", "Scaling", "kittiwake (scale|replace|rebalance|transitions|abort|autoscaler|policy)"),
