@@ -22,7 +22,6 @@ NUMBERS_APART: Final = 10**9
 
 Programs identify a result by its number and time. Keys often share a time, so the parts must not count alike.
 """
-_POLICY: Final = "block buckets "
 
 
 def part_id(name: str, number: int) -> str:
@@ -44,16 +43,6 @@ def parts_of(definition: Definition) -> tuple[Part, ...]:
 def part_ids(definition: Definition) -> list[str]:
     """Return the client ids of all sessions that a running condition has."""
     return [part_id(definition.name, one.number) for one in parts_of(definition)]
-
-
-def part_policy(buckets: int) -> str:
-    """Return the policy of a part's subscription. It holds the buckets, which are thus stored and migrated with it."""
-    return f"{_POLICY}{buckets:x}"
-
-
-def buckets_in(policy: str) -> int | None:
-    """Return the buckets in a subscription's stored policy, or None if the subscription takes all keys."""
-    return int(policy.removeprefix(_POLICY), 16) if policy.startswith(_POLICY) else None
 
 
 def first_buckets(buckets: int, count: int) -> int:

@@ -10,6 +10,7 @@ It is a state machine made of parts. Start with `machine.py`, which shows how ev
     reloading        applies a reloaded configuration
     channel          reliable, ordered messages to other connection points
     records          the data classes for connections and sessions
+    stored_policy    a subscription's policy: how its queue overflows, and its group or share of the keys
     journal          batches disk writes, and defers actions until they are durable
     notes            stored records about unacknowledged publications
     state/           the clock, the views, the client table, the output buffer with its gate, and the counters

@@ -20,6 +20,7 @@ from cluster.connection_point.publishing.publish_permissions import RefusedPubli
 from cluster.connection_point.retained.in_flight import RecentValues
 from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.rules.session_rules import SessionRules
+from cluster.connection_point.stored_policy import StoredPolicy
 from cluster.connection_point.subscribing.context.filters import ContextFilter, ContextFilters
 from cluster.connection_point.subscribing.filter_quota import HeldFilters
 from cluster.helpers.empty import NO_DICT, NO_LIST, NO_SET
@@ -233,7 +234,7 @@ class AskedSubscription(NamedTuple):
     """A subscription as the client requested it, with the request time in microseconds since 1970."""
 
     filter: str
-    policy: str
+    policy: StoredPolicy
     asked_us: int
 
 

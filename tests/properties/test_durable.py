@@ -18,6 +18,7 @@ import pytest
 from cluster.config import Durable, Flow
 from cluster.connection_point.durable import DurableSession, HeldSubscription
 from cluster.connection_point.journal import EndSession
+from cluster.connection_point.stored_policy import parse_policy
 from cluster.wire import columns
 from cluster.wire.frames import Dropped
 from tests.support.cluster.durable_home import Home, chunk
@@ -235,7 +236,7 @@ def test_drop_oldest_drops_while_connected_but_spares_notifications_in_flight() 
 
 def test_what_a_closed_subscription_matched_is_settled() -> None:
     home = Home()
-    home.session.save_subscription(1, HeldSubscription("b", "block", b""))
+    home.session.save_subscription(1, HeldSubscription("b", parse_policy("block"), b""))
     home.session.push(chunk(1, 2, (0, 1)))
     home.session.push(chunk(3, 2, (1,)))
     home.sync()
@@ -254,7 +255,7 @@ def test_what_a_closed_subscription_matched_is_settled() -> None:
 
 def test_in_flight_notifications_of_a_closed_subscription_are_not_redelivered() -> None:
     home = Home()
-    home.session.save_subscription(1, HeldSubscription("b", "block", b""))
+    home.session.save_subscription(1, HeldSubscription("b", parse_policy("block"), b""))
     home.attach()
     home.session.push(chunk(1, 2, (1,)))
     home.session.push(chunk(3, 1, (0, 1)))
@@ -290,7 +291,7 @@ def test_after_a_crash_a_client_repeats_its_acknowledgements(settled: list[int])
 
 def test_after_a_crash_a_client_acknowledges_the_notifications_of_a_closed_subscription() -> None:
     home = Home()
-    home.session.save_subscription(1, HeldSubscription("b", "block", b""))
+    home.session.save_subscription(1, HeldSubscription("b", parse_policy("block"), b""))
     home.attach()
     home.session.push(chunk(1, 1, (0,)))
     home.session.push(chunk(2, 2, (1,)))
@@ -354,7 +355,7 @@ def test_random_operations_and_crashes(seed: int) -> None:
     rng = random.Random(seed)
     window = rng.choice([1, 2, 5, 20])
     home = Home(Durable(max_deliver=1000))
-    home.session.save_subscription(1, HeldSubscription("b", "block", b""))
+    home.session.save_subscription(1, HeldSubscription("b", parse_policy("block"), b""))
     home.sync()
     pushed = 0  # positions assigned so far
     promises = [0]

@@ -16,6 +16,7 @@ import pytest
 from cluster.config import Durable, Flow
 from cluster.connection_point.durable import HeldSubscription
 from cluster.connection_point.durable.paused_queue import PausedQueue
+from cluster.connection_point.stored_policy import parse_policy
 from tests.support.cluster.durable_home import BIG, Home, chunk
 
 READ, OLD = 0, 1
@@ -23,7 +24,7 @@ READ, OLD = 0, 1
 
 def home_with(config: Durable = BIG, flow: Flow | None = None) -> Home:
     home = Home(config, flow)
-    home.session.save_subscription(OLD, HeldSubscription("a > 0", "block", b"normal"))
+    home.session.save_subscription(OLD, HeldSubscription("a > 0", parse_policy("block"), b"normal"))
     home.sync()
     return home
 
@@ -191,7 +192,7 @@ def test_each_subscription_gets_its_own_once_and_in_order(seed: int) -> None:
 def test_closing_thousands_goes_through_what_waits_once() -> None:
     home = Home(BIG)
     for number in range(1000):
-        home.session.save_subscription(number, HeldSubscription("a > 0", "block", b"normal"))
+        home.session.save_subscription(number, HeldSubscription("a > 0", parse_policy("block"), b"normal"))
     home.session.set_aside(range(1000))
     home.session.push(chunk(1, 500, (7, 999)))
     home.sync()

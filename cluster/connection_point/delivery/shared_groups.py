@@ -9,64 +9,23 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Collection
-from hashlib import blake2b
 
 import numpy as np
 
-from cluster.conditions.parts import buckets_in
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.marks import matches_of
 from cluster.connection_point.records import Session
-from cluster.errors import PolicyError
+from cluster.connection_point.stored_policy import digest, shared_policy
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.messages import GroupMember
 from cluster.mqtt.subscribing import carried_text
-from cluster.mqtt.subscription_text import SHARED
-from cluster.rules.parser import parse_key
 from cluster.rules.subscription import read_subscription
 from cluster.wire.frames import SHARED_POLICY
-from cluster.wire.groups import KEY_CHARACTERS, partition_in
 from cluster.wire.results import NAME_ATTRIBUTE
 
 REMEMBERED = 50_000
 """How many recent notifications of shared subscriptions are tracked for deduplication, at about 250 bytes each."""
-NAME_LENGTH = 1024
-"""The maximum length of a group name that is included in the stored policy."""
-
-
-def split_policy(asked: str, role: str) -> tuple[str, str]:
-    """Convert a subscription's requested policy to (overflow policy, policy text to store).
-
-    The two differ only for shared subscriptions and for the partitions of worker groups (`wire/groups.py`).
-
-    The user's role is part of a shared group's identity; otherwise any user could join a group and steal its
-    publications. The stored policy is `shared(DIGEST) NAME`: a digest of role and name, followed by the name for
-    `follow_role`.
-    """
-    if (partition := partition_in(asked)) is not None:
-        return partition.policy, asked
-    if not asked.startswith(SHARED_POLICY):
-        return asked, asked
-    group, name = f"{SHARED_POLICY}{_digest(f'{role} {asked}'):016x})", asked[len(SHARED_POLICY) : -1]
-    return "drop_oldest", f"{group} {name}" if len(name) <= NAME_LENGTH else group
-
-
-def check_group(asked: str) -> None:
-    """Raise PolicyError if a requested policy names a key that is invalid, or that the stored policy would lose."""
-    per = partition.per if (partition := partition_in(asked)) else ""
-    if per and (len(per) > KEY_CHARACTERS or parse_key(per) is None):
-        raise PolicyError(f"{per[:32]!r} is not a valid key for a partition")
-    name = asked[len(SHARED_POLICY) : -1] if asked.startswith(SHARED_POLICY) else ""
-    if len(name) > NAME_LENGTH and _key_in(name):
-        raise PolicyError(f"a shared subscription with 'per' has at most {NAME_LENGTH} characters")
-
-
-def _key_in(name: str) -> str:
-    """Return the key at the end of a group's name, or "". Names that have no valid key after `per` are just names."""
-    group = name.split("/", 2)[1] if name.startswith(SHARED) else name  # MQTT's `$share/GROUP/TOPIC`
-    _, per, key = group.rpartition(" per ")
-    return key if per and len(key) <= NAME_LENGTH and parse_key(key) is not None else ""
 
 
 def follow_role(session: Session, number: int) -> None:
@@ -76,9 +35,11 @@ def follow_role(session: Session, number: int) -> None:
     stored it. A persistent MQTT session then still has the name in its filter text.
     """
     asked, held = session.subscriptions.asked, session.subscription_texts[number]
-    name = held.policy.partition(" ")[2] or carried_text(held.filter)
-    _, policy = split_policy(f"{SHARED_POLICY}{name})", session.permission.role)
-    if not name or not held.policy.startswith(SHARED_POLICY) or _group(policy) == _group(held.policy):
+    group = held.policy.group
+    if group is None or not (name := group.name or carried_text(held.filter)):
+        return
+    policy = shared_policy(f"{SHARED_POLICY}{name})", session.permission.role)
+    if policy.group and policy.group.id == group.id:
         return
     if number in asked:
         asked[number] = asked[number]._replace(policy=policy)
@@ -91,34 +52,25 @@ def group_member(session: Session, number: int) -> GroupMember | None:
     held = session.subscription_texts.get(number)
     if held is None:
         return None
-    if (buckets := buckets_in(held.policy)) is not None:  # one part of a divided condition (`conditions/parts.py`)
+    if (buckets := held.policy.part_buckets) is not None:  # one part of a divided condition (`conditions/parts.py`)
         rule = read_subscription(held.filter, WIDEST_LIMITS)[1]
         assert rule is not None, "a condition has a rule"
         return GroupMember(group=0, name=0, is_connected=True, per=str(rule.per), buckets=buckets)
-    if (partition := partition_in(held.policy)) is not None:
+    if (partition := held.policy.partition) is not None:
         return GroupMember(group=0, name=0, is_connected=True, per=partition.per, buckets=partition.buckets)
-    if not held.policy.startswith(SHARED_POLICY):
+    if (group := held.policy.group) is None:
         return None
     session.subscriptions.shared_any = True
     result_filter = held.filter if NAME_ATTRIBUTE in held.filter else ""
     grant = session.permission.result_grant() if result_filter else None
     is_connected = session.connection is not None
-    per = _key_in(held.policy.partition(" ")[2])
-    return GroupMember(_group(held.policy), _digest(session.client_id), is_connected, result_filter, grant, per)
+    return GroupMember(group.id, digest(session.client_id), is_connected, result_filter, grant, group.per)
 
 
 def shared_numbers(session: Session) -> Collection[int]:
     """Return the numbers of a session's shared subscriptions."""
     own = session.subscriptions
     return {number for number, held in own.held.items() if held.member is not None} if own.shared_any else ()
-
-
-def _group(stored_policy: str) -> int:
-    return _digest(stored_policy.partition(" ")[0])
-
-
-def _digest(text: str) -> int:
-    return int.from_bytes(blake2b(text.encode(), digest_size=8).digest())
 
 
 class GroupDeliveries:

@@ -162,7 +162,9 @@ class DurableSessions:
                 if durable.mqtt.instance == hello.instance:  # its connection has moved; a new one ends the hold later
                     durable.mqtt.will_hold_s = 0
             if hello.session != durable.name:  # the client does not know this session's subscriptions
-                listed = [(number, held.filter, held.policy) for number, held in sorted(durable.subscriptions.items())]
+                listed = [
+                    (number, one.filter, one.policy.text) for number, one in sorted(durable.subscriptions.items())
+                ]
         number = self._sessions.number()
         session.publications.key = client_key(self._membership.slot, number)
         self._publication_intake.register(number, session)

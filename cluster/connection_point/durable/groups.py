@@ -89,4 +89,4 @@ def _stored(durable: DurableSession, is_drained: bool) -> StoredPartition:
     held = next(iter(durable.subscriptions.values()), None)
     if held is None:
         return StoredPartition("", "", durable.unsettled)
-    return StoredPartition(abridged(held.filter), held.policy, durable.unsettled, is_drained)
+    return StoredPartition(abridged(held.filter), held.policy.text, durable.unsettled, is_drained)

@@ -41,7 +41,7 @@ def position_after_move(session: DurableSession) -> int:
 
 def can_spare_reader(session: DurableSession) -> bool:
     """Return whether a partition's reader may be disconnected for a move, during which `block` prevents no drops."""
-    return session.queue.half_empty or not any(one.policy.startswith("block") for one in session.subscriptions.values())
+    return session.queue.half_empty or not any(one.policy.blocks for one in session.subscriptions.values())
 
 
 def arrive(

@@ -10,6 +10,7 @@ from cluster.connection_point.durable.queue import SharedUsage
 from cluster.connection_point.durable.session import CARRIED, DurableSession
 from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
 from cluster.connection_point.journal import ASIDE, Journal, SavedSession
+from cluster.connection_point.stored_policy import parse_policy
 from cluster.helpers.empty import NO_DICT
 from cluster.wire.sequences import Ranges
 
@@ -34,7 +35,7 @@ def restore_session(
         session.marks = SessionMarks(saved.marks)
     session.losses.unreported = state.unreported or NO_DICT
     for held in saved.subscriptions:
-        session.subscriptions[held.number] = HeldSubscription(held.filter, held.policy, held.normal_form)
+        session.subscriptions[held.number] = HeldSubscription(held.filter, parse_policy(held.policy), held.normal_form)
     _restore_queues(session, saved, state)
     resume_retained(session, state)
     _restore_progress(session, saved, state)

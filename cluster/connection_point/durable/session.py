@@ -279,7 +279,7 @@ class DurableSession(SessionQueue):
 
     def save_subscription(self, number: int, held: HeldSubscription) -> None:
         self.subscriptions[number] = held
-        self.journal.write(SaveSubscription(self.number, number, *held))
+        self.journal.write(SaveSubscription(self.number, number, *held.encoded()))
 
     def save_normal_form(self, number: int, normal_form: bytes) -> None:
         self.save_subscription(number, self.subscriptions[number]._replace(normal_form=normal_form))

@@ -172,7 +172,7 @@ class Settlement:
             return False
         for number in columns.unpack(columns.UINT32, numbers):
             subscription = self._subscriptions.get(number)
-            if subscription is not None and subscription.policy.startswith("block"):
+            if subscription is not None and subscription.policy.blocks:
                 return True
         return False
 

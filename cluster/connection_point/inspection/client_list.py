@@ -12,7 +12,6 @@ from typing import Any, Final
 
 import msgspec
 
-from cluster.connection_point.interest.wishes import split_passive
 from cluster.connection_point.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Explained, ListClients
@@ -115,12 +114,10 @@ def _row(session: Session, slot: int, table: ClientTable, *, with_filters: bool)
 
 
 def _filters(session: Session) -> list[dict[str, Any]]:
-    held = session.subscription_texts
-    rows = []
-    for number in islice(held, FILTERS_MAX):
-        policy, wakes = split_passive(held[number].policy)
-        rows.append({"number": number, "filter": _cut(held[number].filter), "policy": policy, "wakes": wakes})
-    return rows
+    return [
+        {"number": number, "filter": _cut(held.filter), "policy": held.policy.shown, "wakes": held.policy.wakes}
+        for number, held in islice(session.subscription_texts.items(), FILTERS_MAX)
+    ]
 
 
 def _cut(text: str) -> str:

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from cluster.connection_point.delivery.queue.recent import Recent, columns_of, look
-from cluster.connection_point.interest.wishes import split_passive
 from cluster.language.context import names_in
 from cluster.messages import Explain, Explained, subscription_id
 from cluster.messages.documents import NotificationFacts, PublisherFacts, SubscriberFacts, SubscriptionFacts, WhyFacts
@@ -93,7 +92,7 @@ def _subscriber(
     if number in session.subscriptions.held:
         change = session.subscriptions.held[number]
         asked, held = session.subscriptions.asked.get(number), session.subscription_texts.get(number)
-        policy, wakes = (None, True) if held is None else split_passive(held.policy)
+        policy, wakes = (None, True) if held is None else (held.policy.shown, held.policy.wakes)
         subscription: SubscriptionFacts = {
             "id": subscription_id(session.key, number),
             "number": number,

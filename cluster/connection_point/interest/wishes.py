@@ -17,7 +17,6 @@ from cluster.interest.boxes import Boxes, filter_box
 from cluster.language import decode_normal, encode_normal
 from cluster.language.normal import NOTHING
 from cluster.messages.interest import AnnouncedSource
-from cluster.wire.frames import PASSIVE, SHARED_POLICY
 
 _NOTHING = encode_normal(NOTHING)
 
@@ -46,13 +45,7 @@ class Wish:
 def wakes(session: Session, number: int) -> bool:
     """Return the `Subscribe.wakes` of an open subscription."""
     held = session.subscription_texts.get(number)
-    return held is None or split_passive(held.policy)[1]
-
-
-def split_passive(stored: str) -> tuple[str, bool]:
-    """Split a subscription's stored policy into the policy that the client asked for, and `Subscribe.wakes`."""
-    policy = stored if stored.startswith(SHARED_POLICY) else stored.removesuffix(PASSIVE)
-    return policy, policy == stored
+    return held is None or held.policy.wakes
 
 
 class Wishes:

@@ -39,6 +39,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.stored_policy import parse_policy
 from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
 from cluster.messages import (
@@ -206,7 +207,7 @@ class SessionReceiver:
         durable = self._resident_sessions.arrive(number, client_id)
         durable.context.update(message.context)
         subscriptions = {
-            subscription: HeldSubscription(text, policy, form)
+            subscription: HeldSubscription(text, parse_policy(policy), form)
             for subscription, text, policy, form in message.subscriptions
         }
         moving.arrive(durable, message.after, sender, message.handover, subscriptions)

@@ -232,7 +232,7 @@ class SessionSender:
                 move.retry_ms = self._clock.now_ms + RETRY_MS
                 return
             move.receiver = slots[move.handover % len(slots)]
-        subscriptions = [(number, *held) for number, held in sorted(durable.subscriptions.items())]
+        subscriptions = [(number, *held.encoded()) for number, held in sorted(durable.subscriptions.items())]
         move.held, move.retry_ms = False, None
         login = move.session.guest
         guest = None if login is None else (login.role, login.source, login.terms)

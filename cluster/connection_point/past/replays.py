@@ -53,7 +53,6 @@ from cluster.language.replay_clauses import NOW, Past, split_past
 from cluster.messages import Again, CutDone, Log, Offsets, PastRead, ReadPast, StoredSince
 from cluster.messages.ids import SESSION_MASK, subscription_id
 from cluster.wire import columns, frames
-from cluster.wire.groups import partition_in
 from cluster.wire.sequences import Key
 
 REPLAYS_MAX, USER_MAX = 256, 64
@@ -389,7 +388,7 @@ class Replays:
         replay.read_cursor, replay.next_read_ms = cursor, None
         self._reading[held.subscription] = replay
         read = ReadPast(held.subscription, held.normal_form, since_us, before_us, cursor.offsets, end, created_us, size)
-        partition = partition_in(session.subscription_texts[replay.number].policy)
+        partition = session.subscription_texts[replay.number].policy.partition
         read = read._replace(until=replay.until, buckets=partition.buckets if partition else None)
         if self.stored is not None and replay.number in session.rule_subscriptions and not cursor.is_caught_up:
             # The rule must not mistake the cluster's downtime for silence, so the read also finds when it stopped.

@@ -32,7 +32,6 @@ from typing import Any
 import numpy as np
 
 from cluster.conditions.asking import accepted_tree
-from cluster.conditions.parts import buckets_in
 from cluster.config import Config
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.delivery.queue.chunk import Chunk, joined
@@ -206,7 +205,7 @@ class RuleRunner:
             running_rule.side_messages.set_filter(filter)
             running_rule.is_space_short = partial(self._is_space_short, is_retained=session.is_condition)
             if session.is_condition:  # a part of a divided condition owns only some hash buckets of the keys
-                running_rule.buckets = buckets_in(session.subscription_texts[number].policy)
+                running_rule.buckets = session.subscription_texts[number].policy.part_buckets
         backlog, retained = Backlog(for_backlog), Backlog(for_backlog)
         subscription = RuleSubscription(session, number, filter, parsed, running_rule, backlog, retained, self._taken)
         session.rule_subscriptions[number] = subscription

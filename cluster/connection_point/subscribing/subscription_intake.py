@@ -10,7 +10,6 @@ from cluster.config import Config
 from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.delivery.drop_reports import DropReports
-from cluster.connection_point.delivery.shared_groups import check_group, split_policy
 from cluster.connection_point.durable import HeldSubscription
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
@@ -23,6 +22,7 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.stored_policy import StoredPolicy, requested_policy
 from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.connection_point.subscribing.context.filters import ContextFilter
 from cluster.connection_point.subscribing.context.switching import ContextSwitching
@@ -35,14 +35,14 @@ from cluster.language import decode_normal, encode_normal
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normal import NOTHING
 from cluster.language.normalise import Work
-from cluster.language.queue_policy import Policy, policy_of
+from cluster.language.queue_policy import Policy
 from cluster.messages import Definition, subscription_id
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.rules.hints import rule_hint
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.subscription import read_lifetime, read_subscription
 from cluster.wire import frames
-from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, PASSIVE
+from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID
 from cluster.wire.results import CLIENT_EVENTS, NAME_ATTRIBUTE
 
 DURABLE_POLICIES = ("block", "drop_oldest")
@@ -55,14 +55,14 @@ CONDITION_US = 3
 
 
 class _AcceptedSubscription(NamedTuple):
-    """A validated Subscribe request. `policy` is the parsed queue policy, and `stored_policy` the text to store."""
+    """A validated Subscribe request."""
 
     filter: str
     rule: ParsedRule | None
     normal_form: bytes
     contextual: ContextFilter | None  # set if the filter has `$name` variables
     policy: Policy
-    stored_policy: str
+    stored_policy: StoredPolicy
     hint: str
     """A warning for the client if its rule can never trigger as intended, or ""."""
 
@@ -199,11 +199,7 @@ class SubscriptionIntake:
     def _accept(self, session: Session, frame: frames.Subscribe, parsed: ParsedSubscription) -> _AcceptedSubscription:
         """Validate the queue policy, filter and rule for this session. Raises PolicyError or FilterError."""
         limits = self._receive_permissions.limits
-        check_group(frame.policy)
-        queue_policy, stored_policy = split_policy(frame.policy, session.permission.role)
-        policy = policy_of(queue_policy, limits)
-        if not frame.wakes and stored_policy == frame.policy:  # the two differ for a shared subscription
-            stored_policy += PASSIVE  # this suffix stores that the subscription wakes no sources
+        policy, stored_policy = requested_policy(frame, session.permission.role, limits)
         if not frame.wakes and self._table.is_mqtt(session):
             # This subscription matches nothing. It only records that the client has asked for a source's wanted flag.
             parsed = ParsedSubscription(merges=0, filter=frame.filter, normal_form=encode_normal(NOTHING))
@@ -221,7 +217,7 @@ class SubscriptionIntake:
         hint = rule_hint(rule)
         contextual = self._contexts.read(session, frame.number, parsed)
         normal_form = parsed.normal_form if contextual is None else contextual.filed_form(session.permission, limits)
-        if session.durable is not None and queue_policy not in DURABLE_POLICIES:
+        if session.durable is not None and policy.name not in DURABLE_POLICIES:
             raise PolicyError(
                 f"policy {frame.policy[:32]!r}, a durable session supports only {', '.join(DURABLE_POLICIES)}"
             )

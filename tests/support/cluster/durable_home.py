@@ -11,6 +11,7 @@ from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.durable import DurableSession, HeldSubscription, SharedUsage
 from cluster.connection_point.durable.restoring import restore_session
 from cluster.connection_point.journal import Journal
+from cluster.connection_point.stored_policy import parse_policy
 from cluster.testing.session_disk import SessionDisk
 from cluster.wire import columns
 
@@ -41,7 +42,7 @@ class Home:
         self.journal = Journal()
         self.room = SharedUsage()
         self.session = self._fresh()
-        self.session.save_subscription(0, HeldSubscription("a > 1", policy, b"normal"))
+        self.session.save_subscription(0, HeldSubscription("a > 1", parse_policy(policy), b"normal"))
         self.journal.changed(self.session)
         self.sync()
 

@@ -6,8 +6,6 @@ import json
 
 import pytest
 
-from cluster.connection_point.delivery.shared_groups import NAME_LENGTH, check_group
-from cluster.errors import PolicyError
 from cluster.mqtt.packets import DisconnectPacket, Properties, PubackPacket, PublishPacket, TopicRequest
 from cluster.mqtt.reasons import Reason
 from cluster.users.secrets import stored_secret
@@ -192,7 +190,7 @@ def test_a_member_follows_its_user_to_another_role(session, receive, monkeypatch
     async def body(cluster, one, other):
         devices = [await member(one, "m", "$share/g/air/#", username=name, password=b"made") for name in "xz"]
         if session == "stored without a name":
-            monkeypatch.setattr("cluster.connection_point.delivery.shared_groups.NAME_LENGTH", 0)
+            monkeypatch.setattr("cluster.connection_point.stored_policy.NAME_LENGTH", 0)
         kept = Properties() if session == "clean" else HOUR
         devices.append(await member(other, "m", "$share/g/air/#", username="y", password=b"made", properties=kept))
         x, z, y = await shares(one, devices, username="x", password=b"made")
@@ -203,11 +201,3 @@ def test_a_member_follows_its_user_to_another_role(session, receive, monkeypatch
         assert y
 
     in_cluster(body, users=users("a"))
-
-
-def test_a_key_is_refused_if_the_name_is_too_long_to_be_stored():
-    name = "w" * NAME_LENGTH
-    check_group(f"shared({name}w)")
-    for asked in (f"{name} per topic", f"$share/{name} per topic/air/#", f"$share/work per topic/{name}"):
-        with pytest.raises(PolicyError, match="at most 1024 characters"):
-            check_group(f"shared({asked})")

@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from typing import NamedTuple, NewType
 
 from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.stored_policy import StoredPolicy
 from cluster.wire.columns import Column
 from cluster.wire.sequences import Watermarks
 
@@ -18,8 +19,11 @@ class HeldSubscription(NamedTuple):
 
     filter: str
     """The text that the client sent, including any rule."""
-    policy: str
+    policy: StoredPolicy
     normal_form: bytes
+
+    def encoded(self) -> tuple[str, str, bytes]:
+        return self.filter, self.policy.text, self.normal_form
 
 
 class SessionQueue(ABC):

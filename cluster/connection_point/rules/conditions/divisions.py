@@ -36,11 +36,9 @@ from msgspec.structs import replace
 
 from cluster.conditions.parts import (
     NUMBERS_APART,
-    buckets_in,
     first_buckets,
     part_id,
     part_of,
-    part_policy,
     parts_of,
     why_undivided,
 )
@@ -56,6 +54,7 @@ from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.stored_policy import part_policy
 from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.language.replay_clauses import split_past
 from cluster.messages import (
@@ -119,7 +118,7 @@ class _Division:
 
 def buckets_of(session: Session) -> int:
     """Return the bit mask of the hash buckets whose keys a condition's session processes."""
-    buckets = next((buckets_in(held.policy) for held in session.subscription_texts.values()), None)
+    buckets = next((held.policy.part_buckets for held in session.subscription_texts.values()), None)
     return ALL_BUCKETS if buckets is None else buckets
 
 
@@ -327,7 +326,7 @@ class Divisions:
         cut, number = division.cut, division.subscription.number
         held = division.subscription.session.as_durable.subscriptions[number]
         # The state already includes the past that the condition began with.
-        subscription = number, split_past(held.filter)[0].rstrip(), part_policy(cut.part.buckets), held.normal_form
+        subscription = number, split_past(held.filter)[0].rstrip(), part_policy(cut.part.buckets).text, held.normal_form
         division.offer = "sent"
         message = PrepareMove(
             cut.handover, division.client_id, division.is_cut, FIRST_POSITION + RESERVED, [subscription]

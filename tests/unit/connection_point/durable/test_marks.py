@@ -6,6 +6,7 @@ from cluster.config import Config, Durable
 from cluster.connection_point.durable import DurableSession, HeldSubscription, deduplication, moving
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import SavedSession
+from cluster.connection_point.stored_policy import parse_policy
 from cluster.testing.session_disk import SessionDisk
 from tests.support.cluster.durable_home import Home, chunk
 
@@ -29,7 +30,7 @@ class Moved:
             moving.position_after_move(former.session),
             1,
             1,
-            {0: HeldSubscription("a > 1", "block", b"normal")},
+            {0: HeldSubscription("a > 1", parse_policy("block"), b"normal")},
         )
         self.sync()
         moving.take_over(session, *moving.export(former.session), [("p", 3, 5)])
