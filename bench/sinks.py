@@ -39,7 +39,7 @@ IN_FLIGHT = 100
 TRUCKS = 40
 WAIT_LIMIT_S = 120.0
 COLUMNS = {"n": "bigint", "truck": "text", "temp": "float8"}
-GOALS = {"webhook": 1.0, "webhook, per truck": 1.0, "PostgreSQL": 0.2}
+PEERS = {"webhook": "Node-RED", "webhook, per truck": "Node-RED", "PostgreSQL": "COPY"}
 
 Rates = dict[str, list[float]]
 
@@ -176,10 +176,9 @@ def main(arguments: list[str] | None = None) -> None:
     print(json.dumps(environment()))
     for name, found in rates.items():
         line = f"{name:20}{statistics.median(found):10,.0f} /s  ({min(found):,.0f} to {max(found):,.0f})"
-        if name in GOALS:
-            peer = "COPY" if name == "PostgreSQL" else "Node-RED"
+        if peer := PEERS.get(name):
             ratio = statistics.median(found) / statistics.median(rates[peer])
-            line += f"  {ratio:.2f} x {peer}, goal {GOALS[name]:g}"
+            line += f"  {ratio:.2f} x {peer}"
         print(line)
 
 

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Mapping
+
+JSON_ONLY = frozenset({"goal", "goals", "goal_at_most", "goal_at_least", "bars"})
+"""Keys that hold thresholds and not results. The JSON has them because scripts may read them."""
 
 
 def show(results: Mapping[str, object], *, as_json: bool) -> None:
@@ -11,5 +15,20 @@ def show(results: Mapping[str, object], *, as_json: bool) -> None:
     if as_json:
         print(json.dumps(results))
         return
-    for key, value in results.items():
+    for key, value in _measured(results).items():
         print(f"{key:24} {value}")
+
+
+def _measured(results: Mapping[str, object]) -> dict[str, object]:
+    return {
+        key: _measured(value) if type(value) is dict else value
+        for key, value in results.items()
+        if key not in JSON_ONLY
+    }
+
+
+def exit_status(failed: list[str]) -> int:
+    """Return 1 if any results have failed their checks, and name those on standard error."""
+    if failed:
+        print(f"outside the accepted range: {', '.join(failed)}", file=sys.stderr)
+    return int(bool(failed))

@@ -1,4 +1,4 @@
-"""Relates the results of `bench.devices --table` to those of the other brokers, and to the project's goals."""
+"""Relates the results of `bench.devices --table` to those of the other brokers, and for `--json` to fixed limits."""
 
 from __future__ import annotations
 

@@ -208,7 +208,7 @@ def table_row(title: str, broker: str, results: BrokerResults) -> str:
     return _row([title, broker, *cpu, *latencies, *counts, results["split"] if broker == "kittiwake" else None])
 
 
-def _print_tables(results: Results, ratios: list[dict[str, Any]], goals: list[dict[str, Any]]) -> None:
+def _print_tables(results: Results, ratios: list[dict[str, Any]]) -> None:
     if loaded := {name: found for name, found in results.items() if name != IDLE}:
         print(_head(COLUMNS, 2))
         for name, found in loaded.items():
@@ -218,8 +218,8 @@ def _print_tables(results: Results, ratios: list[dict[str, Any]], goals: list[di
         columns = "ready_s", "memory_mb", "idle_cpu", "processes"
         rows = (_row([broker, *map(found.get, columns)]) for broker, found in results[IDLE].items())
         print("", _head([IDLE, *columns], 1), *rows, sep="\n")
-    for table in filter(None, (ratios, goals)):
-        print("", _head(list(table[0]), 3), *(_row(row.values()) for row in table), sep="\n")
+    if ratios:
+        print("", _head(list(ratios[0]), 3), *(_row(row.values()) for row in ratios), sep="\n")
     print(f"\n{environment()}")
 
 
@@ -250,6 +250,6 @@ def run_table(options: argparse.Namespace) -> int:
     if options.json:
         print(json.dumps(results | {"ratios": ratios, "goals": goals, "environment": environment()}))
     else:
-        _print_tables(results, ratios, goals)
+        _print_tables(results, ratios)
     own_results = [found[broker] for found in results.values() for broker in OWN if broker in found]
     return int(any(own["missing"] or own["wrong"] for own in own_results))

@@ -19,7 +19,7 @@ import time
 from contextlib import AbstractAsyncContextManager
 
 from bench.common.environment import environment
-from bench.common.printing import show
+from bench.common.printing import exit_status, show
 from bench.edge.sites import Site, air_readings, kittiwake_site, mosquitto_site, site_clients, until
 
 GOAL = 0.2
@@ -65,4 +65,4 @@ def main(arguments: list[str] | None = None) -> int:
     ratios = {name: counts["kittiwake"][name] / counts["mosquitto"][name] for name in ("bytes", "with_headers")}
     summary = {"kittiwake / mosquitto": {name: round(ratio, 3) for name, ratio in ratios.items()} | {"goal": GOAL}}
     show({**counts, **summary, "environment": environment()}, as_json=options.json)
-    return int(ratios["bytes"] > GOAL)
+    return exit_status(["bytes"] if ratios["bytes"] > GOAL else [])

@@ -24,7 +24,7 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 
 from bench.common.environment import environment
-from bench.common.printing import show
+from bench.common.printing import exit_status, show
 from bench.edge.sites import Site, air_readings, kittiwake_site, mosquitto_site, site_clients, until
 from cluster.uplink.settings import OutboxSettings
 
@@ -73,4 +73,4 @@ def main(arguments: list[str] | None = None) -> int:
     results["kittiwake / mosquitto"] = {"ratio": round(medians["kittiwake"] / medians["mosquitto"], 2), "goal": 1}
     results["kittiwake / tuned"] = {"ratio": round(medians["kittiwake"] / medians["mosquitto, tuned"], 2)}
     show(results | {"environment": environment()}, as_json=options.json)
-    return int(medians["kittiwake"] < medians["mosquitto"])
+    return exit_status(["kittiwake / mosquitto"] if medians["kittiwake"] < medians["mosquitto"] else [])

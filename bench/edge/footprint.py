@@ -11,7 +11,7 @@ with a process for each slice, as after a split.
     idle_cpu    the share of one core that these processes use during the last --window seconds; the kernel
                 counts in steps of 10 ms, so a few percent need a window of 20 s or more
 
-The exit status is 1 if a goal is missed.
+The exit status is 1 if the edge needs more than a fifth of the time of `separate`, or a sixth of its memory.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ import msgspec
 
 from bench.common.brokers import command_process
 from bench.common.environment import environment
-from bench.common.printing import show
+from bench.common.printing import exit_status, show
 from bench.common.process import cpu_s, process_tree, pss_mb, started_at
 from cluster import connect
 from cluster.config import LOCAL_OUTPUT
@@ -98,4 +98,4 @@ def main(arguments: list[str] | None = None) -> int:
                 "goal": GOALS[name] if case == "separate" else None,
             }
     show(results | {"environment": environment()}, as_json=options.json)
-    return int(any(ratios.get(("separate", name), goal) < goal for name, goal in GOALS.items()))
+    return exit_status([name for name, goal in GOALS.items() if ratios.get(("separate", name), goal) < goal])

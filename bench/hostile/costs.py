@@ -197,7 +197,7 @@ def main(arguments: list[str] | None = None) -> int:
         if not options.json:
             line = "{port} {route} {shape}".format(**row)
             costs = "{status:3} {blocking_ms:7.1f} ms {slowest:6} {memory_mb:6.1f} MB {largest:6}".format(**row)
-            print(f"{line:80} {costs}{' exceeds the goal' if exceeds(row) else ''}", flush=True)
+            print(f"{line:80} {costs}{' FAILED' if exceeds(row) else ''}", flush=True)
 
     with tempfile.TemporaryDirectory(prefix="kittiwake-costs-") as directory:
         asyncio.run(measure(Path(directory), options.bytes, options.only, report))

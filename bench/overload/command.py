@@ -31,7 +31,7 @@ from bench.common import load
 from bench.common.environment import environment
 from bench.common.measurements import quantiles_ms, within
 from bench.common.oracle import notifications_due
-from bench.common.printing import show
+from bench.common.printing import exit_status, show
 from bench.common.process import rss_mb
 from bench.common.workers import Workers
 from bench.overload import load as overload_load
@@ -252,4 +252,5 @@ def main(arguments: list[str] | None = None) -> int:
         results = asyncio.run(measure(options, directory))
     show(results, as_json=options.json)
     wrong = any(results[name] for name in WRONG)
-    return 1 if wrong or (options.bars and not all(results["bars"].values())) else 0
+    missed = [name for name, is_met in results["bars"].items() if options.bars and not is_met]
+    return 1 if wrong else exit_status(missed)

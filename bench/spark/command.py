@@ -48,7 +48,7 @@ from pyspark.sql import functions as sql
 from pyspark.sql.streaming.query import StreamingQuery
 
 from bench.common.environment import environment
-from bench.common.printing import show
+from bench.common.printing import exit_status, show
 from bench.spark.tables import measure_tables
 from cluster.output.disk import LocalDisk
 from cluster.output.manifest import Claim
@@ -375,7 +375,7 @@ def main(arguments: list[str] | None = None) -> int:
         spark.stop()
     show(values | {"environment": environment()}, as_json=options.json)
     wrong = values["lost"] or values["doubled"]
-    return 1 if wrong or (options.bars and not all(values["bars"].values())) else 0
+    return 1 if wrong else exit_status([name for name, is_met in values["bars"].items() if options.bars and not is_met])
 
 
 def parser() -> argparse.ArgumentParser:

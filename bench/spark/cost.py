@@ -3,7 +3,7 @@
     uv run python -m bench.spark.cost small bulk --baseline ../earlier-checkout
 
 `small` runs an edge of each checkout at the same time, with the default settings. It reports the CPU load of all its
-processes, including the JVM, and the latency from a reading's acknowledgement to the table (goal for p95: 15 s).
+processes, including the JVM, and the latency from a reading's acknowledgement to the table.
 `bulk` loads one log with each checkout in turn: first in a new JVM, and then repeatedly without and with aggregates.
 """
 

@@ -3,7 +3,7 @@
     uv run python -m bench.spark.freshness --rate 5000 --seconds 45
 
 An edge runs the pipeline with its default settings on local Spark. The readings come from one publisher, so the number
-of rows shows which of them have arrived. The goals for the 95th percentile are 15 s and 60 s.
+of rows shows which of them have arrived.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
     uv run python -m bench.autoscale --pattern devices --plot devices.png
     sudo .venv/bin/python -m bench.autoscale --pattern devices --machines
 
-docs/benchmarks/scaling.md describes the method. The exit status is 1 if a goal is missed.
+docs/benchmarks/scaling.md describes the method. The exit status is 1 if a result is outside its range in `report.py`.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from bench.autoscale.devices.deployments import one_machine, settings, three_mac
 from bench.autoscale.devices.trial import PEAK, Trial, measure_capacity
 from bench.common.brokers import KITTIWAKE, THIS_CHECKOUT, inside
 from bench.common.environment import environment
+from bench.common.printing import exit_status
 from bench.common.process import run
 from bench.common.servers import LOOPBACK
 from bench.common.webhooks import webhook_receiver
@@ -44,7 +45,7 @@ def _options(arguments: list[str]) -> argparse.Namespace:
     add("--capacity", type=float, help="messages per second of one connection point (default: measure it)")
     add("--rise", type=float, default=30.0, help="seconds in which the load rises")
     add("--after", type=float, default=600.0, help="seconds for the policy to scale in, before the benchmark does")
-    add("--timeout", type=float, default=120.0, help="seconds that any other phase may wait for its goal")
+    add("--timeout", type=float, default=120.0, help="seconds that any other phase may take to settle")
     add("--policy", type=Path, metavar="FILE", help="default: configs/autoscaler.yaml, or configs/workers.yaml")
     add("--seed", type=int, default=1)
     add("--logs", type=Path, help="a new folder with a short path, for logs and results (default: a temporary one)")
@@ -126,4 +127,4 @@ def main(arguments: list[str]) -> int:
     (options.logs / "results.json").write_text(document)
     (options.logs / "timeline.json").write_bytes(msgspec.json.encode(trial.timeline))
     report.draw(trial.timeline, options.capacity, options.plot or options.logs / "plot.png")
-    return int(bool(missed))
+    return exit_status(missed)

@@ -1,4 +1,4 @@
-"""Compares the results with their goals, and draws the run."""
+"""Formats and checks the results, and draws the run."""
 
 from __future__ import annotations
 
@@ -45,11 +45,10 @@ def missed_goals(results: dict[str, Any]) -> list[str]:
 
 def text(results: dict[str, Any]) -> str:
     lines = [f"{key}: {value}" for key, value in results.items() if key not in GOALS]
-    for key, (title, least, most) in GOALS.items():
+    for key, (title, _, _) in GOALS.items():
         if key in results:
             value = "none" if results[key] is None else round(results[key], 2)
-            goal = most if least == most else f"{least} to {most}"
-            lines.append(f"{title:62}{value:>8}   goal {goal}{'   MISSED' * (key in missed_goals(results))}")
+            lines.append(f"{title:62}{value:>8}")
     return "\n".join(lines)
 
 

@@ -13,4 +13,4 @@ def test_both_sinks_are_compared_with_their_peers(capsys):
     needs_programs("initdb", "mosquitto")
     sinks.main(["--requests", "200", "--rows", "2000", "--runs", "1"])
     printed = capsys.readouterr().out
-    assert (printed.count("x Node-RED, goal 1"), printed.count("x COPY, goal 0.2")) == (2, 1)
+    assert (printed.count("x Node-RED\n"), printed.count("x COPY\n")) == (2, 1)
