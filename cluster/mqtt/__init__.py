@@ -26,6 +26,7 @@ rule_results        formats the results of a subscription's rule
 system_messages     formats the broker's metrics under $SYS
 wanted              reports to a device whether its topic has subscribers
 exchanges           tracks outgoing PUBLISH packets until they are acknowledged
+topic_aliases       assigns the topic aliases of outgoing PUBLISH packets
 moving              serialises a connection's state for another process
 
 Numbers in brackets, such as [3.1.2-8], cite normative statements of the MQTT 5.0 standard.

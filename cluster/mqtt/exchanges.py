@@ -1,7 +1,19 @@
-"""Tracks the PUBLISH packets sent to one client: packet identifiers, acknowledgements and topic aliases.
+"""Tracks the PUBLISH packets sent to one client: their packet identifiers and acknowledgements.
 
 An exchange is a QoS 1 PUBLISH with its PUBACK, or a QoS 2 PUBLISH with its PUBREC, PUBREL and PUBCOMP. A notification
 is reported to the connection point as consumed when all its packets are written and their exchanges are complete.
+
+    state          recorded in                   event                           next state
+    ------------   ---------------------------   -----------------------------   --------------------------------
+    queued         `_queued`                     the Receive Maximum allows it   PUBACK due, or PUBREC due (QoS 2)
+    PUBACK due     `_sent` and `_in_flight`      PUBACK                          complete
+    PUBREC due     `_sent` and `_in_flight`      PUBREC                          PUBCOMP due; complete if refused
+    PUBCOMP due    `_sent` and `_in_flight`      PUBCOMP                         complete
+    complete       `_sent`, if persistent        its notification is reported    none: the identifier is free
+    interrupted    `_sent` and `_resumed_ids`    its notification is resent      queued, PUBCOMP due or complete
+
+`send` handles every case. Two fast paths for QoS 1 start at "PUBACK due": `send_plain_qos_1` for one encoded packet,
+and `begin_batch` for packets that the caller writes and stores itself.
 
 A persistent session stores the state of each exchange. After a reconnect the connection point redelivers the unsettled
 notifications, and each exchange resumes under its packet identifier [4.4.0-1]. For QoS 2, PUBLISH and PUBREL are sent
@@ -26,6 +38,7 @@ from cluster.mqtt.encoding import encode, encode_publish
 from cluster.mqtt.link import MqttLink
 from cluster.mqtt.packets import PacketType, PlainQos1, PublishPacket, PubrelPacket
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
+from cluster.mqtt.topic_aliases import TopicAliases
 from cluster.wire.frames import Consumed, KeepIdentifiers, Settle
 from cluster.wire.mqtt_state import SentMessage
 
@@ -39,10 +52,7 @@ Normally the identifier of a completed delivery is kept, to detect a redelivery.
 as the delivery completes.
 """
 CHANGES_PER_FRAME = 64
-ALIAS_BYTES = 1 << 20
-"""Memory limit for one client's topic aliases, enough for about 8,000 typical topics. Further topics get no alias."""
 
-_ALIAS_OVERHEAD_BYTES = 100
 _COMPLETE = 0  # the `SentMessage.due` of an exchange that expects no further packet
 _UNREQUESTED = 0  # the key in `_awaiting_disk` for a disk write that `flush` has yet to request
 _PUBACK = PacketType.PUBACK  # looking up an enum member is slow
@@ -68,19 +78,17 @@ class Exchanges:
     """Sends PUBLISH packets to one client, and tracks their QoS 1 and 2 handshakes (exchanges)."""
 
     __slots__ = (
-        "_alias_bytes", "_aliases", "_awaiting_disk", "_consumed", "_delivered", "_ids_to_free", "_in_flight",
-        "_last_id", "_link", "_queued", "_resumed_ids", "_sent", "_unstored", "aliases_max", "continued",
-        "in_flight_max", "is_persistent", "is_socket_full",
+        "_awaiting_disk", "_consumed", "_delivered", "_ids_to_free", "_in_flight", "_last_id", "_link", "_queued",
+        "_resumed_ids", "_sent", "_unstored", "aliases", "continued", "in_flight_max", "is_persistent",
+        "is_socket_full",
     )  # fmt: skip
 
     def __init__(self, link: MqttLink) -> None:
         self._link = link
         self.in_flight_max = IN_FLIGHT_MAX
-        self.aliases_max = 0
+        self.aliases: TopicAliases | None = None  # None if the client accepts none
         self.is_persistent = False
         self.is_socket_full = False  # if so, completed deliveries are not reported
-        self._aliases: dict[str, int] = NO_DICT
-        self._alias_bytes = 0
         self._sent: dict[int, SentMessage] = NO_DICT
         """The state of every packet identifier in use."""
         self._in_flight: dict[int, _OpenNotification] = NO_DICT
@@ -170,7 +178,7 @@ class Exchanges:
     @property
     def takes_plain(self) -> bool:
         """Whether the fast encoder may be used: there are no topic aliases and no handshakes left to resume."""
-        return fast_paths.ENABLED and not self.aliases_max and not self._resumed_ids
+        return fast_paths.ENABLED and self.aliases is None and not self._resumed_ids
 
     def send_plain(self, positions: Iterable[int], packets: bytes) -> None:
         """Send already encoded QoS 0 packets, one for each notification."""
@@ -279,13 +287,8 @@ class Exchanges:
     def write(self, packet: PublishPacket) -> bool:
         """Write a PUBLISH. Return False if it is skipped because it is too large for the client [3.1.2-25]."""
         link, topic = self._link, packet.topic
-        alias = self._aliases.get(topic)
-        is_known = alias is not None
-        if alias is None and len(self._aliases) < self.aliases_max and self._alias_bytes < ALIAS_BYTES:
-            alias = len(self._aliases) + 1
-        if alias is not None:
-            properties = msgspec.structs.replace(packet.properties, topic_alias=alias)
-            packet = msgspec.structs.replace(packet, topic="" if is_known else packet.topic, properties=properties)
+        if self.aliases is not None:
+            packet = self.aliases.apply(packet)
         try:
             data = encode_publish(packet, link.version)
         except ViolationError:
@@ -295,10 +298,8 @@ class Exchanges:
             text = f"topic {topic[:100]!r}: {len(data)} bytes exceed the client's Maximum Packet Size of {link.limit}"
             link.log("message not delivered", text)
             return False
-        if alias is not None and not is_known:
-            self._aliases = self._aliases or {}
-            self._aliases[packet.topic] = alias
-            self._alias_bytes += len(packet.topic.encode()) + _ALIAS_OVERHEAD_BYTES
+        if self.aliases is not None:
+            self.aliases.sent(packet)
         self._write_in_order(data)
         return True
 

@@ -32,6 +32,7 @@ from cluster.mqtt.publishing import MqttPublishing
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
 from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.subscribing import Subscribing
+from cluster.mqtt.topic_aliases import TopicAliases
 from cluster.wire.frames import VERSION, Bye, ClientFrame, Goodbye, Held, Hello, KeptIdentifiers, Pong, SetWill, Welcome
 from cluster.wire.mqtt_state import instance_of
 
@@ -137,7 +138,8 @@ class MqttLogin:
         self._publishing.keep_will(packet.will)
         self.connect = packet
         self._exchanges.in_flight_max = min(packet.properties.receive_maximum or IN_FLIGHT_MAX, RECEIVE_WINDOW)
-        self._exchanges.aliases_max = packet.properties.topic_alias_maximum or 0
+        if packet.properties.topic_alias_maximum:
+            self._exchanges.aliases = TopicAliases(packet.properties.topic_alias_maximum)
         # Each connection gets a new instance, so its publications are not mistaken for an earlier one's duplicates.
         instance = self._instance = instance_of(link.now_us, self._number)
         client_id = packet.client_id

@@ -29,6 +29,7 @@ from cluster.mqtt.packets import (
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import PacketReader
 from cluster.mqtt.reasons import Reason
+from cluster.mqtt.topic_aliases import TopicAliases
 from tests.support.mqtt.many_devices import Fleet
 
 
@@ -190,7 +191,7 @@ def test_a_sweep_visits_what_stays_once_a_second_in_even_batches():
 def test_the_topics_with_an_alias_are_bounded():
     link = MqttLink()
     exchanges = Exchanges(link)
-    link.version, exchanges.aliases_max = 5, 65_535
+    link.version, exchanges.aliases = 5, TopicAliases(65_535)
     topics = [f"{number:060000}" for number in range(30)] * 2
     for topic in topics:
         exchanges.write(PublishPacket(topic, b"1"))
