@@ -176,6 +176,7 @@ class Uplink:
             try:
                 has_more = self._run_transaction(prepared, may_store=may_store)
             except DiskError as error:
+                self._summaries.rolled_back()
                 # Deleting may still work where adding has failed, and it frees space.
                 self._disk_error, self._store_at_us = str(error), now.uptime_us + DISK_RETRY_US
                 self._write_at_us = 0 if may_store else self._store_at_us

@@ -59,7 +59,11 @@ def _page_number(slot: Slot) -> int:
 
 
 class Summaries:
-    """The open summaries of an uplink. In each transaction, call `begin_transaction` first and `save` last."""
+    """The open summaries of an uplink.
+
+    They change only within a transaction of the outbox. Call `begin_transaction` first and `save` last in it, and
+    afterwards either `committed` or `rolled_back`.
+    """
 
     def __init__(self, outbox: Outbox, destination: Destination) -> None:
         self._outbox, self._destination = outbox, destination
@@ -75,13 +79,14 @@ class Summaries:
         self._due_us = 0 if self.count else NEVER
         """No open summary is due before this time."""
         self._unsaved_pages: set[int] = set()
+        self._must_reload = False  # whether the pages have changes of a failed transaction
         self._closed_early_us: dict[str, int] = {}
         """By report, when a summary was last closed early so that the cluster keeps waiting for this gateway."""
         self._placed = None
 
     def begin_transaction(self, privacy: PrivacyRules | None) -> None:
         """Undo the changes of a failed transaction, and discard the summaries that must no longer leave."""
-        if self._unsaved_pages:
+        if self._must_reload:
             self._load()
         placed = self._destination.placed
         if privacy is None or not self._destination.knows_interest:
@@ -101,9 +106,13 @@ class Summaries:
     def committed(self) -> None:
         self._unsaved_pages.clear()
 
+    def rolled_back(self) -> None:
+        """Leave it to the next transaction to undo the changes, because the disk may be unreadable now."""
+        self._must_reload = bool(self._unsaved_pages)
+
     def are_numbered(self, until_us: int) -> bool:
         """Return whether all summaries that are due by this time have their numbers on disk."""
-        return not self._unsaved_pages and (not self.count or self._due_us > until_us)
+        return not self._must_reload and (not self.count or self._due_us > until_us)
 
     def why_discarded(self, basis: tuple[str, str], privacy: PrivacyRules) -> str:
         """Return OBSOLETE or SUPERSEDED, or "" if a summary with this `Reading.summary_of` may still leave."""
@@ -125,23 +134,27 @@ class Summaries:
         contributions = self._contributions(reading, now_us)
         if not contributions:
             return False
+        self.note = self._why_not_summarised(reading, contributions)
+        if self.note:
+            return False
+        for one in filter(None, contributions):
+            self._add(one)
+        self._outbox.count(SUMMARISED)
+        return True
+
+    def _why_not_summarised(self, reading: Reading, contributions: list[Contribution | None]) -> str:
         usable, destination = [one for one in contributions if one is not None and one.fits], self._destination
         if normal_matches(destination.plain_interest or (), reading.attributes):
-            self.note = "a subscriber, a sink or another condition upstream wants the readings themselves"
-        elif normal_matches(destination.placed.unsummarised, reading.attributes):
-            self.note = destination.placed.problem
-        elif reading.key or reading.valid_for_ms:
-            self.note = "retained readings are not summarised"
-        elif len(usable) < len(contributions):
-            self.note = "a reading lacks a usable key, value or time, is too large, or is not permitted"
-        elif self.count + sum(self._find(one.slot) is None for one in usable) > OPEN_MAX:
-            self.note = f"{OPEN_MAX:,} summaries are open, which is the limit"
-        else:
-            for one in usable:
-                self._add(one)
-            self._outbox.count(SUMMARISED)
-            self.note = ""
-        return not self.note
+            return "a subscriber, a sink or another condition upstream wants the readings themselves"
+        if normal_matches(destination.placed.unsummarised, reading.attributes):
+            return destination.placed.problem
+        if reading.key or reading.valid_for_ms:
+            return "retained readings are not summarised"
+        if len(usable) < len(contributions):
+            return "a reading lacks a usable key, value or time, is too large, or is not permitted"
+        if self.count + sum(self._find(one.slot) is None for one in usable) > OPEN_MAX:
+            return f"{OPEN_MAX:,} summaries are open, which is the limit"
+        return ""
 
     def _contributions(self, reading: Reading, now_us: int) -> list[Contribution | None]:
         reports = self._destination.placed.running if reading.summary_of is None else ()
