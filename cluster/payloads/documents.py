@@ -2,7 +2,7 @@
 
 If it has several readings, `temp` is the newest value, and `0.temp`, `1.temp` and so on are those of each reading.
 
-`content` is the part of the payload at the payload rule's `root`, and the *envelope* is the rest. `Collector.copies`
+`content` is the part of the payload at the payload rule's `root`, and the *envelope* is the rest. `Collector.trace`
 records which names hold the same value.
 """
 
@@ -47,8 +47,8 @@ def add_document(collector: Collector, document: Any, meaning: TopicMeaning, top
             count = len(content)
             if meaning.lists:
                 collector.add_members(content[-1].items())  # the last reading is the newest
-                if collector.copies is not None:
-                    collector.copies.append(("", str(count - 1)))  # the path "" is the top level
+                if collector.trace is not None:
+                    collector.trace.copied("", str(count - 1))  # the path "" is the top level
         collector.queue_list(content)
     elif content is not None:
         collector.add(meaning.value, content)
@@ -68,11 +68,8 @@ def _add_batch(collector: Collector, batch: DecodedReadings) -> dict[str, Any]:
         listed = [one.attributes() for one in readings[: max(collector.capacity, 0)]]
         collector.skip("", count=len(readings) - len(listed))
         collector.queue_list(listed)
-    if collector.copies is not None:
-        collector.copies += batch.copies
-        for at, one in enumerate(listed):
-            collector.copies += ((name, f"{at}.{name}") for name in one if name in newest and newest[name] == one[name])
-            collector.copies += ((f"{at}.{name}", f"{at}.{other}") for name, other in batch.copies if other in one)
+    if collector.trace is not None:
+        collector.trace.copied_batch(batch, newest, listed)
     return newest
 
 
@@ -82,11 +79,11 @@ def add_envelope(collector: Collector, document: Any, content: Any, meaning: Top
         return
     if meaning.keeps_paths:
         collector.add_members(member for member in document.items() if member[0] not in collector.found)
-        if collector.copies is not None:
-            collector.copies.append(("", ".".join(meaning.root)))
+        if collector.trace is not None:
+            collector.trace.copied("", ".".join(meaning.root))
         return
     for name, path, value in time_and_position(document, content):
         if name not in collector.found:
             collector.add(name, value)
-            if collector.copies is not None:
-                collector.copies.append((name, path))
+            if collector.trace is not None:
+                collector.trace.copied(name, path)

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from cluster.helpers.cut_lists import CUT, WHOLE_LISTS, is_in_list, may_lack_elements, outer_list, whole_lists
 from cluster.payloads.decoded import Value
+from cluster.payloads.sharing import Described, Trace
 from cluster.payloads.text import number_if_obvious
 
 ATTRIBUTES: Final = 256
@@ -67,12 +68,12 @@ def encoded_bytes(attributes: dict[str, Value]) -> int:
 class Collector:
     """Collects at most `capacity` attributes in `found`, and counts the values that it skips.
 
-    With `traces`, it also records every skipped name and which names hold the same value, for `sharing.py`.
+    With `traces`, it also records every skipped name, and has a `trace` of the names that hold the same value.
     """
 
     __slots__ = (
-        "_lists_queued", "_string_bytes", "capacity", "copies", "cut", "cut_names", "found", "is_blind", "lists",
-        "raw_text_name", "skipped", "skips",
+        "_lists_queued", "_string_bytes", "capacity", "cut", "cut_names", "found", "is_blind", "lists",
+        "skipped", "skips", "trace",
     )  # fmt: skip
 
     def __init__(self, capacity: int, string_bytes: int, *, traces: bool = False) -> None:
@@ -88,10 +89,7 @@ class Collector:
         """The name and the reason for the first skipped values, or with `traces` for all."""
         self.is_blind = False
         """Whether something was skipped that may contain names, which `skips` therefore lacks."""
-        self.copies: list[tuple[str, str]] | None = [] if traces else None
-        """With `traces`, the pairs of paths under which the same value, object or list was added."""
-        self.raw_text_name = ""
-        """The attribute, if any, that repeats the whole payload as text."""
+        self.trace = Trace() if traces else None
         self.lists: list[tuple[int, int, str, list[Any], int]] = []
         """A heap of the lists that `expand_lists` has yet to add: (length, arrival order, prefix, list, depth)."""
         self._lists_queued = 0
@@ -126,7 +124,7 @@ class Collector:
             # The value is not added. The remaining branches only determine the reason that is reported.
             elif name in found or name == "topic" or name < "\1":
                 self.skip(name, "under a name that is taken or reserved")
-            elif self.cut > _CUTS_EXAMINED and len(found) >= capacity and self.copies is None:
+            elif self.cut > _CUTS_EXAMINED and len(found) >= capacity and self.trace is None:
                 # The rest is only counted, and a dict knows how much is left. A traced read needs every name.
                 self.skip(prefix, count=1 + (length_hint(members) or sum(1 for _ in members)))
                 return
@@ -146,7 +144,7 @@ class Collector:
                 self._mark_incomplete(name.removesuffix("."))
         if count and (has_names or not name):
             self.is_blind = True
-        if count and (len(self.skips) < _SKIPS_KEPT or self.copies is not None):
+        if count and (len(self.skips) < _SKIPS_KEPT or self.trace is not None):
             self.skips.append((name[:NAME_BYTES].removesuffix("."), reason))
 
     def _mark_incomplete(self, name: str) -> None:
@@ -156,7 +154,7 @@ class Collector:
     def take_skips(self, other: Collector) -> None:
         """Count the values that another collector has skipped as skipped by this one."""
         self.skipped, self.cut = self.skipped + other.skipped, self.cut + other.cut
-        self.skips += other.skips[: _SKIPS_KEPT - len(self.skips)] if self.copies is None else other.skips
+        self.skips += other.skips[: _SKIPS_KEPT - len(self.skips)] if self.trace is None else other.skips
         self.is_blind |= other.is_blind
         if len(self.cut_names) <= _CUT_NAMES_MAX:
             self.cut_names |= other.cut_names
@@ -185,6 +183,10 @@ class Collector:
             self.found[CUT] = self.cut  # including the values that have made space
         return self.found
 
+    def describe(self, attributes: dict[str, Value]) -> Described:
+        assert self.trace is not None, "only a traced read can be described"
+        return Described(attributes, self.trace.shared(attributes), self.skipped, self.skips, self.is_blind)
+
     def _whole_lists(self) -> str:
         if "" in self.cut_names or len(self.cut_names) > _CUT_NAMES_MAX:
             return ""
@@ -212,14 +214,14 @@ class Collector:
             taken = elements[: max(min(steps_left, self.capacity - len(found)), 0)]
             steps_left -= len(taken)
             if length > len(taken):
-                has_names = self.copies is not None and not {dict, list}.isdisjoint(map(type, elements[len(taken) :]))
+                has_names = self.trace is not None and not {dict, list}.isdisjoint(map(type, elements[len(taken) :]))
                 self.skip(prefix, count=length - len(taken), has_names=has_names)
             if taken and type(taken[0]) is dict:
                 name_prefix = "" if prefix == f"{SENSOR_COMMUNITY_LIST}." else prefix
                 self.add_members(named_values(taken), name_prefix, depth)
-                if self.copies is not None:
+                if self.trace is not None:
                     named = ((at, name) for at, one in enumerate(taken) for name, _ in named_values([one]))
-                    self.copies += ((name_prefix + name, f"{prefix}{at}.value") for at, name in named)
+                    self.trace.copied_all((name_prefix + name, f"{prefix}{at}.value") for at, name in named)
             self.add_members(zip(map(str, range(length)), taken, strict=False), prefix, depth)
         from_lists = dict(list(found.items())[scalar_count:])
         if encoded_bytes(from_lists) > space_bytes:

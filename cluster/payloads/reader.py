@@ -50,7 +50,7 @@ from cluster.payloads.formats import (
 from cluster.payloads.garbage import without_collections
 from cluster.payloads.rules import AUTO, PayloadRule, TopicMeaning, compile_rules, meaning_of
 from cluster.payloads.senml import is_pack
-from cluster.payloads.sharing import Described, described
+from cluster.payloads.sharing import Described
 from cluster.payloads.sparkplug import SparkplugDecoder, is_sparkplug_topic
 from cluster.payloads.splitting import parts_of
 from cluster.payloads.text import short_text
@@ -289,7 +289,7 @@ class PayloadReader:
         if is_flat and (found := self._read_flat(payload, self.attributes_max - 1 - len(meaning.attributes))):
             return [Described({**found, **meaning.attributes, "topic": topic}, {}, skipped=0, skips=[], is_blind=False)]
         message = _Message(topic, payload, meaning, content_type, user, _NOTHING_FIXED)
-        return [described(*one) for one in self._read_again(message, traces=True)]
+        return [one.describe(attributes) for attributes, one in self._read_again(message, traces=True)]
 
     def _read_again(self, message: _Message, *, traces: bool) -> list[tuple[dict[str, Value], Collector]]:
         levels = {**message.meaning.attributes, "topic": message.topic}
@@ -392,7 +392,8 @@ class PayloadReader:
             else:
                 if text:
                     collector.add(meaning.value, text)
-                    collector.raw_text_name = meaning.value
+                    if collector.trace is not None:
+                        collector.trace.raw_text_name = meaning.value
                 document, problem, count = add_document(collector, document, meaning, message.topic)
                 self._expand_lists(collector, message)
                 if not problem and not collector.found:
@@ -451,8 +452,8 @@ class PayloadReader:
                     collector.add_members(one for one in inherited.found.items() if one[0] not in collector.found)
                 if collector.lists:
                     self._expand_lists(collector, message)
-                if collector.copies is not None:
-                    collector.copies += (*copies, *(inherited.copies or ()))
+                if collector.trace is not None and inherited.trace is not None:
+                    collector.trace.copied_all((*copies, *inherited.trace.copies))
                 if not meaning.is_plain:
                     self._add_configured(collector, message, envelope, reading)
                     # A payload rule can add values to every reading, so the size is checked as it grows.
@@ -520,9 +521,9 @@ class PayloadReader:
                 for path, value in mapping.candidates(name, levels, document, found, reading):
                     if collector.is_valid(value):
                         added[name] = value
-                        if collector.copies is not None:
+                        if collector.trace is not None:
                             path_below_root = path.removeprefix(".".join((*meaning.root, "")))
-                            collector.copies += ((name, path), (name, path_below_root))
+                            collector.trace.copied_all([(name, path), (name, path_below_root)])
                         break
             mapping.convert_numbers(found)
         if (devices := self.devices) is not None:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Iterable
+from typing import Any, NamedTuple
 
-from cluster.payloads.decoded import Value
-from cluster.payloads.flattening import Collector
+from cluster.payloads.decoded import DecodedReadings, Value
 
 
 class Described(NamedTuple):
@@ -22,19 +22,39 @@ class Described(NamedTuple):
     """Whether the skipped values may contain names that `skips` does not list."""
 
 
-def described(attributes: dict[str, Value], collector: Collector) -> Described:
-    """Describe a reading, given the tracing collector that gathered its attributes."""
-    groups = {name: {name} for name in attributes}  # names with the same value come to share one set
-    for path, other_path in collector.copies or ():
-        # A copied object or list shares each of its members. The empty path stands for the whole reading.
-        prefix = path and f"{path}."
-        members = [path] if path in attributes else [name for name in attributes if name.startswith(prefix)]
-        for name in members:
-            other = other_path + name[len(path) :] if path else f"{other_path}.{name}"  # ("", "1"): temp -> 1.temp
-            if other in groups and groups[other] is not groups[name]:
-                merged = groups[name] | groups[other]
-                groups |= dict.fromkeys(merged, merged)
-    raw_text = {collector.raw_text_name} & attributes.keys()  # it reveals every value except the topic
-    shared = {name: (group | raw_text if name != "topic" else group) - {name} for name, group in groups.items()}
-    shared = {name: one for name, one in shared.items() if one}
-    return Described(attributes, shared, collector.skipped, collector.skips, collector.is_blind)
+class Trace:
+    """Records where a payload's values were copied while it was read. Only `PayloadReader.describe` pays for one."""
+
+    def __init__(self) -> None:
+        self.copies: list[tuple[str, str]] = []
+        self.raw_text_name = ""  # the attribute, if any, that repeats the whole payload as text
+
+    def copied(self, path: str, other_path: str) -> None:
+        """Record that two paths hold the same value, object or list. The path "" is the top level."""
+        self.copies.append((path, other_path))
+
+    def copied_all(self, pairs: Iterable[tuple[str, str]]) -> None:
+        self.copies += pairs
+
+    def copied_batch(self, batch: DecodedReadings, newest: dict[str, Any], listed: list[dict[str, Any]]) -> None:
+        """Record the copies within a batch's readings, and between them and the newest values."""
+        self.copies += batch.copies
+        for at, one in enumerate(listed):
+            self.copies += ((name, f"{at}.{name}") for name in one if name in newest and newest[name] == one[name])
+            self.copies += ((f"{at}.{name}", f"{at}.{other}") for name, other in batch.copies if other in one)
+
+    def shared(self, attributes: dict[str, Value]) -> dict[str, set[str]]:
+        """Return the `Described.shared` of the reading."""
+        groups = {name: {name} for name in attributes}  # names with the same value come to share one set
+        for path, other_path in self.copies:
+            # A copied object or list shares each of its members. The empty path stands for the whole reading.
+            prefix = path and f"{path}."
+            members = [path] if path in attributes else [name for name in attributes if name.startswith(prefix)]
+            for name in members:
+                other = other_path + name[len(path) :] if path else f"{other_path}.{name}"  # ("", "1"): temp -> 1.temp
+                if other in groups and groups[other] is not groups[name]:
+                    merged = groups[name] | groups[other]
+                    groups |= dict.fromkeys(merged, merged)
+        raw_text = {self.raw_text_name} & attributes.keys()  # it reveals every value except the topic
+        shared = {name: (group | raw_text if name != "topic" else group) - {name} for name, group in groups.items()}
+        return {name: one for name, one in shared.items() if one}
