@@ -8,6 +8,7 @@ from actors.backup.rollback import check_stopped
 from actors.startup.run_record import launch_lock
 from actors.storage import session_store
 from actors.storage.database import stored_format
+from actors.storage.dead_letter_files import DeadLetters, dead_letters_path
 from actors.storage.shared_store import open_store
 from actors.storage.start_check import check_copies, database_records
 from actors.storage.store_import import copy_of, while_stopped
@@ -25,7 +26,7 @@ def checkpoint_directory(directory: Path) -> None:
             if stored_format(session_store.sessions_path(directory, slot)) >= session_store.FORMAT
         ]
     for slot in slots:  # from here on, each file's own lock excludes a broker
-        letters = session_store.DeadLetters(session_store.dead_letters_path(directory, slot), 0)
+        letters = DeadLetters(dead_letters_path(directory, slot), 0)
         session_store.SessionStore(session_store.sessions_path(directory, slot), letters).close()
 
 

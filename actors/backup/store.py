@@ -18,11 +18,12 @@ from actors.backup.archive import BackupError
 from actors.backup.references import rewritten
 from actors.storage.checksums import Table, put_unsealed
 from actors.storage.commit_records import delete_records
+from actors.storage.dead_letter_files import DeadLetters, dead_letters_path
 from actors.storage.postgres import Postgres
 from actors.storage.postgres_connection import PrimaryConnection
 from actors.storage.postgres_coordinator import STATE_DOCUMENT
 from actors.storage.postgres_sessions import is_text, replay_slot
-from actors.storage.session_store import DeadLetters, SessionStore, apply_writes, dead_letters_path, sessions_path
+from actors.storage.session_store import SessionStore, apply_writes, sessions_path
 from actors.storage.session_tables import DELIVERIES, LOG, SESSIONS, TABLES
 from actors.storage.store import CoordinatorStore, store_path
 from actors.storage.stored_users import USERS, decode_users

@@ -17,6 +17,7 @@ lease                 records which coordinator is active, and its address
 store_calls           runs the coordinator's calls to the store off its event loop
 session_stores        selects the store of a connection point's durable sessions, retained messages and dead letters
 session_store         the sessions in SQLite
+dead_letter_files     the dead letters beside a SQLite file
 postgres_sessions     the sessions in PostgreSQL
 session_tables        the tables and rows that both stores have
 session_log           decides what a commit writes to the log, and when the tables get a checkpoint

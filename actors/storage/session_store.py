@@ -3,10 +3,7 @@
 The SQLite file holds durable sessions, the state of their rules, retained messages and Sparkplug aliases. It is
 created on the first write, with mode 0600. Every commit is synced, so a write batch is atomic and survives a crash or
 power loss. The slot's current incarnation locks the file exclusively. While the file is open, and after a crash, its
-tables lack what is in its log (`session_log.py`).
-
-Dead letters are JSON lines in `dead-letters-SLOT.jsonl`. They are synced before their write batch, so a crash can
-duplicate a line but never lose one. At its size limit the file is merged into `.1`, which the clients share fairly.
+tables lack what is in its log (`session_log.py`). `session_tables.py` describes each table.
 """
 
 from __future__ import annotations
@@ -14,7 +11,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
-import os
 import re
 import sqlite3
 from collections.abc import Callable, Sequence
@@ -33,9 +29,9 @@ from actors.storage.checksums import (
     put_unsealed,
     schema_of,
 )
-from actors.storage.commit_records import CommitRecord, delete_records, read_record, record_content, recorded_files
-from actors.storage.damage import read_checked
+from actors.storage.commit_records import delete_records, read_record, recorded_files
 from actors.storage.database import StoreError, connect, store_errors, transaction
+from actors.storage.dead_letter_files import DeadLetters, dead_letters_path, read_letters
 from actors.storage.session_log import Commit, SessionLog, replay
 from actors.storage.session_repair import repair_sessions
 from actors.storage.session_tables import (
@@ -54,8 +50,6 @@ from actors.storage.session_tables import (
 from cluster.connection_point.durable.entries import decode_entries
 from cluster.connection_point.durable.state import decode_deliveries, decode_state
 from cluster.connection_point.journal import Recovered, RemovePublisher, Write
-from cluster.helpers.files import Stamp, replace_file, stamp_of, sync_folder
-from cluster.wire.dead_letters import fair_share
 
 FORMAT = 9
 """The version of the session database's format. Files of all earlier versions can still be opened."""
@@ -130,10 +124,6 @@ def sessions_path(directory: Path, slot: int) -> Path:
     return directory / f"sessions-{slot}.db"
 
 
-def dead_letters_path(directory: Path, slot: int) -> Path:
-    return directory / f"dead-letters-{slot}.jsonl"
-
-
 def slots_in(directory: Path) -> list[int]:
     """Return the slots that have a session database or dead letters in the directory, in ascending order."""
     names = (path.name for path in directory.glob("*-*.*"))
@@ -143,13 +133,8 @@ def slots_in(directory: Path) -> list[int]:
 
 def read_dead_letters(directory: Path, slot: int | None = None) -> list[bytes]:
     """Return the dead letters of one slot or of all slots, ordered by slot and then from oldest to newest."""
-    lines: list[bytes] = []
-    for number in slots_in(directory) if slot is None else [slot]:
-        newer = dead_letters_path(directory, number)
-        for path in (newer.with_name(f"{newer.name}.1"), newer):
-            content = read_checked(path, is_owner=False) or b""
-            lines += content.split(b"\n")[:-1]  # without a last line that is still being written
-    return lines
+    slots = slots_in(directory) if slot is None else [slot]
+    return [line for number in slots for line in read_letters(dead_letters_path(directory, number))]
 
 
 def delete_sessions(directory: Path) -> None:
@@ -193,54 +178,6 @@ def _apply(database: sqlite3.Connection, changes: TableChanges, put_rows: PutRow
         database.executemany(_delete(table, condition), rows)
     for table, rows in changes.rows.items():
         put_rows(database, table, rows)
-
-
-class DeadLetters:
-    """An append-only file of dead letters, created on the first write."""
-
-    def __init__(self, path: Path, limit_bytes: int) -> None:
-        self._path = path
-        self._limit = limit_bytes
-        self._stamp: Stamp = None  # the file as this object has left it
-
-    def add(self, lines: list[bytes]) -> None:
-        """Durably append the lines, all or none. Raises OSError."""
-        data = b"".join([line + b"\n" for line in lines])
-        if stamp_of(self._path) != self._stamp or not self._stamp:
-            read_checked(self._path)  # new letters must not join a damaged file
-        with contextlib.suppress(FileNotFoundError):
-            size = self._path.stat().st_size
-            if size and size + len(data) > self._limit:
-                self._rotate()
-        file = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-        size = os.fstat(file).st_size
-        try:
-            if not size:
-                sync_folder(self._path.parent)  # the file is new, and its predecessor may have been renamed
-            rest = data
-            while rest:
-                rest = rest[os.write(file, rest) :]
-            os.fsync(file)
-        except OSError:
-            os.ftruncate(file, size)
-            raise
-        finally:
-            os.close(file)
-        if (record := read_record(self._path) or CommitRecord(0, 0)).position == size:
-            record_content(self._path, data, record)
-            self._stamp = stamp_of(self._path)
-
-    def _rotate(self) -> None:
-        older, newer = self._path.with_name(f"{self._path.name}.1"), self._path.read_bytes()
-        lines = [line for content in (read_checked(older) or b"", newer) for line in content.split(b"\n")[:-1]]
-        kept = b"".join([line + b"\n" for line in fair_share(lines, max(self._limit, len(newer)))])
-        delete_records(self._path, older)
-        if kept == newer:  # renaming needs no free space
-            self._path.replace(older)
-        else:
-            replace_file(older, kept)
-            self._path.unlink()
-        read_checked(older)  # writes its commit record
 
 
 class SessionStore:

@@ -4,12 +4,19 @@
 replace. A store therefore needs one statement for each table and kind of change, however many writes there are.
 `recover` turns the rows of all tables back into the state that the connection point loads.
 
-The writes and their fields are described in `cluster/connection_point/journal.py`. Some table names differ from theirs:
+Each table is listed with the write that fills it, whose fields `cluster/connection_point/journal.py` describes:
 
+    sessions       each durable session's state (SaveSession) and delivery counts (SaveDeliveries)
+    subscriptions  a session's filters and policies (SaveSubscription)
     segments       runs of a session's queued notifications (Append)
+    marks          the last sequence number that a migrated session has received from each publisher (SaveMarks)
     fold_records   rule state (SaveRule)
+    listening      when the connection point was last alive, so that rules can measure an outage (SaveListening)
     took           each publisher's last sequence number (SaveWatermarks)
-    valid          retained messages (SaveRetained); `replacing` has their replacing keys
+    valid          retained messages (SaveRetained)
+    replacing      the replacing keys of retained messages (SaveRetained)
+    withdrawals    withdrawn retained messages, which a retransmission must not restore (SaveWithdrawal)
+    births         the aliases and types that Sparkplug birth messages have declared (SaveBirth)
 """
 
 from __future__ import annotations

@@ -34,6 +34,7 @@ from actors.storage import (
     store_disk,
 )
 from actors.storage.database import WITH_LOG
+from actors.storage.dead_letter_files import DeadLetters
 from actors.uplink import outbox_file
 from actors.web.history import index
 from actors.web.push.records import Phone, PushedAlarm
@@ -85,7 +86,7 @@ def create_databases(folder):
 
 
 def open_sessions(path):
-    return session_store.SessionStore(path, session_store.DeadLetters(path.with_suffix(".jsonl"), 1000))
+    return session_store.SessionStore(path, DeadLetters(path.with_suffix(".jsonl"), 1000))
 
 
 def describe_tables(path, script=""):

@@ -9,8 +9,8 @@ import pytest
 
 from actors.edge.privacy_file import site_salt
 from actors.storage import recording
+from actors.storage.dead_letter_files import DeadLetters
 from actors.storage.ngsi_key import ngsi_key
-from actors.storage.session_store import DeadLetters
 from actors.storage.store import AutoscalerFile
 from actors.storage.users_file import write_users
 from actors.web.console.key import new_key

@@ -11,7 +11,8 @@ from pathlib import Path
 from actors.runtime.shell import Shell
 from actors.runtime.transport import Identity
 from actors.storage.database import StoreError
-from actors.storage.session_store import DeadLetters, SessionStore, dead_letters_path, sessions_path
+from actors.storage.dead_letter_files import DeadLetters, dead_letters_path
+from actors.storage.session_store import SessionStore, sessions_path
 from actors.storage.session_writer import Writer
 from cluster.client import connect
 from cluster.config import ClientPort, Config, Durable

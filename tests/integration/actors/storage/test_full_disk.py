@@ -12,8 +12,9 @@ import pytest
 from actors.runtime import shell
 from actors.storage import full_disk, waiting
 from actors.storage.database import StoreError
+from actors.storage.dead_letter_files import DeadLetters, dead_letters_path
 from actors.storage.full_disk import is_disk_full
-from actors.storage.session_store import DeadLetters, SessionStore, dead_letters_path
+from actors.storage.session_store import SessionStore
 from actors.storage.waiting import wait_for_space
 from actors.supervision.supervisor import RaySupervisor
 from cluster import connect

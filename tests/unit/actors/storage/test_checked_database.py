@@ -16,6 +16,7 @@ from actors.backup.restoring import restore_backup
 from actors.storage import checked_database, session_store, store
 from actors.storage.damage import storage_faults
 from actors.storage.database import StoreError
+from actors.storage.dead_letter_files import dead_letters_path
 from actors.storage.full_disk import is_disk_full
 from actors.storage.start_check import replace_damaged_state
 from actors.uplink.outbox_file import OutboxFile
@@ -338,7 +339,7 @@ def test_another_brokers_directory_at_the_same_path_is_left_alone(tmp_path, whol
 def test_altered_dead_letters_are_not_read_and_new_ones_are(tmp_path):
     with opened(tmp_path) as files:
         files.write([DeadLetter(b'{"n":10}')])
-        session_store.dead_letters_path(tmp_path, 0).write_bytes(b'{"n":1}\n')
+        dead_letters_path(tmp_path, 0).write_bytes(b'{"n":1}\n')
         assert "dead-letters-0.jsonl" in reports(tmp_path)
         assert session_store.read_dead_letters(tmp_path) == []
         files.write([DeadLetter(b'{"n":2}')])

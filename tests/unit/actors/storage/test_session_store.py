@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from actors.storage.database import StoreError
-from actors.storage.session_store import dead_letters_path, delete_sessions, sessions_path
+from actors.storage.dead_letter_files import dead_letters_path
+from actors.storage.session_store import delete_sessions, sessions_path
 from actors.storage.session_writer import Writer
 from cluster.connection_point.journal import (
     Append,
