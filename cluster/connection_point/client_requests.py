@@ -6,7 +6,7 @@ from cluster.connection_point.interest.tracker import SourceFrame
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.records import TURN_US, Connection, Refusal, Session
 from cluster.connection_point.rules.conditions.requests import is_shared_subscription
-from cluster.connection_point.subscribing.subscription_intake import CHANGE_US
+from cluster.connection_point.subscribing.subscription_checks import CHANGE_US
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import frames
 from cluster.wire.compression import Decompressor
@@ -55,7 +55,7 @@ class ClientRequests:
                 return False
             return (
                 parts.filter_work.must_wait(connection, frame.filter)
-                or parts.subscription_intake.must_wait(session, frame)
+                or parts.subscription_checks.must_wait(session, frame)
                 or parts.condition_requests.awaits_shared(connection, session, frame)
             )
         if isinstance(frame, frames.SetContext) and connection.session is not None:

@@ -16,6 +16,7 @@ from cluster.connection_point.clients.login import Login
 from cluster.connection_point.clients.login_order import LoginOrder
 from cluster.connection_point.clients.notice_board import NoticeBoard
 from cluster.connection_point.clients.older_logins import OlderLogins
+from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.clients.takeovers import Takeovers
 from cluster.connection_point.delivery.client_names import ClientNames
@@ -68,6 +69,7 @@ from cluster.connection_point.subscribing.filter_parsing import FilterParsing
 from cluster.connection_point.subscribing.filter_quota import FilterQuotas
 from cluster.connection_point.subscribing.filter_work import FilterWork
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
+from cluster.connection_point.subscribing.subscription_checks import SubscriptionChecks
 from cluster.connection_point.subscribing.subscription_intake import SubscriptionIntake
 from cluster.interest.directory import SourceDirectory
 from cluster.messages import Definition
@@ -412,15 +414,24 @@ class Parts:
             client_departure=departure,
             rule_runner=rule_runner,
         )
-        self.subscription_intake = SubscriptionIntake(
+        self.subscription_checks = SubscriptionChecks(
             config=config,
-            clock=clock,
+            log=RefusalLog(clock, out),
+            table=table,
+            counters=counters,
+            public_conditions=self.public_conditions,
+            receive_permissions=receive_permissions,
+            rule_runner=rule_runner,
+            contexts=contexts,
+            filter_parsing=parsing,
+            replays=replays,
+        )
+        self.subscription_intake = SubscriptionIntake(
+            checks=self.subscription_checks,
             table=table,
             out=out,
-            counters=counters,
             client_names=client_names,
             drop_reports=drop_reports,
-            public_conditions=self.public_conditions,
             answered=self.answered,
             changes=changes,
             durable_sessions=durable_sessions,
@@ -429,7 +440,6 @@ class Parts:
             retained=retained,
             rule_runner=rule_runner,
             contexts=contexts,
-            filter_parsing=parsing,
             replays=replays,
         )
         self.condition_requests = ConditionRequests(

@@ -42,6 +42,8 @@ from cluster.mqtt.topics import SYSTEM_TOPICS
 from cluster.mqtt.wanted import WantedFlags
 from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, SHARED_POLICY, Refused, Subscribe, Unsubscribe
 
+FETCHER_BIT = 1
+"""Set in the number of a temporary subscription that only fetches retained messages."""
 POLICY = "drop_oldest"
 """The queue overflow policy for MQTT subscribers. It drops messages, so that a slow one cannot block publishers."""
 
@@ -268,12 +270,12 @@ class Subscribing:
             self._send_subscribe(ack, MqttSubscription(number, parsed, options, identifier), carried, retained=True)
 
     def _new_number(self, *, is_second: bool) -> int:
-        """Allocate a subscription number. It is odd for a temporary subscription that only fetches retained messages.
+        """Allocate a subscription number.
 
         The numbers wrap around, because a persistent session may see millions of SUBSCRIBE packets.
         """
         while (
-            self._next_number % 2 != is_second
+            bool(self._next_number & FETCHER_BIT) != is_second
             or self._next_number & SUBSCRIPTION_MASK in self.by_number
             or self._next_number & SUBSCRIPTION_MASK in self.closed
         ):
@@ -386,7 +388,7 @@ class Subscribing:
             else:
                 self.by_text[text] = self.by_number[subscription.number] = former
         ack.reasons[index] = _REASONS.get(frame.code, Reason.UNSPECIFIED_ERROR)
-        is_second = subscription.number % 2 == 1
+        is_second = bool(subscription.number & FETCHER_BIT)
         if frame.reason.endswith(_AT_LIMIT) and frame.code == "too_many" and not is_second:
             ack.is_at_limit = True
         if frame.reason.startswith(FilterNotPermittedError.PREFIX):

@@ -11,13 +11,14 @@ from msgspec.structs import replace
 
 from cluster.connection_point.past.replay import NEVER_US, Cursor
 from cluster.connection_point.records import Session
+from cluster.connection_point.stored_policy import StoredPolicy
 from cluster.connection_point.subscribing.filter_task import ParsedSubscription
 from cluster.errors import FilterError, RefusedError
 from cluster.helpers.timestamps import iso_text
 from cluster.language.replay_clauses import NOW, Past, time_us
 from cluster.messages import PastRead, StoredSince
-from cluster.wire.frames import INITIAL_NONE, SHARED_POLICY, Subscribe
-from cluster.wire.groups import PER_PUBLISHER, partition_in
+from cluster.wire.frames import INITIAL_NONE, Subscribe
+from cluster.wire.groups import PER_PUBLISHER
 
 AHEAD_US = 60_000_000
 """How far `since` may be in the future, because the client's clock differs. Such a subscription starts now."""
@@ -26,14 +27,14 @@ NO_GAP = 0, ""  # a gap is (end, cause), so `max` picks the latest one
 _cursor_of = msgspec.msgpack.Decoder(Cursor).decode
 
 
-def check_combination(past: Past, frame: Subscribe, parsed: ParsedSubscription) -> None:
+def check_combination(past: Past, frame: Subscribe, parsed: ParsedSubscription, policy: StoredPolicy) -> None:
     """Raise FilterError if the subscription has a feature that cannot be applied to stored publications."""
-    partition = partition_in(frame.policy)
+    partition = policy.partition
     conflicts = {
         "a partition whose key is not publisher()": partition is not None and partition.per != PER_PUBLISHER,
         "a shared rule: define a condition instead": parsed.shared is not None,
         "$names, whose earlier values are not stored": not parsed.normal_form,
-        "a shared subscription": frame.policy.startswith(SHARED_POLICY),
+        "a shared subscription": policy.group is not None,
         'initial="valid", because the past includes those publications': frame.initial != INITIAL_NONE,
     }
     for feature, is_used in conflicts.items():

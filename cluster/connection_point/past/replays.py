@@ -46,6 +46,7 @@ from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.stored_policy import StoredPolicy
 from cluster.connection_point.subscribing.filter_task import ParsedSubscription
 from cluster.errors import FilterError, RefusedError
 from cluster.health.verdict import BACKLOG_GAUGES
@@ -142,7 +143,9 @@ class Replays:
 
     # Opening and closing ----------------------------------------------------------------------------------------------
 
-    def check(self, session: Session, frame: frames.Subscribe, parsed: ParsedSubscription) -> Replay | None:
+    def check(
+        self, session: Session, frame: frames.Subscribe, parsed: ParsedSubscription, policy: StoredPolicy
+    ) -> Replay | None:
         """Validate a Subscribe frame's clause, and return the state to `open` if it starts a subscription with one.
 
         Raises FilterError or RefusedError.
@@ -150,7 +153,7 @@ class Replays:
         _, past = split_past(frame.filter)
         former = session.subscriptions.replays.get(frame.number)
         if past is not None:
-            check_combination(past, frame, parsed)
+            check_combination(past, frame, parsed, policy)
         if frame.number in session.subscriptions.held:
             if past != (None if former is None else former.past):
                 raise FilterError("an update cannot add, change or remove 'since' or 'warm': open a new subscription")

@@ -1,6 +1,7 @@
 """Handles subscription requests, from the client's frame to the matchers' confirmation.
 
-subscription_intake  validates, opens and closes subscriptions
+subscription_intake  opens and closes subscriptions
+subscription_checks  validates a request, and finds the warning for its reply
 changes              tracks changes until the matchers confirm them, and resends them in a recovery
 receive_permissions  applies each user's receive permission to their filters
 filter_task          tasks that parse and normalise filters
