@@ -119,7 +119,6 @@ class EpochStream:
     shares: dict[int, BatchShare] = field(default_factory=dict)  # the waiting batches, by first sequence number
     end: int | None = None
     """The sequence number just past the end of the stream, or None until it is known."""
-    ended: set[int] = field(default_factory=set)  # the matchers that have reported `end`
 
 
 class ExitPoint:
@@ -190,7 +189,7 @@ class ExitPoint:
         handover = self._handover
         match message:
             case StreamEnd():
-                self._stream_end(peer, message)
+                self._stream_end(message)
             case PublisherSettled():
                 self._settled_before(message)
             case Install(epoch):
@@ -290,7 +289,7 @@ class ExitPoint:
     def _release_complete(self, key: tuple[int, int]) -> None:
         """Deliver one access point's fully matched batches in order, unless they must wait for a view change."""
         stream = self._streams[key]
-        if not self._may_release(key):
+        if not stream.shares or not self._may_release(key):
             return
         while (head := stream.shares.get(stream.next)) is not None and len(head.results) == len(head.expect):
             del stream.shares[stream.next]
@@ -597,9 +596,8 @@ class ExitPoint:
 
     def _is_stream_finished(self, epoch: int, access_point: int) -> bool:
         """Return whether all publications from an access point in the given epoch have been forwarded."""
-        assert self._view is not None, "a stream before a view"
         stream = self._streams[epoch, access_point]
-        return stream.next == stream.end and stream.ended.issuperset(self._view.matchers)
+        return stream.next == stream.end
 
     def _may_release(self, key: tuple[int, int]) -> bool:
         """Return whether a stream may be released, by the table in the module's docstring."""
@@ -614,12 +612,11 @@ class ExitPoint:
             return self._is_stream_finished(self._view.epoch, access_point)
         return self._handover.released and self._handover.has_all_states
 
-    def _stream_end(self, matcher: Peer, message: StreamEnd) -> None:
+    def _stream_end(self, message: StreamEnd) -> None:
         if self._view is None or message.epoch != self._view.epoch:
             return  # stale message
         stream = self._streams[message.epoch, message.access_point]
         stream.end = message.sequence
-        stream.ended.add(matcher.slot)
         if self._is_stream_finished(message.epoch, message.access_point):  # the next call visits all streams
             self._advance_view_change()
 

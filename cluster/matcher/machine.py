@@ -82,7 +82,7 @@ from cluster.messages import (
 from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.metrics.busiest import Busiest
 from cluster.view import View, key_group, view_of
-from cluster.view.routing import unmatched_sender_of
+from cluster.view.routing import end_sender_of, unmatched_sender_of
 
 if TYPE_CHECKING:
     from cluster.index import Hits
@@ -308,7 +308,7 @@ class Matcher:
         if access_point not in self._unswitched:
             return  # a new access point, which sent nothing in the old epoch
         self._unswitched.discard(access_point)
-        if self._slot in self._view.matchers:
+        if self._slot == end_sender_of(self._view, access_point):
             self._out += [
                 Send(Peer(EXIT_POINT, slot), StreamEnd(self._view.epoch, access_point, sequence))
                 for slot, sequence in ends

@@ -9,7 +9,7 @@ The coordinator drives these steps, and the replies are on the right:
     (The coordinator persists its decision. Any failure before this point leads to Abort.)
     Commit    connection points send Switch if the access points change, and reroute traffic        EpochDone
               access points send Switch to all matchers, which starts the next epoch                EpochDone
-              matchers send StreamEnd to the exit points on Switch                                  EpochDone
+              one matcher for each Switch sends StreamEnd to the exit points                        EpochDone
               exit points hand over departing publishers on StreamEnd                               EpochDone
     Retire    all slices discard the old view, and removed slices leave                             Settled
     Abort     all slices discard the next view                                                      Settled
@@ -132,7 +132,8 @@ class Switch(Message, frozen=True, array_like=True, tag=50, gc=False):
 class StreamEnd(Message, frozen=True, array_like=True, tag=51, gc=False):
     """Matcher to exit point: marks the end of one access point's results for the old cluster view.
 
-    `epoch` is that view, and `sequence` is the number after its last publication.
+    `epoch` is that view, and `sequence` is the number after its last publication. Results of other matchers
+    can still follow.
     """
 
     epoch: int

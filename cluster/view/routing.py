@@ -84,6 +84,14 @@ def has_one_exit_point(view: View, home: int | None) -> bool:
     return count % len(view.exit_points) == 0
 
 
+def end_sender_of(view: View, access_point: int) -> int:
+    """Return the slot of the matcher that reports the end of an access point's streams to the exit points.
+
+    One is enough, because the report has a sequence number, and so may overtake the results of other matchers.
+    """
+    return view.matchers[view.access_points.index(access_point) % len(view.matchers)]
+
+
 def unmatched_sender_of(matchers: Sequence[int], sequence: int) -> int:
     """Choose the matcher that forwards a batch's unmatched publications to the output log.
 

@@ -107,11 +107,8 @@ class Bench:
         return said
 
     def end(self, access_point: int, sequence: int = 1) -> list[Instruction]:
-        """Make every matcher of the old view report the end of the access point's stream."""
-        said = []
-        for matcher in self.before.matchers:
-            said += self.tell(Peer(MATCHER, matcher), StreamEnd(1, access_point, sequence))
-        return said
+        """Make a matcher of the old view report the end of the access point's stream."""
+        return self.tell(Peer(MATCHER, self.before.matchers[0]), StreamEnd(1, access_point, sequence))
 
     def begin(self) -> list[Instruction]:
         return self.tell(COORDINATOR_PEER, Begin(2, False))

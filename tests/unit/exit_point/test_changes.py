@@ -62,16 +62,13 @@ def test_where_matchers_change_a_stream_waits_for_its_own_former_one() -> None:
     assert bench.delivered == [("b", 1), ("a", 1), ("a", 2)]
 
 
-def test_a_stream_has_ended_when_every_matcher_of_the_former_view_reports_it() -> None:
+def test_the_end_of_a_stream_may_overtake_all_its_results() -> None:
     bench = Bench(MATCHERS)
-    bench.join(2, 0, 1, run("a", 1))
-    bench.end(1)
-    assert bench.tell(Peer(MATCHER, 0), StreamEnd(1, 0, 1)) == []
-    assert bench.tell(Peer(MATCHER, 0), StreamEnd(1, 0, 1)) == []
-    assert bench.tell(Peer(MATCHER, 2), StreamEnd(1, 0, 1)) == [], "one that was not in it"
+    bench.join(2, 0, 1, run("a", 2))
+    assert bench.end(1) + bench.end(0, 2) == []
     assert bench.delivered == []
-    assert bench.tell(Peer(MATCHER, 1), StreamEnd(1, 0, 1)) == [ENDED]
-    assert bench.delivered == [("a", 1)]
+    assert bench.join(1, 0, 1, run("a", 1)) == [ENDED]
+    assert bench.delivered == [("a", 1), ("a", 2)]
 
 
 def test_what_came_in_both_epochs_is_joined_by_epoch() -> None:

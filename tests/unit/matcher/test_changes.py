@@ -324,7 +324,8 @@ def test_nothing_waits_for_what_stays_away(monkeypatch: pytest.MonkeyPatch) -> N
 def test_a_leaver_ends_its_streams_and_goes_when_all_it_sent_is_taken() -> None:
     before, after = TWO, view(2, access_points=(4, 6), exit_points=(0, 2), matchers=(0,))
     bench = Bench(1, View(ONE.epoch, before.members, before.owners), after).prepare()
-    assert len([one for one in bench.switch() if isinstance(one, Send) and isinstance(one.message, StreamEnd)]) == 4
+    ends = [Send(Peer(EXIT_POINT, slot), StreamEnd(1, 6, 1)) for slot in (0, 2)]
+    assert bench.switch()[:-1] == ends, "the other matcher ends those of access point 4"
     assert bench.tell(COORDINATOR_PEER, Retire(2)) == [Send(COORDINATOR_PEER, Settled(2)), Flush()]
     assert bench.rest() == []
 
