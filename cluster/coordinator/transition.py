@@ -29,7 +29,6 @@ from cluster.messages import (
     Instruction,
     Message,
     Peer,
-    Prepare,
     Prepared,
     Ready,
     Retire,
@@ -107,10 +106,7 @@ class Transition:
 
     def start(self) -> list[Instruction]:
         """Start the PREPARING phase: announce the next cluster view to all processes."""
-        install = self.after.install()
-        return self._enter(
-            TransitionPhase.PREPARING, self.peers, Prepare(install.epoch, install.members, install.owners)
-        )
+        return self._enter(TransitionPhase.PREPARING, self.peers, self.after.prepare())
 
     def copy(self) -> list[Instruction]:
         """Start the COPYING phase, in which matchers and exit points transfer state to its new owners."""

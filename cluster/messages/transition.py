@@ -29,7 +29,8 @@ class Prepare(Message, frozen=True, array_like=True, tag=40, gc=False):
 
     epoch: int
     members: list[Member]
-    owners: bytes  # see `Install.owners`
+    compressed_owners: bytes
+    """`Install.owners`, compressed with zlib. Every slice gets it, and 32 workers would otherwise need 32 MiB."""
 
 
 class Prepared(Message, frozen=True, array_like=True, tag=41, gc=False):

@@ -14,6 +14,7 @@ copy. Scaling and failover therefore only edit tables.
 
 from __future__ import annotations
 
+import zlib
 from array import array
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
@@ -128,6 +129,10 @@ class View:
         """Return the message that installs this cluster view in a broker process."""
         return Install(self.epoch, list(self.members), self.owners)
 
+    def prepare(self) -> Prepare:
+        """Return the message that proposes this cluster view to a broker process."""
+        return Prepare(self.epoch, list(self.members), zlib.compress(self.owners))
+
     @cached_property
     def _by_peer(self) -> dict[Peer, Member]:
         return {member.peer: member for member in self.members}
@@ -222,7 +227,11 @@ def view_of(message: Install | Prepare | Recover) -> View:
 
     The result is cached, so that a state machine and the code that hosts it share one object.
     """
-    return _view(message.epoch, tuple(message.members), message.owners)
+    owners = _decompress(message.compressed_owners) if isinstance(message, Prepare) else message.owners
+    return _view(message.epoch, tuple(message.members), owners)
+
+
+_decompress = lru_cache(maxsize=1)(zlib.decompress)
 
 
 @lru_cache(maxsize=4)

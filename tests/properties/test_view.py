@@ -17,7 +17,6 @@ from cluster.messages import (
     Epoch,
     Member,
     Peer,
-    Prepare,
     client_key,
     slot_of,
     subscription_id,
@@ -65,7 +64,7 @@ def test_a_view_comes_back_from_its_message(seed: int) -> None:
     view = first_view(members)
     again = view_of(view.install())
     assert again == view
-    assert view_of(Prepare(1, list(view.members), view.owners)) == view
+    assert view_of(view.prepare()) == view
     assert again.epoch == 1
     for member in members:
         assert again.member(member.peer) == member

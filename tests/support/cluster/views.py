@@ -45,7 +45,7 @@ def view(
 
 def prepare(after: View) -> Prepare:
     """Return the message that announces a view."""
-    return Prepare(after.epoch, list(after.members), after.owners)
+    return after.prepare()
 
 
 def fewest_moves(before: bytes, matchers: Sequence[int]) -> int:

@@ -20,7 +20,6 @@ from cluster.messages import (
     Instruction,
     Message,
     Peer,
-    Prepare,
     Prepared,
     Ready,
     Retire,
@@ -59,7 +58,7 @@ def answer(machine: Transition, peers: tuple[Peer, ...], message: Message) -> Tr
 
 def test_the_phases_in_their_order() -> None:
     machine = transition()
-    assert told(machine.start()) == (list(PEERS), Prepare(5, list(AFTER.members), AFTER.owners))
+    assert told(machine.start()) == (list(PEERS), AFTER.prepare())
     assert answer(machine, PEERS, Prepared(5)) is TransitionPhase.PREPARING
     assert told(machine.copy()) == ([AP, EP], Begin(5, False))
     assert machine.waiting == {EP, *MATCHERS}, "access points have nothing to copy"
