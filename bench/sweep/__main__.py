@@ -75,6 +75,8 @@ def options_of(arguments: Sequence[str] | None, cores: int) -> argparse.Namespac
         help=f"length of a round on the cluster's clock (default: 0.5, or 1.6 for {PERSISTENT} or --output)",
     )
     add("--output", action="store_true", help="write the matched output to disk")
+    add("--start-at-keys", action="store_true", help="shorten the setup: connect devices where their keys will be")
+    add("--no-settle", action="store_true", help="shorten the setup: do not wait for the cluster to move devices")
     add("--counts", action="store_true", help="count lane messages, rows, syncs and calls, in two further rounds")
     add("--check", action="store_true", help="check slowed time: measure each size in real time as well")
     add("--mosquitto", action="store_true", help="measure Mosquitto in the same run")
@@ -143,6 +145,8 @@ def _trial(options: argparse.Namespace, group: str, size: Size) -> Trial:
         group == "mosquitto",
         group == "store",
         consumer=group if group in CONSUMERS else "",
+        starts_at_keys=options.start_at_keys,
+        awaits_moves=not options.no_settle,
     )
 
 
@@ -202,6 +206,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
         "publishers": options.publishers,
         "subscribers": options.subscribers,
         "output": options.output,
+        "start_at_keys": options.start_at_keys,
+        "settled": not options.no_settle,
         "rounds": options.rounds,
         "subscriptions": options.subscriptions[-1],
         **sweeps[str(options.subscriptions[-1])],

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import random
-from collections import defaultdict
+from collections import Counter, defaultdict
 from operator import itemgetter
 
 from bench.devices.clients import CONNACK, CONNECT, PUBACK, PUBLISH, SUBACK, SUBSCRIBE, mqtt_packet, mqtt_text
 from bench.sweep.clients import SweepError
+from cluster.rules.keys import bucket_bit, key_of_values
 from cluster.users.secrets import made_secret, stored_secret
 
 SECRET = made_secret(bytes(20))
@@ -55,6 +56,20 @@ class Devices:
     @property
     def is_settled(self) -> bool:
         return self.completed >= self.published and len(self._received[self._ranges]) >= len(self._due[self._ranges])
+
+    def slots_at_keys(self, count: int) -> list[int]:
+        """Return each client's connection point. All get equally many devices, at their keys as far as that allows."""
+        from cluster.rules.bucket_homes import bucket_homes  # a baseline may lack it
+
+        homes, slots = bucket_homes(range(count)), {client: client % count for client in self.subscribers}
+        free = Counter(client % count for client in self.publishers)
+        for client in self.publishers:
+            home = homes[bucket_bit(key_of_values([f"devices/device-{client}"])).bit_length() - 1]
+            if free[home]:
+                slots[client] = home
+                free[home] -= 1
+        rest = free.elements()
+        return [slots[client] if client in slots else next(rest) for client in self.everyone]
 
     def hello(self, client: int) -> bytes:
         flags, login = (0xC0, mqtt_text("fleet") + mqtt_text(SECRET)) if self._qos else (2, b"")

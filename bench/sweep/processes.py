@@ -7,6 +7,7 @@ import multiprocessing
 import os
 import secrets
 import socket
+import sys
 import time
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
@@ -71,8 +72,12 @@ async def _coordinate(config: Config, secret: bytes, users: bytes, pipe: Connect
         await asyncio.sleep(0.02)
     pipe.send(None)
     while True:
-        await next_command(pipe)
-        pipe.send(machine.status())
+        pipe.send((await next_command(pipe))(machine))
+
+
+def _hold_rebalancing(is_held: bool, machine: Coordinator) -> None:
+    machine._rebalancing.tick()  # its first tick would end the pause
+    machine._rebalancing._no_run_until_ms = sys.maxsize if is_held else 0
 
 
 async def _serve(
@@ -160,8 +165,12 @@ class Processes:
 
     def connection_points(self) -> list[Any]:
         """Return the connection points' rows of the status document."""
-        self._coordinator.send(None)
+        self._coordinator.send(Coordinator.status)
         return [row for row in answer_of(self._coordinator)["members"] if row["layer"] == CONNECTION_POINT]
+
+    def hold_rebalancing(self, *, is_held: bool) -> None:
+        self._coordinator.send(partial(_hold_rebalancing, is_held))
+        answer_of(self._coordinator)
 
     def clients_moved(self) -> int:
         return sum(one["counters"].get("clients_moved", 0) for one in self.connection_points())

@@ -19,6 +19,7 @@ import tempfile
 import time
 from collections import Counter
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 
 import msgspec
@@ -134,6 +135,8 @@ def _start_mosquitto(trial: Trial, directory: str, stack: contextlib.ExitStack) 
 
 def _start_cluster(trial: Trial, directory: str, store: Store | None) -> Processes:
     warm()
+    for module in ("cluster.connection_point.machine", "cluster.matcher.machine", "actors.storage.output_writer"):
+        import_module(module)  # once, instead of in every child
     prepare_process()
     users = encode(users_from(msgspec.json.encode(USERS), "users", ROOT)) if trial.workload == PERSISTENT else b""
     config = configure(trial, directory, store.url if store else None)
@@ -178,6 +181,10 @@ def _connect_clients(
         else:
             devices = ConsumedDevices(trial, cluster, stack)
             pids = pids | devices.pids
+    if trial.follows_keys:
+        cluster.hold_rebalancing(is_held=True)  # the uneven load of the setup would move devices back and forth
+        if trial.starts_at_keys:
+            addresses = [addresses[slot] for slot in devices.slots_at_keys(len(addresses))]
     before, count = _login_work(cluster, store), len(devices.everyone)
     generator = Generator(trial, devices, addresses, pids)
     work = _login_work(cluster, store) - before
@@ -187,9 +194,11 @@ def _connect_clients(
     while devices.has_alarms and not cluster.has_spread_keys():
         if time.monotonic() > deadline:
             raise SweepError("the condition was not divided evenly")
-        time.sleep(0.1)
+        time.sleep(0.5)
     if trial.follows_keys:
-        generator.settle(cluster.clients_moved)
+        cluster.hold_rebalancing(is_held=False)
+        if trial.awaits_moves:
+            generator.settle(cluster.clients_moved)
     return generator
 
 

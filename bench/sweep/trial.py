@@ -38,6 +38,9 @@ class Trial(msgspec.Struct):
     has_store: bool = False
     consumer: str = ""
     """One of CONSUMERS, which then receives everything in place of the subscribers (`consumers.py`)."""
+    starts_at_keys: bool = False
+    """Whether devices connect where their keys will be, which saves the cluster most moves."""
+    awaits_moves: bool = True
 
     @property
     def is_mqtt(self) -> bool:

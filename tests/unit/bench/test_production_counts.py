@@ -6,8 +6,8 @@ above the count. Raise one only with a benchmark that shows why.
 
 import cProfile
 import re
+from collections import Counter
 from contextlib import ExitStack, closing
-from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -19,10 +19,11 @@ from bench.sweep.devices import USERS, Devices
 from bench.sweep.generator import AT_ONCE
 from bench.sweep.size import parse_size
 from bench.sweep.trial import PERSISTENT, Trial, configure
-from cluster.exit_point.machine import ExitPoint
 from cluster.messages import COORDINATOR_PEER, ClientBytes, ClientConnected, ClientReads, OperatorRequest, Store, Tick
+from cluster.rules.keys import key_of_values
 from cluster.testing.assembly import Assembly
 from cluster.users.document import encode, users_from
+from cluster.wire.codec import encode_message
 
 WORKERS, ROUND, ROUNDS = 4, 64, 6
 LIMITS = {"lane messages": 0.105, "commits": 0.017, "journal writes": 0.32, "rows": 0.017, "calls": 58}
@@ -33,6 +34,7 @@ class Workers:
         self.count = config.layers.connection_points
         self.devices = Devices(self.count * each, 16, is_persistent=True)
         self.lane_messages, self.now_ms, self.replies, self.batches = 0, 1000, [], []
+        self.kinds = Counter()  # the messages between workers, by type
         self.assembly = Assembly(config, self._write, self.now_us)
         self.assembly.instruct = self._record
         self.settle()
@@ -74,7 +76,7 @@ class Workers:
                 is_remote = sender.slot != receiver.slot and COORDINATOR_PEER not in (sender, receiver)
                 self.lane_messages += count * is_remote
                 for _ in range(count):
-                    assembly.deliver(sender, receiver)
+                    self.kinds[type(assembly.deliver(sender, receiver)).__name__] += is_remote
             for peer in assembly.unsynced():
                 assembly.sync(peer)
 
@@ -164,16 +166,37 @@ def test_the_lane_messages_per_reading_of_saturated_workers_do_not_grow_with_the
 
 
 @pytest.mark.full
-def test_an_alarm_and_a_view_change_do_not_involve_all_pairs_of_workers(tmp_path, monkeypatch):
+def test_an_alarm_does_not_involve_all_workers(tmp_path, monkeypatch):
     monkeypatch.setattr(devices, "FLAPPING", 50)
-    original = ExitPoint._advance_view_change
-    with patch.object(ExitPoint, "_advance_view_change", autospec=True, side_effect=original) as advance:
-        workers = divided(8, 8, str(tmp_path))
-    view_changes = workers.assembly.roles[workers.points[0]].gauges()["view_epoch"] - 1
-    assert 0 < advance.call_count / (8 * view_changes) <= 20, "a matcher's every StreamEnd would make it 72"
+    workers = divided(8, 8, str(tmp_path))
     for _ in range(4):  # the first ones find that the alarm's key has no other writer
         workers.tick()
         workers.lane_messages = 0
         workers.send([(50, workers.devices.publish(50))])
     assert 0 < workers.lane_messages <= 8, "asking the peers would add 28"
     workers.devices.check()
+
+
+@pytest.mark.full
+def test_a_view_change_takes_five_messages_per_pair_of_workers(tmp_path):
+    workers = divided(8, 8, str(tmp_path))
+    workers.kinds.clear()
+    workers.assembly.coordinator._steps.flush()
+    workers.assembly.drain(COORDINATOR_PEER)
+    workers.settle()
+    assert +workers.kinds == dict.fromkeys(["Mark", "Switch", "StreamEnd", "EpochEnd", "EpochEnded"], 8 * 7)
+    assert len(encode_message(workers.assembly.coordinator._shared.current_view.prepare())) < 2000, "not 8 KiB per copy"
+
+
+@pytest.mark.full
+def test_devices_that_start_at_their_keys_are_spread_evenly_and_agree_with_the_cluster(tmp_path):
+    workers = divided(4, 16, str(tmp_path))
+    slots = workers.devices.slots_at_keys(4)
+    assert Counter(slots[client] for client in workers.devices.publishers) == dict.fromkeys(range(4), 16)
+    at_home = 0
+    for client in workers.devices.publishers:
+        sessions = workers.assembly.roles[workers.points[slots[client]]].machine.parts.table.sessions.values()
+        key = key_of_values([f"devices/device-{client}"])
+        at_home += any(key in rule.running_rule.rows for one in sessions for rule in one.rule_subscriptions.values())
+    counts = workers.keys()
+    assert at_home == sum(min(count, 16) for count in counts)
