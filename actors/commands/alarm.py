@@ -15,10 +15,11 @@ import click
 import msgspec
 
 from actors.commands.choosing import chosen_config
-from actors.commands.condition import _ask, _attribute, _cell, _device
+from actors.commands.condition import _attribute, _cell, _device
 from actors.commands.duration import DurationType
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
+from actors.commands.scale import ask
 from actors.monitoring.text_table import table
 from cluster.conditions.mutes import has_values
 from cluster.errors import KittiwakeError
@@ -148,7 +149,7 @@ def mute(
     if not exact and any(type(_attribute(f"_={one}")[1]) in (int, float) for one in values.values()):
         with contextlib.suppress(KittiwakeError):
             exact = bool(_with_values(_request(config_path, "alarms")["alarms"], values, exact=True))
-    new_mute = _ask(
+    new_mute = ask(
         config_path,
         lambda admin: admin.mute(condition, values, until_s=until_s, by=_operator(), note=note, exact=exact),
     )
@@ -171,7 +172,7 @@ def unmute(id: str, config_path: str | None) -> None:
     \b
     kittiwake alarm unmute 3f9c01ab77de
     """
-    _ask(config_path, lambda admin: admin.unmute(id))
+    ask(config_path, lambda admin: admin.unmute(id))
     click.echo("the mute has ended")
 
 
@@ -184,7 +185,7 @@ def mutes(config_path: str | None, as_json: bool) -> None:
     \b
     kittiwake alarm mutes
     """
-    found = msgspec.to_builtins(_ask(config_path, lambda admin: admin.mutes()))
+    found = msgspec.to_builtins(ask(config_path, lambda admin: admin.mutes()))
     _print(found, "id condition device until_s by note", "nothing is muted", as_json)
 
 
@@ -206,7 +207,7 @@ def _request(config_path: str | None, name: str, **body: object) -> dict[str, An
     class Operator(Caller):
         name = _operator()
 
-    async def ask(_: object) -> dict[str, Any]:
+    async def request(_: object) -> dict[str, Any]:
         site = Site(config, lambda: internal_client(config, "alarm"))
         await (watch := ClusterWatch(site)).status()  # its error says best why a cluster is unreachable
         screen, caller = AlarmsScreen(site, watch, None, sys.maxsize), Operator(site, KnownUsers(config), None, True)
@@ -221,7 +222,7 @@ def _request(config_path: str | None, name: str, **body: object) -> dict[str, An
             await asyncio.wait([running])
 
     config = chosen_config(config_path)
-    answer = run(ask)
+    answer = run(request)
     if answer.get("note"):
         click.echo(f"warning: {answer['note']}", err=True)
     return answer

@@ -7,9 +7,8 @@ from typing import Any
 
 import click
 
-from actors.commands.choosing import chosen_config
 from actors.commands.options import cluster_option, json_option
-from actors.commands.running import run
+from actors.commands.scale import ask
 from actors.monitoring.text_table import table
 
 
@@ -27,14 +26,7 @@ def busiest(top: int, config_path: str | None, as_json: bool) -> None:
     kittiwake busiest
     kittiwake busiest --top 5 --json
     """
-    config = chosen_config(config_path)
-
-    async def ask(_: Any) -> dict[str, Any]:
-        from actors.clients.admin_client import open_admin
-
-        return await open_admin(config).busiest(top)
-
-    document = run(ask)
+    document = ask(config_path, lambda admin: admin.busiest(top))
     click.echo(json.dumps(document, indent=2) if as_json else describe(document))
 
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
@@ -13,27 +12,14 @@ import msgspec
 from actors.commands.choosing import chosen_config
 from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import cluster_option, json_option
-from actors.commands.running import run
+from actors.commands.scale import ask
 from actors.monitoring.text_table import table
 from cluster.errors import KittiwakeError
 from cluster.rules.hints import subscription_hints
 from cluster.wire.results import PLACES, SEVERITIES
 
 if TYPE_CHECKING:
-    from cluster.admin import Admin
-
-T = TypeVar("T")
-
-
-def _ask(config_path: str | None, request: Callable[[Admin], Awaitable[T]]) -> T:
-    config = chosen_config(config_path)
-
-    async def ask(_: Any) -> T:
-        from actors.clients.admin_client import open_admin
-
-        return await request(open_admin(config))
-
-    return run(ask)
+    pass
 
 
 @click.group(short_help="Define virtual sensors and alarms that the cluster runs.")
@@ -70,7 +56,7 @@ def define(
     kittiwake condition define centre 'district == 1 then show mean(no2) as no2 within 30m every 15m'
     kittiwake condition define smog 'true then when no2 > 40 per condition' --of centre
     """
-    defined = _ask(
+    defined = ask(
         config_path,
         lambda admin: admin.define(name, filter, of=sources, replace=replace, severity=severity, place=place),
     )
@@ -78,7 +64,7 @@ def define(
         click.echo(f"warning: {defined['warning']}", err=True)
     known = None
     with contextlib.suppress(KittiwakeError):  # the condition is defined, so the command must not fail any more
-        known = [one["name"] for one in _ask(config_path, lambda admin: admin.conditions())]
+        known = [one["name"] for one in ask(config_path, lambda admin: admin.conditions())]
     for hint in subscription_hints(filter, known):
         click.echo(f"warning: {hint}", err=True)
     click.echo(f"{name} runs at connection point {defined['connection_point']}")
@@ -94,7 +80,7 @@ def list_conditions(config_path: str | None, as_json: bool) -> None:
     \b
     kittiwake condition list
     """
-    conditions = _ask(config_path, lambda admin: admin.conditions())
+    conditions = ask(config_path, lambda admin: admin.conditions())
     if as_json:
         click.echo(json.dumps(conditions, indent=2))
         return
@@ -120,7 +106,7 @@ def show(name: str, config_path: str | None, as_json: bool) -> None:
     \b
     kittiwake condition show centre
     """
-    known = {one["name"]: one for one in _ask(config_path, lambda admin: admin.conditions())}
+    known = {one["name"]: one for one in ask(config_path, lambda admin: admin.conditions())}
     if name not in known:
         raise KittiwakeError(f"there is no condition {name!r}")
     details = known[name] | {"taken_by": [other for other, one in known.items() if name in one["of"]]}
@@ -139,7 +125,7 @@ def remove(name: str, config_path: str | None) -> None:
     \b
     kittiwake condition remove centre
     """
-    _ask(config_path, lambda admin: admin.undefine(name))
+    ask(config_path, lambda admin: admin.undefine(name))
     click.echo(f"{name} is removed")
 
 
@@ -162,7 +148,7 @@ def retire(device: tuple[str, ...], name: str, config_path: str | None) -> None:
 
     values = _device(device)
     had_row = not name and is_listed(chosen_config(config_path), values)
-    rules = _ask(config_path, lambda admin: admin.retire(values, condition=name))
+    rules = ask(config_path, lambda admin: admin.retire(values, condition=name))
     if not rules and not had_row:
         quoted = [f"{key}='\"{value}\"'" for key, value in values.items() if type(value) in (int, float)]
         hint = f"; if the device sends text, write {' '.join(quoted)}" if quoted else ""

@@ -80,7 +80,7 @@ async def by_commands(cluster, client, commands, told, monkeypatch, capsys):
 
     monkeypatch.setattr("cluster.client.connect", lambda *_, **__: client)
     monkeypatch.setattr("actors.commands.subscribe.run", lambda command: run(command(None)))
-    monkeypatch.setattr("actors.commands.condition._ask", lambda _, question: run(question(cluster.admin)))
+    monkeypatch.setattr("actors.commands.condition.ask", lambda _, question: run(question(cluster.admin)))
     for command in commands[:-1]:
         await asyncio.to_thread(main, command, standalone_mode=False)
     reading, writing = os.pipe()
