@@ -37,7 +37,6 @@ from cluster.errors import ConfigError, KittiwakeError
 from cluster.index import warm
 from cluster.metrics.series import Series
 from cluster.readings.devices import with_devices
-from cluster.users.secrets import internal_secret
 
 LOOPBACK = "127.0.0.1"
 POLL_S = 0.005
@@ -80,11 +79,6 @@ class SingleProcessBroker:
     def mqtt_port(self) -> int:
         """The main MQTT port of the first connection point."""
         return parse_address(self.mqtt_addresses[0])[1]
-
-    @property
-    def internal_secret(self) -> str:
-        """The secret with which the broker's own clients log in as INTERNAL_USER."""
-        return internal_secret(self._secret)
 
     async def serve_forever(self) -> None:
         """Wait until cancelled. Raises KittiwakeError if the coordinator fails, because nothing replaces it."""

@@ -35,7 +35,7 @@ from prometheus_client.registry import Collector
 
 from cluster.config import Metrics
 from cluster.errors import ConfigError
-from cluster.metrics import Kind
+from cluster.metrics.catalogue import Kind
 from cluster.metrics.series import Series
 
 TOKEN_BYTES = 16

@@ -121,15 +121,5 @@ class Speedups:
         return results
 
 
-def predicted(model: CapacityModel, sizes: dict[str, int], load: Load) -> SizeResult:
-    capacity, _ = model.whole(sizes, load)
-    base, _ = model.whole({**sizes, MATCHER: 1}, load)
-    count = sizes[MATCHER]
-    speedup = capacity / base
-    return SizeResult(
-        dict(sizes), load.subscriptions, 0, capacity, speedup, speedup / count, karp_flatt(speedup, count), "predicted"
-    )
-
-
 def _alike(one: float, other: float) -> bool:
     return abs(one - other) <= ALIKE * max(one, other)

@@ -31,7 +31,7 @@ from cluster.client.core.tables import Table, library_of, pack_rows
 from cluster.client.credentials import Password
 from cluster.client.decoding import BlockingDecodedStream, Columns, T
 from cluster.client.events import ConnectionEvent
-from cluster.client.loop_thread import Crossing, LoopThread
+from cluster.client.loop_thread import Crossing, LoopThread, result_of
 from cluster.client.publisher import Acknowledge
 from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Policy, Stream, Subscription, SubscriptionGroup
@@ -324,13 +324,7 @@ class BlockingClient:
             future.cancel()
             raise
         crossing.end()
-        try:
-            return future.result()
-        except CancelledError:
-            raise closed() from None
-        except BaseException:
-            future.cancel()
-            raise
+        return result_of(future)
 
     def advertise(
         self,

@@ -34,6 +34,17 @@ _current = threading.local()  # in an event loop's thread, `callbacks` is that l
 _clients: weakref.WeakKeyDictionary[Client, CallbackThread] = weakref.WeakKeyDictionary()
 
 
+def result_of(future: Future[T]) -> T:
+    """Wait for a submitted coroutine, and cancel it if the caller is interrupted."""
+    try:
+        return future.result()
+    except CancelledError:
+        raise closed() from None
+    except BaseException:
+        future.cancel()
+        raise
+
+
 class LoopThread:
     """Runs an event loop in a daemon thread, until `stop` is called or this object has no references.
 
@@ -95,14 +106,7 @@ class LoopThread:
 
     def wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the event loop and return its result. Interrupting the caller cancels the coroutine."""
-        future = self.submit(coroutine)
-        try:
-            return future.result()
-        except CancelledError:
-            raise closed() from None
-        except BaseException:
-            future.cancel()
-            raise
+        return result_of(self.submit(coroutine))
 
     def stop(self) -> None:
         """Stop the event loop and join its thread. Does nothing in a forked child."""

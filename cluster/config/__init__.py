@@ -20,7 +20,7 @@ loading       load a file as a Config
 changes       compare configurations, and apply the changes that a running cluster can take
 """
 
-from cluster.config.base import Port, Positive, Settings
+from cluster.config.base import Settings
 from cluster.config.documents import CONFIG_BYTES, Places, read_lines, read_yaml, settings_from
 from cluster.config.listeners import (
     ALL_INTERFACES,
@@ -31,19 +31,16 @@ from cluster.config.listeners import (
     MqttSettings,
     TlsFiles,
 )
-from cluster.config.loading import EDGE_KEYS, OTHER_KINDS, config_from, kept_directory, load_config
+from cluster.config.loading import EDGE_KEYS, config_from, kept_directory, load_config
 from cluster.config.machines import LaneSettings, LaneTls, RaySettings, StoreSettings
 from cluster.config.sections import (
-    DATA_FILE,
     LOCAL_OUTPUT,
     OFFERED_STRATEGIES,
     STOP_SWAP_STOPS,
     STRATEGIES,
     USERS_FILE,
-    ChainedCondition,
     ClientLimits,
     Config,
-    Count,
     Durable,
     FilterSettings,
     Flow,
@@ -58,26 +55,22 @@ from cluster.config.sections import (
     Transitions,
     ValidSettings,
 )
-from cluster.config.web import SHIPPED_OUTLINES, WebHistory, WebReadings, WebSettings
+from cluster.config.web import SHIPPED_OUTLINES, WebReadings, WebSettings
 from cluster.helpers.loopback import is_loopback
 
 __all__ = [
     "ALL_INTERFACES",
     "CONFIG_BYTES",
-    "DATA_FILE",
     "EDGE_KEYS",
     "LOCAL_OUTPUT",
     "OFFERED_STRATEGIES",
-    "OTHER_KINDS",
     "SHIPPED_OUTLINES",
     "STOP_SWAP_STOPS",
     "STRATEGIES",
     "USERS_FILE",
-    "ChainedCondition",
     "ClientLimits",
     "ClientPort",
     "Config",
-    "Count",
     "Durable",
     "FilterSettings",
     "Flow",
@@ -92,8 +85,6 @@ __all__ = [
     "MqttSettings",
     "OutputSettings",
     "Places",
-    "Port",
-    "Positive",
     "ProcessSettings",
     "RaySettings",
     "RebalancingSettings",
@@ -104,7 +95,6 @@ __all__ = [
     "TlsFiles",
     "Transitions",
     "ValidSettings",
-    "WebHistory",
     "WebReadings",
     "WebSettings",
     "config_from",

@@ -10,33 +10,3 @@ aggregates    rates, latencies and backlogs per slice and layer, for `kittiwake 
 series        a slice's counters as Prometheus series
 health        the health verdict as a Prometheus metric
 """
-
-from __future__ import annotations
-
-from cluster.metrics.catalogue import (
-    AUTOSCALER,
-    BY_NAME,
-    DELAY_BUCKETS_MS,
-    METRICS,
-    OUTPUT,
-    PIPELINE,
-    PREFIX,
-    SINKS,
-    SLICE_LABELS,
-    Kind,
-    Metric,
-)
-
-__all__ = [
-    "AUTOSCALER",
-    "BY_NAME",
-    "DELAY_BUCKETS_MS",
-    "METRICS",
-    "OUTPUT",
-    "PIPELINE",
-    "PREFIX",
-    "SINKS",
-    "SLICE_LABELS",
-    "Kind",
-    "Metric",
-]

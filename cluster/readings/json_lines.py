@@ -98,8 +98,10 @@ def readings_in_line(line: bytes | str, skipped: list[str]) -> list[Publication]
 
 
 def _reading(document: Any, skipped: list[str]) -> Publication:
+    if not isinstance(document, dict):
+        raise ValueRefused("not a JSON object")
     lists: list[str] = []
-    reading = _flat(document, lists)
+    reading = flatten(document, lists)
     if lists:
         collector = flattened(document)
         skipped += (f"values are left out: {name} is {reason}" for name, reason in collector.skips[:1])
@@ -107,23 +109,6 @@ def _reading(document: Any, skipped: list[str]) -> Publication:
     if not reading:
         raise ValueRefused("no attributes")
     return reading
-
-
-def parse_json_line(line: bytes | str, lists: list[str] | None = None) -> Publication:
-    """Parse one JSON object without lists into a publication. Raises ValueRefused with the reason if it is invalid.
-
-    Args:
-        lists: Receives the names of list attributes, which are omitted. If None, a list is an error.
-    """
-    if not (flat := _flat(_parsed(line), lists)):
-        raise ValueRefused(f"no attributes but lists: {', '.join(lists[:3])}" if lists else "no attributes")
-    return flat
-
-
-def _flat(document: Any, lists: list[str] | None) -> Publication:
-    if not isinstance(document, dict):
-        raise ValueRefused("not a JSON object")
-    return flatten(document, lists)
 
 
 def _parsed(line: bytes | str) -> Any:

@@ -13,14 +13,14 @@ from typing import cast
 
 from cluster.readings.cells import EMPTY, IS_NAME, Odd
 from cluster.readings.contents import LINE_BYTES_MAX, SAMPLE_BYTES, Blocks, Contents, encoding_of, lines_of
-from cluster.readings.json_lines import JsonLinesFile, parse_json_line
+from cluster.readings.json_lines import JsonLinesFile
 from cluster.readings.source import Publication, ReadingsError, ReadingsReport
 from cluster.readings.table_form import TableForm, TableOptions, detect_form
 from cluster.readings.times import serial_date_hint, spelled_as_in
 from cluster.readings.totals import label_of
 from cluster.readings.values import ValueRefused
 
-__all__ = ["LINE_BYTES_MAX", "CsvFile", "JsonLinesFile", "parse_json_line"]
+__all__ = ["LINE_BYTES_MAX", "CsvFile", "JsonLinesFile"]
 
 
 class CsvFile:

@@ -16,11 +16,11 @@ class ValueRefused(ValueError):
     """A value cannot be published. The message names the attribute."""
 
 
-def flatten(nested: Mapping[str, object], lists: list[str] | None = None) -> dict[str, Value]:
+def flatten(nested: Mapping[str, object], lists: list[str]) -> dict[str, Value]:
     """Flatten a JSON object into attributes: `{"a": {"b": 1}}` becomes `{"a.b": 1}`. Empty objects are dropped.
 
     Args:
-        lists: Receives the names of list attributes, which are omitted. If None, a list is an error.
+        lists: Receives the names of list attributes, which are omitted.
 
     Raises:
         ValueRefused: A value is invalid, a name is empty or duplicated, or objects nest deeper than DEPTH_MAX.
@@ -30,9 +30,7 @@ def flatten(nested: Mapping[str, object], lists: list[str] | None = None) -> dic
     return flat
 
 
-def _flatten(
-    nested: Mapping[str, object], prefix: str, flat: dict[str, Value], depth: int, lists: list[str] | None
-) -> None:
+def _flatten(nested: Mapping[str, object], prefix: str, flat: dict[str, Value], depth: int, lists: list[str]) -> None:
     if depth > DEPTH_MAX:
         raise ValueRefused(f"objects are nested deeper than {DEPTH_MAX}")
     for key, value in nested.items():
@@ -43,7 +41,7 @@ def _flatten(
         name = prefix + key
         if isinstance(value, Mapping):
             _flatten(value, name + ".", flat, depth + 1, lists)
-        elif lists is not None and isinstance(value, list):
+        elif isinstance(value, list):
             lists.append(name)
         elif name in flat:
             raise ValueRefused(f"attribute {name!r} occurs twice")

@@ -37,9 +37,6 @@ Attributes = Mapping[str, Any]
 Memory = list[Accumulator]
 Evaluator = Callable[[Attributes, Memory], Any]
 
-NOTHING: Attributes = {}
-"""The empty attributes that an expression is evaluated on when a timer, not a publication, triggers it."""
-
 
 class RowMemory(Compiler):
     """Compiles a rule's expressions, and updates the per-key state of their functions such as `last` and `mean`.

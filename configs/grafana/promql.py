@@ -6,7 +6,7 @@ group by, and `of` adds label matchers.
 
 from __future__ import annotations
 
-from cluster.metrics import METRICS, PREFIX, Kind
+from cluster.metrics.catalogue import METRICS, PREFIX, Kind
 from cluster.uplink.metrics import UPLINK_METRICS
 from configs.grafana.boards import Mark, Query
 

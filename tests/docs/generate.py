@@ -29,7 +29,7 @@ from cluster.config.pipeline import PipelineSettings
 from cluster.config.sinks import Sink
 from cluster.config.web import WebPush
 from cluster.messages import COORDINATOR
-from cluster.metrics import METRICS, PREFIX, SLICE_LABELS
+from cluster.metrics.catalogue import METRICS, PREFIX, SLICE_LABELS
 from cluster.uplink.privacy.settings import PrivacySettings
 from cluster.users.directory import Hook
 from cluster.users.document import Certificates, Role, User

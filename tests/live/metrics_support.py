@@ -11,7 +11,7 @@ from pathlib import Path
 from prometheus_client.parser import text_string_to_metric_families
 
 from actors.launch import Broker
-from cluster.metrics import METRICS, Kind
+from cluster.metrics.catalogue import METRICS, Kind
 from tests.support.waiting import WAIT_LIMIT_S, deadline
 
 NAMES = {metric.name: metric for metric in METRICS}

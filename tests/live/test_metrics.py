@@ -14,7 +14,7 @@ from actors.launch import launch
 from actors.monitoring.discovery import FILE_NAME
 from cluster.config import ClientPort, Config, Metrics
 from cluster.messages import DATA_LAYERS
-from cluster.metrics import AUTOSCALER, METRICS, OUTPUT, PIPELINE, SINKS
+from cluster.metrics.catalogue import AUTOSCALER, METRICS, OUTPUT, PIPELINE, SINKS
 from tests.live.metrics_support import NAMES, Samples, check_books, check_found_alike, scrape, targets, total
 from tests.live.recovery_support import TWO, member, strike
 from tests.live.traffic import traffic

@@ -23,7 +23,7 @@ from actors.monitoring.rendering import render
 from actors.monitoring.rendering.prometheus import Prometheus
 from bench.common.process import free_ports
 from cluster.config import ClientPort, Config, Metrics, OutputSettings, ProcessSettings, Transitions
-from cluster.metrics import OUTPUT, PIPELINE, SINKS
+from cluster.metrics.catalogue import OUTPUT, PIPELINE, SINKS
 from cluster.uplink.metrics import UPLINK_METRICS
 from tests.live.metrics_support import check_books, check_found_alike, scrape
 from tests.live.prometheus_server import CONFIGS, PROGRAM, SCRAPE_S, prometheus

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator, Set
 from dataclasses import dataclass
 
-from cluster.metrics import Kind, Metric
+from cluster.metrics.catalogue import Kind, Metric
 from configs.grafana.promql import BY_NAME
 
 SELECTOR = re.compile(

@@ -15,7 +15,7 @@ from autoscaler.model.capacity import CapacityModel, Observation, observation
 from autoscaler.model.costs import Coefficients, Interest, Load, prior, read_interest, wakes
 from autoscaler.model.fitted import FittedCapacity
 from autoscaler.model.least_squares import LeastSquares
-from autoscaler.model.speedup import Speedups, karp_flatt, predicted
+from autoscaler.model.speedup import SizeResult, Speedups, karp_flatt
 from cluster.errors import ConfigError
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
 from tests.unit.autoscaler.capacity_support import TRUTH, reported, share, signals, sizes
@@ -261,6 +261,16 @@ def test_the_peak_moves_right_with_more_subscriptions() -> None:
     assert peaks == sorted(peaks)
     assert peaks[0] <= 2
     assert peaks[-1] > 3
+
+
+def predicted(model: CapacityModel, sizes: dict[str, int], load: Load) -> SizeResult:
+    capacity, _ = model.whole(sizes, load)
+    base, _ = model.whole({**sizes, MATCHER: 1}, load)
+    count = sizes[MATCHER]
+    speedup = capacity / base
+    return SizeResult(
+        dict(sizes), load.subscriptions, 0, capacity, speedup, speedup / count, karp_flatt(speedup, count), "predicted"
+    )
 
 
 def test_six_matchers_and_a_million_subscriptions_gain_what_the_paper_measured() -> None:

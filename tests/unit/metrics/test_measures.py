@@ -27,8 +27,18 @@ from cluster.messages import (
     RoundEnded,
     Run,
 )
-from cluster.metrics import AUTOSCALER, BY_NAME, DELAY_BUCKETS_MS, METRICS, PIPELINE, SINKS, SLICE_LABELS, Kind
-from cluster.metrics.catalogue import HEALTH, SERVICE_LOAD
+from cluster.metrics.catalogue import (
+    AUTOSCALER,
+    BY_NAME,
+    DELAY_BUCKETS_MS,
+    HEALTH,
+    METRICS,
+    PIPELINE,
+    SERVICE_LOAD,
+    SINKS,
+    SLICE_LABELS,
+    Kind,
+)
 from cluster.metrics.histogram import VECTOR, Histogram
 from cluster.metrics.measures import Measures
 from cluster.metrics.observed import Ledger

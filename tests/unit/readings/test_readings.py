@@ -11,8 +11,9 @@ import pytest
 from cluster.payloads.reader import PayloadReader
 from cluster.payloads.rules import PayloadRule
 from cluster.readings import CityGenerator, CsvFile, JsonLinesFile, ReadingsError, open_readings
+from cluster.readings.json_lines import readings_in_line
 from cluster.readings.source import TROUBLES_KEPT
-from cluster.readings.tabular import LINE_BYTES_MAX, parse_json_line
+from cluster.readings.tabular import LINE_BYTES_MAX
 from cluster.readings.times import survey_times
 from cluster.readings.values import ValueRefused
 
@@ -68,7 +69,6 @@ def test_csv_without_a_header(tmp_path: Path, data: bytes, reason: str) -> None:
     ("line", "reason"),
     [
         ("[1]", "not a JSON object"),
-        ('{"a": [1]}', "attribute 'a' is a list"),
         ('{"a": NaN}', "NaN is not a finite number"),
         ('{"a": 1e999}', "attribute 'a' is not a finite number"),
         ('{"a": 36893488147419103232}', "attribute 'a' does not fit in 64 bits"),
@@ -86,7 +86,7 @@ def test_csv_without_a_header(tmp_path: Path, data: bytes, reason: str) -> None:
 )
 def test_json_lines_that_are_refused(line: str, reason: str) -> None:
     with pytest.raises(ValueRefused, match=reason):
-        parse_json_line(line)
+        readings_in_line(line, [])
 
 
 def test_json_lines(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ import pytest
 from actors.startup.run_files import running_at
 from cluster import connect
 from cluster.errors import ConfigError, KittiwakeError
+from cluster.users.secrets import internal_secret
 from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.conversation import conversation
 
@@ -72,7 +73,7 @@ async def test_the_internal_user_keeps_its_session_when_users_are_added(tmp_path
     def internal(broker, password):
         return connect(broker.url, user="kittiwake", password=password, client_id="kittiwake/own", durable=True)
 
-    async with edge_broker(tmp_path) as broker, internal(broker, former := broker.internal_secret) as own:
+    async with edge_broker(tmp_path) as broker, internal(broker, former := internal_secret(broker._secret)) as own:
         await own.subscribe("exists n")
     write_users(tmp_path, ana={"publish": "all"})
     async with edge_broker(tmp_path) as broker:
@@ -81,7 +82,7 @@ async def test_the_internal_user_keeps_its_session_when_users_are_added(tmp_path
         with pytest.raises(KittiwakeError, match="the name or the secret is wrong"):
             async with internal(broker, former):
                 pass
-        async with internal(broker, broker.internal_secret) as own:
+        async with internal(broker, internal_secret(broker._secret)) as own:
             assert (await anext(await own.subscribe("exists n"))).attributes["n"] == 1
 
 

@@ -24,7 +24,7 @@ from actors.monitoring.exporter import Exporter, read_token
 from cluster.config import Config, Metrics, config_from
 from cluster.errors import ConfigError
 from cluster.messages import COORDINATOR_PEER, MATCHER, Peer
-from cluster.metrics import BY_NAME
+from cluster.metrics.catalogue import BY_NAME
 from cluster.metrics.series import Series
 from tests.support.conversation import conversation
 
