@@ -12,13 +12,13 @@ import contextlib
 import logging
 import random
 import socket
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any
+from collections.abc import Awaitable, Callable
 
 from actors.listener.client_socket import ClientSocket
 from actors.listener.gathering import Gathering
 from actors.listener.siblings import Siblings
 from actors.listener.socket_passing import RETRY_S, WAIT_LIMIT_S, PassedSocket, SocketPassing
+from actors.process.tasks import Tasks
 from cluster.messages import PassClient
 
 log = logging.getLogger("kittiwake")
@@ -39,21 +39,17 @@ class MovingSockets:
         gathering: Gathering,
         attach: Callable[[socket.socket, PassedSocket], Awaitable[None]],
     ) -> None:
-        self._passing = SocketPassing(siblings, slot, incarnation, lambda *one: self._start(self._adopt(*one)))
+        self._passing = SocketPassing(siblings, slot, incarnation, lambda *one: self._tasks.start(self._adopt(*one)))
         self._gathering = gathering
         self._attach = attach
         self._loop = asyncio.get_running_loop()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._leaving: dict[int, PassedSocket] = {}  # by connection, until the socket's output has been written
         self.is_serving = asyncio.Event()
         """Sockets wait for this. Until the users are known, a login would be granted every permission."""
         self._diverted: dict[str, list[tuple[float, int]]] = {}
         """By IP address: the deadline and the slot of each expected connection, oldest first."""
         self._warn_after_s = 0.0
-
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        self._tasks.add(task := self._loop.create_task(work))
-        task.add_done_callback(self._tasks.discard)
 
     async def _adopt(self, client: socket.socket, passed: PassedSocket) -> None:
         with contextlib.ExitStack() as cleanup:
@@ -71,7 +67,7 @@ class MovingSockets:
             return
         passed = PassedSocket(client.port, client.proxied, client.is_pinned, order.state, order.unread)
         self._leaving[order.connection] = passed
-        self._start(self._leave(client, order.slot, passed))
+        self._tasks.start(self._leave(client, order.slot, passed))
 
     async def _leave(self, client: ClientSocket, slot: int, passed: PassedSocket) -> None:
         self._gathering.closed(client.number)  # the state machine returns a delayed read to `pass_on`
@@ -128,6 +124,5 @@ class MovingSockets:
         return await self._send(slot, accepted, passed)
 
     def close(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
         self._passing.close()

@@ -2,6 +2,7 @@
 
 logs           the format of every process's log, and summaries of repeated lines
 priority       lowers the scheduling priority of long computations
+tasks          keeps background tasks alive
 release        keeps processes of different releases out of one cluster
 child_process  runs the web, sink and pipeline processes, and restarts them
 process_table  reads processes and their listening sockets

@@ -21,6 +21,7 @@ from typing import Any
 import msgspec
 
 from actors.process.priority import give_way
+from actors.process.tasks import Tasks
 from cluster.helpers.resources import usable_cores, usable_memory
 from cluster.messages import Authenticated
 from cluster.users.directory import ANSWER_BYTES, DirectoryAnswer, Hook, certificates_in, read_answer
@@ -48,17 +49,14 @@ class Authenticator:
     def __init__(self, emit: Callable[[Authenticated], None]) -> None:
         """`emit` receives each result, and is called from both the hashing threads and the event loop."""
         self._emit = emit
-        self._loop = asyncio.get_running_loop()
         self.threads = hashing_threads()
         self._hashing = ThreadPoolExecutor(self.threads, "authenticating", initializer=_lower_priority)
-        self._requests: set[asyncio.Task[None]] = set()
+        self._requests = Tasks()
 
     def check(self, connection: int, check: Any) -> None:
         """Start a login check in the background."""
         if isinstance(check, DirectoryCheck):
-            task = self._loop.create_task(self._ask(connection, check))
-            self._requests.add(task)
-            task.add_done_callback(self._requests.discard)
+            self._requests.start(self._ask(connection, check))
         else:
             self._hashing.submit(self._hash, connection, check)
 
@@ -80,8 +78,7 @@ class Authenticator:
 
     def close(self) -> None:
         self._hashing.shutdown(wait=False, cancel_futures=True)
-        for task in self._requests:
-            task.cancel()
+        self._requests.cancel()
 
 
 def _lower_priority() -> None:

@@ -12,10 +12,11 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from time import perf_counter_ns
-from typing import Any, Protocol
+from typing import Protocol
 
 import msgspec
 
+from actors.process.tasks import Tasks
 from actors.runtime.lane_sockets import LaneSockets
 from actors.runtime.local_lanes import DirectLink, LocalInbox, LocalLanes
 from actors.runtime.transport import Identity, LaneProtocol
@@ -126,7 +127,7 @@ class Lanes:
         self.on_refused: Callable[[], None] = lambda: None
         """Called when the coordinator refuses this process, because it is no longer a member of the cluster."""
         self._flushing = False  # whether the state machine waits for a Flushed event
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = Tasks()
         self._turn_ends_ns: int | None = None  # None until this turn has processed a message
         self._waiting: dict[LaneProtocol, list[bytes]] = {}  # frames read but not yet processed, in order
         self._is_continuing = False  # whether a call of `_continue` is scheduled
@@ -149,12 +150,6 @@ class Lanes:
                 link.dialling.cancel()
             if link.protocol is not None:
                 link.protocol.close()
-
-    def _run(self, work: Any) -> asyncio.Task[Any]:
-        task: asyncio.Task[Any] = self._loop.create_task(work)
-        self._tasks.add(task)  # the event loop holds only weak references to tasks
-        task.add_done_callback(self._tasks.discard)
-        return task
 
     def tick(self, now_ms: int) -> None:
         """Send the acknowledgements that are due. Most lanes of a large cluster are silent, and are not visited."""
@@ -224,7 +219,7 @@ class Lanes:
             self._drop(link, "replaced by another incarnation")
         link = self.links[member.peer] = PeerLink(identity, member, self._ack_every_ms)
         if (inbox := self._handover.inboxes.get((identity, member.port))) is None:
-            link.dialling = self._run(self._dial(link))
+            link.dialling = self._tasks.start(self._dial(link))
             return
         link.outgoing, link.incoming = DirectLink(self._own.peer, inbox), DirectLink(member.peer, self.inbox)
         if inbox.accept(self._own, link.incoming, link.outgoing):
@@ -276,7 +271,7 @@ class Lanes:
         elif link.member != former:
             if link.dialling is not None:
                 link.dialling.cancel()  # it may wait seconds for a lost machine
-            link.dialling = self._run(self._dial(link))
+            link.dialling = self._tasks.start(self._dial(link))
 
     async def announce(self, member: Member, address: tuple[str, int]) -> None:
         """Report this coordinator's term and address to a slice. Raises OSError if the slice is unreachable."""
@@ -443,7 +438,7 @@ class Lanes:
             return
         self._dispatch(LaneDown(link.peer))
         if link.member is not None and not self._owner.is_stopped:
-            link.dialling = self._run(self._dial_later(link))
+            link.dialling = self._tasks.start(self._dial_later(link))
 
     def _redial_unconnected(self, reason: str) -> None:
         """Schedule a new connection attempt to every peer that is not connected.
@@ -454,7 +449,7 @@ class Lanes:
             is_dialled = link.member is not None and link.outgoing is None
             if is_dialled and link.protocol is None and (link.dialling is None or link.dialling.done()):
                 log.debug("%s: no lane to %s yet: %s", self._own.peer, link.peer, reason)
-                link.dialling = self._run(self._dial_later(link))
+                link.dialling = self._tasks.start(self._dial_later(link))
 
     async def _dial_later(self, link: PeerLink) -> None:
         await asyncio.sleep(REDIAL_S)

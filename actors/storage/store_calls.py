@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import TypeVar
 
+from actors.process.tasks import Tasks
 from actors.storage.database import StoreUnavailable
 from actors.storage.waiting import StoreWait
 
@@ -56,14 +57,11 @@ class StoreCalls:
         self._outage = outage
         self._thread = ThreadPoolExecutor(1, "kittiwake-store")
         self._turn = asyncio.Lock()
-        self.pending: set[asyncio.Task[Any]] = set()
+        self.pending = Tasks()
 
     def submit(self, work: Callable[[], T]) -> asyncio.Task[T]:
         """Run `work` after all earlier calls, and repeat it for as long as it raises StoreUnavailable."""
-        task = asyncio.create_task(self._repeat(work))
-        self.pending.add(task)
-        task.add_done_callback(self.pending.discard)
-        return task
+        return self.pending.start(self._repeat(work))
 
     async def _repeat(self, work: Callable[[], T]) -> T:
         async with self._turn:
@@ -89,7 +87,6 @@ class StoreCalls:
 
     def close(self, disconnect: Callable[[], None]) -> None:
         """Cancel the pending calls, and run `disconnect` once the call in progress has returned."""
-        for task in self.pending:
-            task.cancel()
+        self.pending.cancel()
         self._thread.submit(disconnect)
         self._thread.shutdown(wait=False)

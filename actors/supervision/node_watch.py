@@ -11,6 +11,7 @@ import contextlib
 import logging
 from collections.abc import Callable
 
+from actors.process.tasks import Tasks
 from actors.runtime.probes import probe
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.spares import in_own_thread
@@ -48,11 +49,11 @@ class NodeWatch:
         self._nodes: list[Node] | None = None
         self._answers: dict[str, bool] = {}
         self._listed = asyncio.Event()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
 
     async def first_report(self) -> Nodes:
         """Start listing the nodes, and return the first report, which is empty if Ray has not answered in time."""
-        self._keep(asyncio.create_task(self._keep_listing()))
+        self._tasks.start(self._keep_listing())
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(FIRST_LIST_S):
                 await self._listed.wait()
@@ -71,16 +72,10 @@ class NodeWatch:
                     dispatch(report)
                     self._spares.resize(spares_wanted())
 
-        self._keep(asyncio.create_task(keep_reporting()))
+        self._tasks.start(keep_reporting())
 
     def close(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-
-    def _keep(self, task: asyncio.Task[None]) -> asyncio.Task[None]:
-        self._tasks.add(task)  # the event loop holds only weak references to tasks
-        task.add_done_callback(self._tasks.discard)
-        return task
+        self._tasks.cancel()
 
     async def _keep_listing(self) -> None:
         while True:
@@ -92,7 +87,7 @@ class NodeWatch:
             await asyncio.sleep(LIST_S)
 
     def _probe_all(self) -> list[asyncio.Task[None]]:
-        return [self._keep(asyncio.create_task(self._probe(node))) for node in self._nodes or ()]
+        return [self._tasks.start(self._probe(node)) for node in self._nodes or ()]
 
     async def _probe(self, node: Node) -> None:
         answered = await probe(node.address, node.port)

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from actors.process.tasks import Tasks
 from actors.supervision.spares import Spares, node_of
 
 CLOSE_S = 5.0
@@ -52,7 +53,7 @@ class SparePools:
         self._new_pool = new_pool
         self._anywhere = Spares(count, incarnation, lambda name: make(name, ""), kill, calm, started.pop("", ()))
         self._pools = {node: new_pool(node, 0) for node in list(started)}
-        self._closing: set[asyncio.Task[None]] = set()
+        self._closing = Tasks()
         self._is_open = False
 
     def __len__(self) -> int:
@@ -76,7 +77,7 @@ class SparePools:
         if not self._is_open:
             return
         for node in self._pools.keys() - wanted.keys():
-            self._close(self._pools.pop(node))
+            self._closing.start(self._pools.pop(node).close())
         for node, count in wanted.items():
             if node not in self._pools:
                 self._pools[node] = self._new_pool(node, 0)
@@ -90,10 +91,5 @@ class SparePools:
     async def close(self) -> None:
         self.resize({})
         self._is_open = False
-        self._close(self._anywhere)
+        self._closing.start(self._anywhere.close())
         await asyncio.wait(self._closing, timeout=CLOSE_S)
-
-    def _close(self, pool: Spares) -> None:
-        task = asyncio.get_running_loop().create_task(pool.close())
-        self._closing.add(task)
-        task.add_done_callback(self._closing.discard)

@@ -15,9 +15,11 @@ import asyncio
 import contextlib
 import logging
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
 from typing import Any, TypeVar
+
+from actors.process.tasks import Tasks
 
 REFILL_S = 0.5
 """Interval between checks whether the current recovery or scaling has ended, so that the pool may be refilled."""
@@ -73,7 +75,7 @@ class Spares:
         self._next = 1
         self._spares: dict[str, _Spare] = {}  # oldest first
         self._expected = 0  # spares that are being created or adopted
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._timers: set[asyncio.TimerHandle] = set()
         self._closed = False
 
@@ -91,7 +93,7 @@ class Spares:
             self._fill_when_calm(asyncio.get_running_loop().time() + CALM_S)
         self._count = count
         for name in list(self._spares)[count:]:
-            self._run(self._end(self._spares.pop(name).actor))
+            self._tasks.start(self._end(self._spares.pop(name).actor))
 
     def begin(self, found: Iterable[tuple[str, Any]] = ()) -> None:
         """Fill the pool of spare processes for the first time.
@@ -103,9 +105,9 @@ class Spares:
         for name, actor in found:
             if self._expected < self._count:
                 self._expected += 1
-                self._run(self._adopt(name, actor))
+                self._tasks.start(self._adopt(name, actor))
             else:
-                self._run(self._end(actor))
+                self._tasks.start(self._end(actor))
         self._fill()
 
     def take(self) -> tuple[str, Any] | None:
@@ -134,11 +136,6 @@ class Spares:
         with contextlib.suppress(Exception):  # it may already be dead
             await in_own_thread(self._kill, actor)
 
-    def _run(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)  # the event loop holds only weak references to tasks
-        task.add_done_callback(self._tasks.discard)
-
     def _fill_when_calm(self, latest: float) -> None:
         def due() -> None:
             if self._calm() or asyncio.get_running_loop().time() >= latest:
@@ -165,7 +162,7 @@ class Spares:
             name = f"{PREFIX}{self._incarnation}-{self._next}{self._suffix}"
             self._next += 1
             self._expected += 1
-            self._run(self._start(name))
+            self._tasks.start(self._start(name))
 
     async def _start(self, name: str) -> None:
         def make() -> Any:

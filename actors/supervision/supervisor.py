@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from actors.process.process_table import command_of
+from actors.process.tasks import Tasks
 from actors.storage.database import StoreError
 from actors.storage.full_disk import is_disk_full
 from actors.supervision.spare_pools import SparePools
@@ -90,7 +91,7 @@ class RaySupervisor:
         self._make = make
         self._start = start
         self._processes: dict[str, _Process] = {}  # by the actor's name
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = Tasks()
         self._closed = False
         self.failures: deque[str] = deque(maxlen=FAILURES_KEPT)
         """Messages about the latest broker processes that failed to start or died, oldest first."""
@@ -110,19 +111,19 @@ class RaySupervisor:
             self._shell.post(SpawnFailed(peer, incarnation, trouble))
             return
         target.wanted.add((peer, incarnation))
-        self._run(self._begin(peer, incarnation, client_address, target, process))
+        self._tasks.start(self._begin(peer, incarnation, client_address, target, process))
 
     def _new_process(self, name: str, node: str) -> _Process:
         """Take a spare for the slice `name`. If there is none, or it cannot be recorded, create an actor."""
         spare = self._spares.take(node)
         if spare is not None and (trouble := self._record(name, spare[0])):
             log.warning("%s starts without a spare, whose name cannot be recorded: %s", name, trouble)
-            self._run(in_own_thread(_kill, spare[1]))
+            self._tasks.start(in_own_thread(_kill, spare[1]))
             spare = None
         if spare is None:
-            process = _Process(name, self._run(in_own_thread(self._make, name, node)))
+            process = _Process(name, self._tasks.start(in_own_thread(self._make, name, node)))
         else:
-            process = _Process(spare[0], self._run(_returned(spare[1])))
+            process = _Process(spare[0], self._tasks.start(_returned(spare[1])))
         self._processes[process.name] = process
         return process
 
@@ -141,7 +142,9 @@ class RaySupervisor:
         name = actor_name(peer, incarnation)
         name = self._store.actor_of(name) or name
         if name not in self._processes:
-            self._processes[name] = _Process(name, self._run(until_answered(lambda: in_own_thread(_find, name))))
+            self._processes[name] = _Process(
+                name, self._tasks.start(until_answered(lambda: in_own_thread(_find, name)))
+            )
         return self._processes[name]
 
     def stop(self, peer: Peer, incarnation: int) -> None:
@@ -159,7 +162,7 @@ class RaySupervisor:
                     os.kill(pid, signal.SIGKILL)
         process.wanted.clear()
         process.is_ending = True
-        self._run(self._end(process))
+        self._tasks.start(self._end(process))
 
     def watch(self, peer: Peer, incarnation: int, process: str = "") -> None:
         """Monitor a slice that an earlier coordinator started, and report its death. `process` is `Spawn.process`."""
@@ -184,16 +187,10 @@ class RaySupervisor:
         await asyncio.gather(*(self._stop(peer, incarnation) for peer, incarnation in processes))
         self._store.close()
 
-    def _run(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)  # the event loop holds only weak references to tasks
-        task.add_done_callback(self._tasks.discard)
-        return task
-
     async def _begin(self, peer: Peer, incarnation: int, client_address: str, process: _Process, label: str) -> None:
         try:
             actor = await process.actor
-            loading = self._run(self._report_loading(peer, incarnation, actor))
+            loading = self._tasks.start(self._report_loading(peer, incarnation, actor))
             try:
                 await self._start(actor, peer, incarnation, client_address, label)
             finally:
@@ -230,7 +227,7 @@ class RaySupervisor:
     def _started(self, peer: Peer, incarnation: int, process: _Process) -> None:
         process.running.add((peer, incarnation))
         if process.watching is None or process.watching.done():
-            process.watching = self._run(self._watch(process))
+            process.watching = self._tasks.start(self._watch(process))
 
     async def _watch(self, process: _Process) -> None:
         try:
@@ -267,7 +264,7 @@ class RaySupervisor:
                 process.is_ending = True
                 await self._end(process)
 
-        return self._run(stop())
+        return self._tasks.start(stop())
 
     async def _end(self, process: _Process) -> None:
         try:

@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 
+from actors.process.tasks import Tasks
 from actors.web.api.forms import HttpError
 from actors.web.api.logins import Caller
 from cluster.client import Client
@@ -39,7 +40,7 @@ class PublishingClients:
         self._connect = connect
         self._clients: dict[tuple[str, str], _SharedClient] = {}  # least recently used first
         self._waiting: Counter[str] = Counter()  # by user, who may log in with many tokens
-        self._closing: set[asyncio.Task[None]] = set()
+        self._closing = Tasks()
 
     @contextlib.asynccontextmanager
     async def client_of(self, caller: Caller) -> AsyncIterator[Client]:
@@ -85,6 +86,4 @@ class PublishingClients:
         self._close(login)
 
     def _close(self, login: tuple[str, str]) -> None:
-        task = asyncio.create_task(self._clients.pop(login).client.close(timeout_s=1))
-        self._closing.add(task)
-        task.add_done_callback(self._closing.discard)
+        self._closing.start(self._clients.pop(login).client.close(timeout_s=1))
