@@ -180,11 +180,6 @@ class PayloadReader:
         """How each rule reads its payloads, apart from what depends on the topic."""
         return [rule.general for rule in self._rules]
 
-    @property
-    def left_out(self) -> int:
-        """The number of payload values that did not become attributes."""
-        return self.losses.skipped
-
     def readings(
         self, topic: str, payload: bytes, taken: int = 0, content_type: str | None = None
     ) -> list[dict[str, Value]]:

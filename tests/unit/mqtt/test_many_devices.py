@@ -76,7 +76,7 @@ def test_flat_payloads_are_read_like_any_other(monkeypatch):
 
     def read():
         reader = PayloadReader(attributes=4, string_bytes=300)
-        return [(repr(reader.attributes("t", payload, 1)), reader.left_out) for payload in payloads]
+        return [(repr(reader.attributes("t", payload, 1)), reader.losses.skipped) for payload in payloads]
 
     flat = read()
     monkeypatch.setattr(fast_paths, "ENABLED", False)

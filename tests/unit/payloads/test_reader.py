@@ -115,7 +115,7 @@ def test_devices(name: str, rule: PayloadRule | None, topic: str, payload: str, 
         found = reader.attributes(topic, payload.encode())
         assert {one: value for one, value in found.items() if one != "topic"} == expected
         assert found["topic"] == topic
-    assert reader.left_out == 0
+    assert reader.losses.skipped == 0
     AttributePacker().pack(found)  # the attributes are also valid in an SDK publication
 
 
@@ -172,12 +172,12 @@ def test_what_can_be_no_attribute_is_left_out_and_counted() -> None:
         found = reader.attributes("t", json.dumps({"a": wrong, "b": 2}).encode())
         assert found["b"] == 2
         assert "a" not in found
-        assert reader.left_out == 1
+        assert reader.losses.skipped == 1
     reader = PayloadReader()
     found = reader.attributes("t", json.dumps({"é" * 129: 1, "": 2, **{f"n{one}": one for one in range(300)}}).encode())
     assert len(found) == 256
     assert found["topic"] == "t"
-    assert reader.left_out == 302 - 254  # the attribute that counts them takes a place
+    assert reader.losses.skipped == 302 - 254  # the attribute that counts them takes a place
     AttributePacker().pack(found)
 
 
