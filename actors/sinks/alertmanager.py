@@ -63,6 +63,7 @@ class AlertmanagerDestination(WebhookDestination):
         self._unretained_starts: dict[str, Notification] = {}
         """The starts that no search has found yet. A start is never found if there was no space to retain it."""
         self._is_first_round = True
+        self._has_searched = asyncio.Event()
         self._posting = asyncio.Lock()
 
     async def write(self, batch: Sequence[Notification]) -> int:
@@ -72,6 +73,8 @@ class AlertmanagerDestination(WebhookDestination):
         elif (name := alarm_of(result)) is None:
             return SKIPPED
         else:
+            if result.what not in STARTS:  # an alarm from before this run may share the alert
+                await self._has_searched.wait()
             async with self._posting:
                 self._changed_this_round.add(name)
                 if result.what in STARTS:
@@ -86,14 +89,17 @@ class AlertmanagerDestination(WebhookDestination):
         """Post all active alarms, and resolve those that are muted or whose end was missed. Raises KittiwakeError."""
         # A result is delivered before it is retained, so the search can miss a start or end of this round or the last.
         changed_last_round, self._changed_this_round = self._changed_this_round, set()
-        active = await source.active()
-        for name in self._unretained_starts.keys() - self._changed_this_round:
-            is_presumed_ended = source.misses_ends and name not in changed_last_round  # its end may never arrive
-            if name in active or is_presumed_ended:
-                del self._unretained_starts[name]
-        unmuted = await muting.unmuted(active | self._unretained_starts, self._firing)
-        if self._is_first_round:  # an earlier run of the sink may have fired alarms that have been muted since
-            for name in active.keys() - unmuted.keys():
+        try:
+            active = await source.active()
+            for name in self._unretained_starts.keys() - self._changed_this_round:
+                is_presumed_ended = source.misses_ends and name not in changed_last_round  # its end may never arrive
+                if name in active or is_presumed_ended:
+                    del self._unretained_starts[name]
+            unmuted = await muting.unmuted(active | self._unretained_starts, self._firing)
+        finally:
+            self._has_searched.set()  # a search that keeps failing must not hold up the queue
+        if self._is_first_round:  # an earlier run of the sink may have fired these, even if they are muted now
+            for name in active.keys() - (unmuted.keys() & (changed_last_round | self._changed_this_round)):
                 if name not in self._firing and (name not in muting.held or muting.held[name].may_be_sent):
                     self._set_firing(name, self._alert(active[name]))
             self._is_first_round = False

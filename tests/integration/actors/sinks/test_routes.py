@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import time
 
 import pytest
 
+from actors.sinks.messages import iso_time
 from cluster.config import config_from, settings_from
 from cluster.uplink.privacy.results import definitions_of
 from cluster.uplink.privacy.rules import Privacy
@@ -93,6 +95,21 @@ async def test_an_alert_that_two_keys_share_ends_with_the_second_and_no_device_f
                 await report(broker, temp, 55, "55")
             await until(lambda: sink.progress.delivered + sink.progress.skipped == 5)
     assert [len(json.loads(one.body)) for one in receiver.accepted[1:]] == [1, 1, 0, 1]
+
+
+@conversation
+async def test_a_restarted_sink_does_not_resolve_an_alert_that_another_key_still_has(tmp_path):
+    async with Receiver() as receiver:
+        sinks = {"a": {"filter": "exists condition", "alertmanager": {"url": receiver.url}}}
+        async with edge_broker(tmp_path, sinks=sinks, conditions={"warm": RULE}) as broker:
+            async with running(broker, "a") as sink:
+                await report(broker, 9, 55, "55", 56)
+                await until(lambda: sink.progress.delivered == 3)
+            await report(broker, 1, 55, 56)
+            async with running(broker, "a") as sink:
+                await until(lambda: sink.progress.delivered >= 2)
+    alerts = [alert for one in receiver.accepted for alert in json.loads(one.body)]
+    assert {one["labels"]["key"] for one in alerts if one["endsAt"] <= iso_time(time.time())} == {"56"}
 
 
 @conversation
