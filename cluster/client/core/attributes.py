@@ -14,6 +14,7 @@ takes a slow path that produces the same bytes or a precise error.
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -30,6 +31,7 @@ Value = bool | int | float | str | None
 _KNOWN_NAMES = 4096
 _COUNTED_EXCESS = 4096
 """How many attributes beyond the limit are validated, only to report their number."""
+_EMPTY_ELEMENT = "an empty list or dict in the list {} does not reach subscribers; publish None in its place"
 
 
 class Limits(msgspec.Struct, frozen=True):
@@ -51,6 +53,7 @@ class AttributePacker:
         self._known: set[object] = set()
         self._has_list = False
         """Whether `_flatten` has found a list in the current publication."""
+        self._has_warned = False
 
     def pack(self, attributes: Publishable) -> bytes:
         """Encode a publication's attributes as msgpack.
@@ -140,6 +143,10 @@ class AttributePacker:
                     self._has_list = True
                     elements = ((str(index), element) for index, element in enumerate(value))
                     document[key] = list(self._flatten(elements, name + ".", depth + 1, flat).values())
+                    if not self._has_warned and any(map(_is_empty, document[key])):
+                        # Only the publisher can notice this, because no attribute shows that an element is missing.
+                        warnings.warn(_EMPTY_ELEMENT.format(_shown(name)), RuntimeWarning, stacklevel=1)
+                        self._has_warned = True
                 continue
             if len(flat) > self.limits.attributes + _COUNTED_EXCESS:
                 raise RejectedError(
@@ -186,6 +193,11 @@ def reading_of(publication: Publishable) -> Mapping[str, Any]:
     if not isinstance(reading, Mapping):
         raise RejectedError(f"a publication is a mapping of names to values, not a {_kind(reading)}")
     return reading
+
+
+def _is_empty(value: Any) -> bool:
+    """Return whether a part of a JSON document yields no attribute."""
+    return type(value) in (dict, list) and all(map(_is_empty, value.values() if type(value) is dict else value))
 
 
 def _utf8_bytes(value: str, limit: int) -> int:

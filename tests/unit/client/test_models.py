@@ -110,6 +110,16 @@ def test_a_nested_model_may_have_no_attributes_or_another_name():
     assert [decoder_of(by_name)(one).power for one in ({"p.0": 1}, {"power.0": 1}, {})] == [[1], [1], []]
 
 
+@pytest.mark.parametrize("rows", [[[1], []], [[], [1]], [{"tags": []}]])
+def test_a_publisher_is_warned_once_of_an_element_without_attributes(rows):
+    model, packer = make_dataclass("M", [("rows", list[list[int] | None])]), AttributePacker(flatten_lists=True)
+    for whole in (model([]), model([[1], None])):
+        assert decoder_of(model)(attributes_of(whole)) == whole
+    with pytest.warns(RuntimeWarning, match="an empty list or dict in the list 'rows'"):
+        first = packer.pack({"rows": rows})
+    assert packer.pack({"rows": rows}) == first
+
+
 @pytest.mark.parametrize("alias", ["serialization_alias", "validation_alias"])
 def test_a_one_way_alias_survives_the_round_trip(alias):
     model = pydantic.create_model("M", x=(int, pydantic.Field(0, **{alias: "X"})))
