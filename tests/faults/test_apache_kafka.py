@@ -5,19 +5,26 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import secrets
+import signal
+from collections import defaultdict
 from functools import partial
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
+from msgspec.structs import replace
 
+from actors.sinks.supervisor import request_reload, running_sinks, wait_for_start
+from bench.common.process import process_tree
+from cluster.client import connect
 from cluster.health.verdict import sink_flow
 from tests.faults.destination_table import BATCH_MAX, DEAD, FAULTS, Row, Script, check_cell
 from tests.support.apache_kafka import PARTITIONS, PASSWORD, USER, KafkaNode
 from tests.support.brokers.edge import edge_broker
 from tests.support.conversation import conversation
-from tests.support.sinks import letters, publish, running
-from tests.support.waiting import until
+from tests.support.sinks import letters, numbered, publish, running
+from tests.support.waiting import deadline, until
 
 pytestmark = pytest.mark.slow
 
@@ -39,6 +46,12 @@ def node(tmp_path_factory):
     node.start()
     yield node
     node.kill()
+
+
+def reading_from(node, topic):
+    consumer = Consumer(node.client_options | {"group.id": "test", "enable.auto.commit": False})
+    consumer.assign([TopicPartition(topic, one, OFFSET_BEGINNING) for one in range(PARTITIONS)])
+    return contextlib.closing(consumer)
 
 
 async def start_proxy(node, script):
@@ -83,10 +96,7 @@ async def kafka_row(node, directory, script, topic=None, password=PASSWORD):
         script.stored += [json.loads(one.value())["n"] for one in consumer.consume(10_000, 0) if not one.error()]
         return script.stored
 
-    with contextlib.closing(
-        Consumer(node.client_options | {"group.id": "test", "enable.auto.commit": False})
-    ) as consumer:
-        consumer.assign([TopicPartition(topic, one, OFFSET_BEGINNING) for one in range(PARTITIONS)])
+    with reading_from(node, topic) as consumer:
         async with (
             await start_proxy(node, script),
             edge_broker(directory, sinks=sinks, durable={"queue_messages": script.queue_limit}) as broker,
@@ -136,3 +146,53 @@ def test_a_crash_and_restart_of_kafka_loses_nothing(node, tmp_path):
             assert not row.dead_letters()
 
     asyncio.run(scenario())
+
+
+def test_several_processes_keep_each_publishers_order_while_they_die_and_change(node, tmp_path):
+    node.create_topic("processes", {})
+    kafka = {"servers": node.client_options["bootstrap.servers"], "topic": "processes", "key": "{key}"}
+    sinks = {"a": {"filter": "exists n", "processes": 3, "kafka": kafka}}
+    published, is_over = {f"p{number}": 0 for number in range(12)}, False
+    by_id = defaultdict(dict)  # what a consumer that discards duplicates gets from each publisher
+
+    async def keep_publishing(broker, name):
+        async with connect(broker.url, client_id=name) as client:
+            while not is_over:
+                await client.publish_many(numbered(published[name], published[name] + 3, key=name))
+                published[name] += 3
+                await asyncio.sleep(0.1)
+
+    def has_arrived(counts):
+        for one in consumer.consume(10_000, 0):
+            if not one.error():
+                by_id[one.key().decode()].setdefault(dict(one.headers())["id"], json.loads(one.value())["n"])
+        return all(len(by_id[name]) >= count for name, count in counts.items())
+
+    async def until_all_write():
+        await until(partial(has_arrived, {name: count + 6 for name, count in published.items()}))
+
+    async def scenario():
+        nonlocal is_over
+        async with edge_broker(tmp_path, sinks=sinks) as broker, running_sinks(broker.config, print):
+            async with asyncio.TaskGroup() as tasks:
+                for name in published:
+                    tasks.create_task(keep_publishing(broker, name))
+                await until_all_write()
+                main, child, _ = process_tree((await broker.admin.sinks())["pid"])
+                for victim in (child, main):
+                    os.kill(victim, signal.SIGKILL)
+                    await until_all_write()
+                revision = request_reload(broker.config, {"a": replace(broker.config.sinks["a"], processes=2)})
+                async with deadline():
+                    while not await wait_for_start(broker.admin, revision):
+                        pass
+                await until_all_write()
+                is_over = True
+            await until(partial(has_arrived, published))
+            assert len((await broker.admin.sinks())["sinks"]["a"]["queues"]) == 2
+            assert not letters(broker)
+
+    with reading_from(node, "processes") as consumer:
+        asyncio.run(scenario())
+    for name, count in published.items():
+        assert list(by_id[name].values()) == list(range(count))
