@@ -451,6 +451,13 @@ class Admin:
         """Report the share of one core that a process outside the four layers uses."""
         await self._request("service_load", {name: load})
 
+    async def _sink_marks(self, client_id: str, marks: Sequence[tuple[str, int, int]] | None = None) -> Document:
+        """Return the deduplication `marks` of a sink's queue, or add the given ones. They are on disk on return.
+
+        The reply is empty if the queue does not exist, is moving, or is at an unreachable connection point.
+        """
+        return await self._request("sink_marks", (client_id, marks))
+
     async def end_sink_sessions(self, kept: Sequence[str]) -> EndedSessions:
         """End the durable sessions of all sinks except those with these client ids.
 

@@ -101,11 +101,11 @@ class PostgresDestination(Destination):
         self._committed = 0
         """The highest position that this process has seen committed."""
 
-    def share(self, next_generation: int, skips_from: Callable[[], object]) -> None:
+    def share(self, next_generation: int, skips_from: Callable[[], object], margin_s: float = 0) -> None:
         """Prepare for other queues of the sink; see `Overlap`."""
         from actors.sinks.postgres_overlap import Overlap  # loads numpy
 
-        self._overlap = Overlap(self._sink, next_generation, skips_from)
+        self._overlap = Overlap(self._sink, next_generation, skips_from, margin_s)
 
     async def write(self, batch: Sequence[Notification]) -> int:
         async with self._connected() as (connection, timer):

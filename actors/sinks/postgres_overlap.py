@@ -29,7 +29,7 @@ from actors.sinks.postgres_ledger import Connection
 from cluster.client import Notification
 
 MARGIN_S = 120
-"""By how much the acceptance times of a publication and its retransmission may differ."""
+"""The least `margin_s`."""
 
 _ADD = """
 INSERT INTO {} AS stored (sink, session, position, newest, rejected) VALUES (%s, %s, %s, %s, %s)
@@ -45,12 +45,14 @@ class Overlap:
     Args:
         next_generation: The generation that replaces this queue, or 0.
         skips_from: Returns the first generation whose rows apply to this queue, or None if none do.
+        margin_s: By how much the acceptance times of a publication and its retransmission may differ.
     """
 
-    def __init__(self, sink: str, next_generation: int, skips_from: Callable[[], object]) -> None:
+    def __init__(self, sink: str, next_generation: int, skips_from: Callable[[], object], margin_s: float) -> None:
         self._sink = sink
         self.next_generation = next_generation
         self._skips_from = skips_from
+        self._margin_s = max(margin_s, MARGIN_S)
         self._letters: dict[bytes, str] = {}  # by digest, the rows of the dead letters that were unwritten when read
         self._digests = np.zeros(0, np.uint64)  # sorted
         self._from_s, self._until_s = math.inf, -math.inf  # the acceptance times for which `_digests` is complete
@@ -68,8 +70,8 @@ class Overlap:
             return batch
         times = [one.time for one in batch]
         if min(times) < self._from_s or max(times) > self._until_s:
-            from_s, until_s = min(times) - MARGIN_S / 4, max(times) + MARGIN_S / 4
-            wanted = self._sink, from_s - MARGIN_S, until_s + MARGIN_S, generation
+            from_s, until_s = min(times) - self._margin_s / 4, max(times) + self._margin_s / 4
+            wanted = self._sink, from_s - self._margin_s, until_s + self._margin_s, generation
             rows = await (await connection.execute(_in(table, _READ), wanted)).fetchall()
             digests = b"".join(b64decode(text) for _, text in rows)
             self._letters = {bytes.fromhex(key.rpartition("/")[2]): key for key, text in rows if not text}

@@ -1,8 +1,10 @@
 """Runs all queues of one sink, and replaces them when `processes` has changed (`cluster/wire/sink_queues.py`).
 
-1. The new generation subscribes, but writes nothing. Both generations now receive every publication.
-2. The old queues are marked as retiring. Each ends when the broker reports it as drained (`durable/retiring.py`).
-3. The new generation starts to write, one queue in this process and each other one in a child.
+1. The new generation inherits the old one's *marks*: the last sequence of each publisher (`durable/marks.py`). Its
+   connection points may be others, which cannot know whether the sink has received a retransmitted publication.
+2. The new generation subscribes, but writes nothing. Both generations now receive every publication.
+3. The old queues are marked as retiring. Each ends when the broker reports it as drained (`durable/retiring.py`).
+4. The new generation starts to write, one queue in this process and each other one in a child.
 
 So nothing is lost, and nothing overtakes an earlier publication of its publisher. PostgreSQL skips what the old
 generation has written already (`postgres_overlap.py`), and Kafka gets it again. The sessions are the only state: after
@@ -21,12 +23,18 @@ from actors.sinks.sink import OVERLAP_VARIABLE, PAST_VARIABLE, SinkRunner, clien
 from cluster.client import Client, Notification, Subscription
 from cluster.config import Config
 from cluster.coordinator.sink_rows import merged_row
+from cluster.errors import KittiwakeError
+from cluster.helpers.turns import in_turns
 from cluster.language.replay_clauses import split_past
+from cluster.rules.keys import publisher_bit
 from cluster.wire.sink_queues import RETIRING_VARIABLE, SinkQueue, queues_of, wanted_queues
 
 POLL_S = 0.05
 END_S = 10.0
 """How long the broker has to report that a queue has ended, before the sink ends it again."""
+MARKS_PER_REQUEST = 5000
+
+Marks = list[tuple[str, int, int]]
 
 
 class SinkQueues:
@@ -91,11 +99,21 @@ class SinkQueues:
             self._runners += waiting
             oldest = [one for one in retiring if one.queue.generation == generations[0]]
             await _until(lambda: all(one.has_past is not None or one.queue not in self._existing() for one in oldest))
+            # The old queues are now taken over, so whatever they write beyond these marks is listed as overlap.
+            marks = [mark for runner in retiring for mark in await self._marks_of(runner)]
             for successor in waiting:
+                successor.marks = await _marks_for(successor.queue, marks)
                 successor.inherits_past = any(one.has_past for one in oldest)
                 successor.first_change = generations[1]
                 tasks.create_task(self._run_until(successor, lambda: not set(old) & set(self._existing())))
         self._ended += waiting
+
+    async def _marks_of(self, runner: _RetiringRunner) -> Marks:
+        while runner.queue in self._existing():
+            if (marks := await runner.read_marks()) is not None:
+                # A connection point's marks also cover the publishers that it has received only for other sessions.
+                return await _marks_for(runner.queue, marks)
+        return []
 
     async def _retire(self, runner: SinkRunner) -> None:
         await _until(lambda: all(one.generation >= runner.queue.generation for one in self._existing()))
@@ -123,12 +141,19 @@ class _WaitingRunner(SinkRunner):
     inherits_past = False
     first_change = 0
     """The generation that replaces the oldest remaining one."""
+    marks: Marks
 
     def report(self) -> dict[str, Any]:
         row = super().report()
         return row | {"stalled_s": 0.0} if row["state"] == "running" else row
 
     async def _deliver(self, client: Client) -> None:
+        if not client.held:
+            admin = await self._source.admin()
+            for at in range(0, len(self.marks) or 1, MARKS_PER_REQUEST):  # without marks, everything is new to it
+                if not await admin._sink_marks(self.client_id, self.marks[at : at + MARKS_PER_REQUEST]):
+                    raise KittiwakeError(f"the queue {self.client_id} is moving or unreachable")
+        self.marks = []
         if self.inherits_past and not client.held:
             await client.set_context({PAST_VARIABLE: self._past, OVERLAP_VARIABLE: 0})
         elif not client.held:  # a new `since` clause asks again for what was written during earlier changes
@@ -154,6 +179,16 @@ class _RetiringRunner(SinkRunner):
         super().answered(answer)
         self._is_drained = bool((answer["drained"] or {}).get(self.client_id))
 
+    async def read_marks(self) -> Marks | None:
+        """Return the queue's marks, or None after a pause if they are unavailable."""
+        try:
+            if reply := await (await self._source.admin())._sink_marks(self.client_id):
+                return list(reply["marks"])
+        except KittiwakeError as error:
+            self._record_failure(error)
+        await asyncio.sleep(self._retry_s[0])
+        return None
+
     async def _deliver(self, client: Client) -> None:
         if client.held:
             await super()._deliver(client)
@@ -173,6 +208,11 @@ class _RetiringRunner(SinkRunner):
         await _until(lambda: all(one.has_queue for one in self.successors))
         await client.set_context({RETIRING_VARIABLE: True})
         await _until(lambda: self._is_drained)
+
+
+async def _marks_for(queue: SinkQueue, marks: Marks) -> Marks:
+    buckets = queue.partition().buckets
+    return [one async for one in in_turns(marks) if publisher_bit(one[0]) & buckets]
 
 
 async def _until(condition: Callable[[], bool]) -> None:

@@ -252,7 +252,9 @@ class SinkRunner:
         destination = open_destination(self._name, self._settings, str(client.context[SESSION_VARIABLE]))
         if self._settings.postgres and (self.queue.generation or self.next_generation):
             postgres = cast("PostgresDestination", destination)
-            postgres.share(self.next_generation, lambda: client.context.get(OVERLAP_VARIABLE))
+            # The output discards retransmissions itself, and the digests of its backlog need not fit in memory.
+            margin_s = 0 if _parts(self._text).past else self._config.durable.publisher_away_s
+            postgres.share(self.next_generation, lambda: client.context.get(OVERLAP_VARIABLE), margin_s)
         return destination
 
     async def _open_alarms(self, destination: Destination) -> list[Callable[[], Awaitable[None]]]:

@@ -311,7 +311,13 @@ class PeerMessages:
                 self._out.append(Send(peer, Explained(question, entries)))
             case ChangeSessions():
                 change_sessions(
-                    message, self._table, parts.resident_sessions, parts.durable_sessions, self._out, parts.counters
+                    message,
+                    self._table,
+                    parts.resident_sessions,
+                    parts.durable_sessions,
+                    parts.watermarks,
+                    self._out,
+                    parts.counters,
                 )
             case ListUsage():
                 self._out.append(Send(peer, usage_listed(message, self._table, parts.filter_work, self._clock.now_ms)))

@@ -35,11 +35,18 @@ from cluster.messages.documents import ClientList, Document, EndedSessions, Payl
 from cluster.messages.ids import SUBSCRIPTION_BITS, SUBSCRIPTION_MASK
 from cluster.users.usage import Usage
 from cluster.wire.dead_letters import ResentLetter
+from cluster.wire.sink_queues import MarksRequest
 
 ANSWER_MS = 2_000
 """The timeout for a connection point's reply; shorter than the timeout of the operator's command."""
 OPEN_MAX = 64
 CLIENTS_MAX = 100
+SESSION_COMMANDS: dict[str, type] = {
+    "resend": list[ResentLetter],
+    "end_sink_sessions": set[str],
+    "sink_marks": MarksRequest,
+}
+"""The commands for durable sessions, each with the type of its arguments."""
 
 
 class Why(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -154,9 +161,9 @@ class Queries:
     def change_sessions(
         self, operator: Peer, command: str, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
     ) -> list[Instruction]:
-        """Start a `resend` or `end_sink_sessions` request. Raises msgspec.DecodeError."""
-        msgspec.json.decode(arguments, type=list[ResentLetter] if command == "resend" else set[str])
-        joined = _joined_outcomes if command == "resend" else _joined_ends
+        """Start one of the SESSION_COMMANDS. Raises msgspec.DecodeError."""
+        msgspec.json.decode(arguments, type=SESSION_COMMANDS[command])
+        joined = _joined_outcomes if command == "resend" else _joined_marks if command == "sink_marks" else _joined_ends
         return self._ask_all(operator, ChangeSessions(self._last_id + 1, command, arguments), joined, points, now_ms)
 
     def _ask_all(
@@ -228,6 +235,10 @@ def _joined_traces(missing: list[str], answers: list[Document]) -> TraceEntries:
 
 def _joined_outcomes(missing: list[str], answers: list[Document]) -> Document:
     return dict(sum(map(Counter, answers), Counter()))
+
+
+def _joined_marks(missing: list[str], answers: list[Document]) -> Document:
+    return max(answers, key=len, default={})  # only the queue's connection point has any
 
 
 def _joined_ends(missing: list[str], answers: list[Document]) -> EndedSessions:

@@ -13,7 +13,7 @@ from cluster.coordinator.drains import Drains
 from cluster.coordinator.health import HealthWatch
 from cluster.coordinator.mutes import MuteKeeper
 from cluster.coordinator.operations import Operations
-from cluster.coordinator.queries import Queries
+from cluster.coordinator.queries import SESSION_COMMANDS, Queries
 from cluster.coordinator.rebalancing import Rebalancing
 from cluster.coordinator.referrals import ReferralDistribution
 from cluster.coordinator.reloads import Reloads
@@ -30,7 +30,7 @@ from cluster.metrics.busiest import document as busiest_document
 from cluster.metrics.busiest import ranked
 
 BUSIEST_MAX = 50
-FORWARDED = ("why", "clients", "usage", "payloads", "trace", "resend", "end_sink_sessions")
+FORWARDED = ("why", "clients", "usage", "payloads", "trace", *SESSION_COMMANDS)
 """The commands that the connection points answer."""
 
 Refusal = Literal["login", "expired", "client_id", "too_many", "unavailable"]
@@ -145,7 +145,7 @@ class OperatorRequests:
                 asked = self._queries.ask_for_usage(operator, points, shared.now_ms)
             elif request.command == "payloads":
                 asked = self._queries.ask_for_payloads(operator, points, shared.now_ms)
-            elif request.command in ("resend", "end_sink_sessions"):
+            elif request.command in SESSION_COMMANDS:
                 asked = self._queries.change_sessions(operator, request.command, arguments, points, shared.now_ms)
                 if request.command == "end_sink_sessions":
                     self._mutes.prune(msgspec.json.decode(arguments, type=list[str]))

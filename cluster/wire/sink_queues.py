@@ -34,6 +34,13 @@ class SinkQueue(NamedTuple):
         return Partition(policy, self.number, self.processes, durable=True, per=PER_PUBLISHER, wakes=True)
 
 
+class MarksRequest(NamedTuple):
+    """The arguments of `sink_marks`; see `Admin._sink_marks`."""
+
+    client_id: str
+    marks: list[tuple[str, int, int]] | None
+
+
 ONLY_QUEUE: Final = SinkQueue(0, 0, 1)
 
 

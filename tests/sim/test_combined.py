@@ -63,7 +63,7 @@ KNOWN = {
     "job-acknowledged-early": (0, "order|liveness", "worker-group,cut"),
     "dead-member-stays": (1, "liveness", "worker-group,cut"),
     "partitions-ignore-the-key": (0, "order", "worker-group,cut"),
-    "queue-retires-early": (0, "hole|liveness", "sink"),
+    "queue-retires-early": (2, "hole|liveness", "sink"),
     "missing-answer-is-no": (3, "withheld", "sources,cut,move,lost-relays"),
     "narrower-before-wider": (3, "withheld", "sources,move,lost-relays"),
     "lease-from-receipt": (8, "withheld", "sources,slow-sensor"),

@@ -40,7 +40,7 @@ Each file uses only those above it:
     durable_sessions   their lifecycle: create, restore, attach, detach, end
     groups             relays the heartbeats of worker groups, whose partitions are durable sessions
     retiring           finds out when a sink's replaced queue may end
-    operator_requests  resends dead letters, and ends the sessions of removed sinks
+    operator_requests  resends dead letters, passes on a resized sink's marks, and ends the sessions of removed sinks
 """
 
 from __future__ import annotations

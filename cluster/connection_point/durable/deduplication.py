@@ -19,6 +19,14 @@ def keep_marks(session: DurableSession, marks: Iterable[tuple[str, int, int]]) -
         session.save()
 
 
+def inherit_marks(session: DurableSession, marks: Collection[tuple[str, int, int]]) -> None:
+    """Give a sink's new queue the watermarks of its predecessors, as if they had moved here."""
+    keep_marks(session, ())
+    for publisher, instance, sequence in marks:
+        mark(session, (publisher, instance), sequence)
+    received_from(session, [publisher for publisher, _, _ in marks])  # a later move takes only their marks along
+
+
 def deduplicate(session: DurableSession, chunk: Chunk, shared: Collection[int] = ()) -> Chunk:
     """Remove the publications that this migrated session has already received, here or before it moved."""
     assert session.marks is not None, f"{session.client_id} has not moved"

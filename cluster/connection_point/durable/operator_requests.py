@@ -1,4 +1,4 @@
-"""Changes durable sessions for an operator: queues dead letters again, and ends the sessions of removed sinks.
+"""Changes durable sessions for an operator: queues dead letters again, and resizes or ends the queues of sinks.
 
 The dead-letter file is append-only. A resent letter is therefore recorded by a further line, once the notification is
 back in the queue on disk. A crash in between leaves the letter listed, so it can be duplicated but not lost.
@@ -14,8 +14,11 @@ import msgspec
 
 from cluster.config.sinks import SESSION_VARIABLE, sink_of
 from cluster.connection_point.delivery.guard import fingerprint
+from cluster.connection_point.durable.deduplication import inherit_marks
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.entries import OwedNotification
+from cluster.connection_point.durable.marks import PUBLISHERS_MAX
+from cluster.connection_point.durable.recent_publishers import Mark, digest_of
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.journal import DeadLetter
 from cluster.connection_point.records import Session
@@ -25,7 +28,8 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.messages import COORDINATOR_PEER, ChangeSessions, Explained, Send
 from cluster.wire import columns
 from cluster.wire.dead_letters import ResentLetter, resent_line
-from cluster.wire.sink_queues import RETIRING_VARIABLE, sink_id_of
+from cluster.wire.sequences import Watermarks
+from cluster.wire.sink_queues import RETIRING_VARIABLE, MarksRequest, sink_id_of
 
 Reply = Callable[[dict[str, Any]], None]
 
@@ -35,6 +39,7 @@ def change_sessions(
     table: ClientTable,
     resident: ResidentSessions,
     sessions: DurableSessions,
+    watermarks: Watermarks,
     out: Output,
     counters: Counters,
 ) -> None:
@@ -44,6 +49,8 @@ def change_sessions(
 
     if request.command == "resend":
         _resend(request.arguments, table, resident, reply)
+    elif request.command == "sink_marks":
+        _sink_marks(request.arguments, resident, watermarks, reply)
     else:
         _end_sink_sessions(request.arguments, table, resident, sessions, reply)
 
@@ -89,6 +96,23 @@ def _queue_again(session: Session, letter: ResentLetter) -> str:
     durable.progress.writable_ready().extend(durable.queue.push([entry]))
     durable.save()
     return "resent"
+
+
+def _sink_marks(arguments: bytes, resident: ResidentSessions, watermarks: Watermarks, reply: Reply) -> None:
+    client_id, inherited = msgspec.json.decode(arguments, type=MarksRequest)
+    durable, marks = resident.find(client_id), list[Mark]()
+    if durable is None or durable.frozen_to is not None:
+        reply({})
+        return
+    if inherited is None:
+        in_use = watermarks if durable.marks is None else durable.marks
+        listed = durable.publishers.digests
+        latest = in_use.latest(PUBLISHERS_MAX)  # a successor keeps no more, and all could take seconds
+        marks = [(*key, upto) for key, upto in latest if listed is None or digest_of(key[0]) in listed]
+    else:
+        inherit_marks(durable, inherited)
+    # A successor must not skip a publication that a crash can still remove from this queue.
+    resident.journal.then(lambda: reply({"marks": marks}))
 
 
 def _end_sink_sessions(

@@ -2,6 +2,7 @@
 
 hole       a reading is written only after its publisher's earlier ones
 duplicate  a generation of queues has each reading at one position of one queue, which PostgreSQL's ledger relies on
+repeat     a later generation gets only those written readings that a retiring queue has listed as overlap
 order      no generation writes after a newer one
 liveness   every reading is written, and only the newest generation remains
 """
@@ -9,17 +10,22 @@ liveness   every reading is written, and only the newest generation remains
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import msgspec
 from msgspec.structs import replace
 
 from actors.sinks import consumer, sink
 from actors.sinks.queues import SinkQueues
+from cluster.admin import Admin
 from cluster.config.sinks import KafkaSink, Sink
-from cluster.messages import COORDINATOR_PEER
+from cluster.errors import KittiwakeError
+from cluster.helpers import turns
+from cluster.messages import COORDINATOR_PEER, OPERATOR, Peer, Received
 from tests.sim.client import require
 
 METERS = ("meter0", "meter1", "meter4")
@@ -29,13 +35,13 @@ RETRY_S = (0.05, 0.2)
 class Table(consumer.Destination):
     batch_size = 8
 
-    def __init__(self, workload, queue):
-        self.workload, self.queue = workload, queue
+    def __init__(self, workload, runner):
+        self.workload, self.runner = workload, runner
 
     async def write(self, batch):
         run = self.workload.run
         for one in batch:
-            self.workload.write(self.queue, one)
+            self.workload.write(self.runner.queue, one, is_retiring=bool(self.runner.next_generation))
         await asyncio.sleep(run.rng.choice((0, 0, 0.05, 1.5)) if run.is_active else 0)
         return len(batch)
 
@@ -47,15 +53,33 @@ class ResizedSink:
         self._places, self._generation, self._process = {}, 0, None
         self._policy, self._restarting = self.rng.choice(("block", "drop_oldest")), asyncio.Lock()
         run.patch(consumer, "random", SimpleNamespace(Random=lambda: random.Random(0)))
+        run.patch(turns, "TURN_S", float("inf"))  # it is measured in real time
         run.patch(sink, "INTERNAL_USER", "boss")
         run.patch(sink, "internal_client", self._client)
-        run.patch(sink.SinkRunner, "_open_destination", lambda runner, _: Table(self, runner.queue))
+        run.patch(sink.SinkRunner, "_open_destination", lambda runner, _: Table(self, runner))
+        run.patch(sink.AlarmSource, "admin", AsyncMock(return_value=Admin(self._ask)))
+        run.patch(run.network.assembly, "_put", partial(self._put, run.network.assembly._put))
+        self._answers, self._first_writes = {}, {}
         self._mistakes = []  # a sink survives the exceptions of its destination
 
     def _client(self, _, name, **options):
         client = self.run.client(name, **options)
         client.subscribe = partial(client.subscribe, wakes=False)  # another workload's sources must be able to sleep
         return client
+
+    async def _ask(self, request):
+        answers = self._answers[operator := Peer(OPERATOR, len(self._answers) + 1)] = asyncio.Queue()
+        self.run.network.feed(COORDINATOR_PEER, Received(operator, request))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(5):
+                return await answers.get()
+        raise KittiwakeError("the coordinator does not answer")
+
+    def _put(self, put, sender, receiver, message):
+        if receiver in self._answers:
+            self._answers[receiver].put_nowait(message)
+        else:
+            put(sender, receiver, message)
 
     async def start(self):
         await self._restart()
@@ -98,12 +122,14 @@ class ResizedSink:
                 await client.publish_many({"meter": meter, "count": n} for n in numbers)
                 self._published[meter] = numbers.stop
 
-    def write(self, queue, one):
+    def write(self, queue, one, *, is_retiring):
         meter, n = one.attributes["meter"], one.attributes["count"]
         self.run.note(text := f"{queue} writes {n} of {meter} at {one.position}")
         self.run.deliveries += 1
         place = queue.number, one.position
+        first_generation, is_listed = self._first_writes.setdefault((meter, n), (queue.generation, is_retiring))
         broken = {
+            "repeat": queue.generation != first_generation and not is_listed,
             "hole": n > self._written[meter],
             "duplicate": self._places.setdefault((queue.generation, meter, n), place) != place,
             "order": queue.generation < self._generation,

@@ -49,13 +49,13 @@ def restart_coordinator(local):
 
 
 @contextlib.contextmanager
-def stalled_lane(local, sender, receiver):
-    """Hold back the messages on one lane until the block ends."""
+def stalled_lane(local, sender, receiver, *, is_lost=False):
+    """Hold back the messages on one lane until the block ends, and then deliver them unless `is_lost`."""
     held, put = [], local._assembly._put
     local._assembly._put = lambda *sent: held.append(sent) if sent[:2] == (sender, receiver) else put(*sent)
     yield
     local._assembly._put = put
-    for sent in held:
+    for sent in () if is_lost else held:
         put(*sent)
     local._schedule()
 

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import signal
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -13,21 +14,26 @@ from msgspec.structs import replace
 
 from actors.clients.dead_letters import letters_of, resend_letters
 from actors.commands.sink import _read_sinks
-from actors.sinks import consumer
+from actors.sinks import alarms, consumer, sink
 from actors.sinks.postgres import PostgresDestination
 from actors.sinks.queues import SinkQueues
 from actors.sinks.sink import SinkRunner
 from actors.sinks.supervisor import request_reload, running_sinks, wait_for_start
 from bench.common.process import process_tree
 from cluster.client import Notification, connect
+from cluster.config import config_from
 from cluster.config.sinks import PostgresSink
 from cluster.connection_point.durable.moving import position_after_move
 from cluster.coordinator.machine import Coordinator
 from cluster.coordinator.sinks import SILENT_MS
 from cluster.errors import ConfigError
+from cluster.messages import CONNECTION_POINT, EXIT_POINT, Peer
+from cluster.testing import LocalCluster
 from cluster.wire.sink_queues import SinkQueue
 from tests.integration.actors.sinks.postgres_support import batch, stored, write
 from tests.support.brokers.edge import edge_broker, edge_config
+from tests.support.cluster.faults import crash, stalled_lane
+from tests.support.conversation import conversation
 from tests.support.sinks import FAST_RETRY_S, numbered, publish, query
 from tests.support.waiting import deadline, until
 
@@ -147,6 +153,52 @@ async def run_with(broker, *, is_down=False, **changes):
         running.cancel()
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("first_copy", ["before the change", "during the change", "missed by the old queue"])
+@conversation
+async def test_a_late_retransmission_is_written_once(tmp_path, store_url, monkeypatch, first_copy):
+    def sink_client(_, name, **options):  # the old queue is at connection point 0, and the new ones at 1
+        return local.connect(f"kittiwake/{name}", connection_point=int("of" in name), **options)
+
+    async def crash_while_publishing(reached):
+        """Let a reading reach only one of those connection points, and leave it unacknowledged."""
+        async with local.connect(connection_point=reached, durable=True, client_id="other") as other:
+            stream = await other.subscribe("exists n")
+            with stalled_lane(local, exit_point, Peer(CONNECTION_POINT, 1 - reached), is_lost=True):
+                publisher = await local.connect("p", instance=7, connection_point=2)
+                await publisher.publish({"n": 0}, ack="none")
+                await anext(stream)
+                await publisher.close(timeout_s=0)
+                for peer in (Peer(CONNECTION_POINT, 2), exit_point):
+                    crash(local, peer)
+
+    config, exit_point = edge_config(tmp_path, sinks=sinks(store_url)), Peer(EXIT_POINT, 0)
+    # If the sink added these, a query that waits for its lock would block its event loop.
+    query(store_url, "ALTER TABLE r ADD time timestamptz, ADD publisher text, ADD sequence int, ADD attributes jsonb")
+    settings = config_from({"layers": {"connection_points": 3}, "rebalancing": {"automatic": False}})
+    monkeypatch.setattr(sink, "internal_client", sink_client)
+    monkeypatch.setattr(alarms, "open_admin", lambda _: local.admin)
+    async with LocalCluster(config=settings) as local:
+        broker = SimpleNamespace(config=config, admin=local.admin)
+        async with run_with(broker):
+            if first_copy == "before the change":
+                await crash_while_publishing(0)
+                await until(lambda: stored(store_url))
+            elif first_copy == "missed by the old queue":
+                await crash_while_publishing(1)
+        async with local.connect() as client:  # a backlog, which prolongs the change while the table is missing
+            await client.publish({"n": 2})
+        if first_copy == "during the change":
+            async with run_with(broker, processes=2, is_down=True):
+                await crash_while_publishing(0)
+        async with run_with(broker, processes=2):
+            monkeypatch.setattr(time, "time_ns", lambda now=time.time_ns: now() + 1800 * 10**9)
+            async with local.connect("p", instance=7) as returned:
+                await returned.publish_many(numbered(2))
+            await until(lambda: 1 in stored(store_url))
+    assert stored(store_url) == [0, 1, 2]
+
+
 async def settle(broker, url, n):
     """Publish one more reading, and wait for its row, which follows those of the earlier readings."""
     await publish(broker, [{"n": n}], client_id="p")
@@ -233,7 +285,11 @@ def test_rows_stay_unique_and_in_order_while_processes_change_and_die(tmp_path, 
             publishing = asyncio.create_task(keep_publishing(broker))
             await resize(broker, 3)
             query(store_url, "ALTER TABLE r DROP CONSTRAINT positive")
-            assert (await resend_letters(broker.admin, list(letters_of(broker.config, sink="a"))))["resent"] == 1
+            refused = list(letters_of(broker.config, sink="a"))
+            async with deadline():  # a queue that has filled during the change takes no letter until it is half empty
+                while (outcomes := await resend_letters(broker.admin, refused))["queue_full"]:
+                    await asyncio.sleep(0.05)
+            assert +outcomes == {"resent": 1}
             _, child, _ = process_tree((await broker.admin.sinks())["pid"])
             os.kill(child, signal.SIGKILL)
             await resize(broker, 1, kills=True)
