@@ -10,3 +10,7 @@ aggregates    rates, latencies and backlogs per slice and layer, for `kittiwake 
 series        a slice's counters as Prometheus series
 health        the health verdict as a Prometheus metric
 """
+
+from cluster.metrics.catalogue import METRICS
+
+__all__ = ["METRICS"]  # the frozen scripts in tests/released read it here
