@@ -47,7 +47,7 @@ class SocketPassing:
     """One connection point's end. Calls `adopt` with each socket that arrives. The constructor raises OSError."""
 
     def __init__(
-        self, siblings: Siblings, slot: int, incarnation: int, adopt: Callable[[socket.socket, PassedSocket], None]
+        self, siblings: Siblings, slot: int, incarnation: int, adopt: Callable[[socket.socket, PassedSocket], object]
     ) -> None:
         self._siblings = siblings
         self._adopt = adopt
