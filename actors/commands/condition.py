@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 import msgspec
@@ -17,9 +17,6 @@ from actors.monitoring.text_table import table
 from cluster.errors import KittiwakeError
 from cluster.rules.hints import subscription_hints
 from cluster.wire.results import PLACES, SEVERITIES
-
-if TYPE_CHECKING:
-    pass
 
 
 @click.group(short_help="Define virtual sensors and alarms that the cluster runs.")
