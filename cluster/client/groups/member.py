@@ -40,6 +40,8 @@ UNOPENED_S, STANDBY_S = 20.0, 60.0
 """After how long a member that cannot open a partition leaves the work to the others, and for how long."""
 HANDLING_S = 300.0
 """How long the application may neither read nor finish a notification before it loses its partitions."""
+LEAVING_S = 3.0
+"""How long a refused deletion is repeated. It exceeds the coordinator's GONE_MS, in case a last heartbeat is lost."""
 
 
 class Member:
@@ -374,7 +376,7 @@ async def delete_group(channel: Channel, name: str) -> bool:
     check_name(name)
     replies: asyncio.Queue[GroupAssignment] = asyncio.Queue()
     number = _register(channel, replies.put_nowait)
-    has_existed = False
+    loop, has_existed, give_up_s = asyncio.get_running_loop(), False, 0.0
     try:
         while True:
             channel.check_open()
@@ -383,8 +385,10 @@ async def delete_group(channel: Channel, name: str) -> bool:
             with contextlib.suppress(TimeoutError):
                 async with time_limit(HEARTBEAT_S):
                     reply = await replies.get()
-                if reply.refusal:
-                    raise RefusedError(reply.refusal, code="group")
+                if reply.refusal:  # `Member.leave` waits for no reply, so this request may have overtaken it
+                    give_up_s = give_up_s or loop.time() + LEAVING_S
+                    if loop.time() >= give_up_s:
+                        raise RefusedError(reply.refusal, code="group")
                 if reply.is_complete:
                     return has_existed
                 has_existed |= reply.share > 0

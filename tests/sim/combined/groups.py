@@ -13,7 +13,7 @@ import asyncio
 from contextlib import suppress
 from itertools import count
 
-from cluster.errors import ConnectionLostError, RefusedError
+from cluster.errors import ConnectionLostError
 from cluster.wire.groups import group_of
 from tests.sim.client import require
 
@@ -136,9 +136,5 @@ class WorkerGroup:
             client.stop()
         await asyncio.wait(members.values())
         async with self._client() as client:
-            try:
-                await client.delete_group("billing")
-            except RefusedError:  # a member's last frame is late or lost
-                await asyncio.sleep(3)
-                await client.delete_group("billing")
+            await client.delete_group("billing")
         require(not any(left := self._stored()), f"liveness: {left} outlive their group")

@@ -13,7 +13,7 @@ import uvloop
 from actors.clients.dead_letters import letters_of
 from actors.commands.status import group_lines
 from cluster.client.groups import member
-from cluster.config import Config, Durable, Flow
+from cluster.config import Config, Durable, Flow, config_from
 from cluster.errors import ConfigError, FilterError, PolicyError, RefusedError
 from cluster.language import F
 from cluster.messages import COORDINATOR_PEER, MATCHER, Peer
@@ -104,6 +104,21 @@ async def test_the_queue_fills_without_members_and_survives_crashes_until_it_is_
         assert await client.delete_group("billing")
         assert (await groups(local), local.status()["durable_sessions"]) == ([], 0)
         assert not await client.delete_group("billing")
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+@simulated
+async def test_a_deletion_may_overtake_the_last_heartbeat_of_a_closed_member(is_lost):
+    async with LocalCluster(config=config_from({"layers": {"connection_points": 2}})) as local:
+        worker, other = [await local.connect(connection_point=slot) for slot in (0, 1)]
+        stream = await worker.subscribe("n >= 0", **GROUP)
+        with stalled_lane(local, connection_points_of(local)[0], COORDINATOR_PEER, is_lost=is_lost):
+            await stream.close()
+            deleting = asyncio.create_task(other.delete_group("billing"))
+            await asyncio.sleep(0.2)
+        await worker.close()
+        assert await deleting
+        assert await groups(local) == []
 
 
 @simulated
