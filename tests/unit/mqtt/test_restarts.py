@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.config import MqttSettings
+from cluster.connection_point.migration.release import STEP_MS
 from cluster.connection_point.notes import is_note
 from cluster.messages import ClientBytes
 from cluster.mqtt.encoding import encode
@@ -127,17 +128,21 @@ def test_wills_wait_while_the_fleet_keeps_returning(session):
 
 
 @each_session
-def test_a_will_that_a_move_holds_outlives_the_stop(session):
+@pytest.mark.parametrize("has_moved", [True, False])
+def test_a_will_that_a_move_holds_outlives_the_stop(session, has_moved):
     world = started(watcher := KeptClient("watcher", "state/#"))
     moved = device(world, "away", session)
     world.scale(connection_points=1)
     while moved.socket:
         world.step()
     world.scale(connection_points=2)
+    if has_moved:
+        world.wait(1)
     world.restart()
     world.wait(HOLD_S // 2)
     assert watcher.got == []
-    world.wait(2 * HOLD_S)
+    # If the stop interrupts the move of a stored session, its will is held for at least STEP_MS.
+    world.wait(2 * HOLD_S if has_moved or session == "clean" else STEP_MS // 1000)
     assert watcher.got == [("state/away", b"offline")]
 
 
