@@ -51,7 +51,7 @@ class Generator:
         self._turns = deque(random.Random(1).sample(clients.publishers, len(clients.publishers)))
         self._rate, self._suspended_ns, self._factor = 0.0, 0, 1
         if trial.factor > 1:  # in real time, the ticks of many processes would leave little CPU time for the setup
-            self._set_clock(time.monotonic_ns(), min(trial.factor // 2, 4))
+            self._set_clock(time.monotonic_ns(), min(trial.factor // 2, max(trial.size.connection_points // 4, 4)))
         # SDK clients log in singly, because their session numbers select their access points.
         at_once = AT_ONCE if trial.is_mqtt else 1
         for client in clients.everyone:
