@@ -27,6 +27,7 @@ from time import monotonic_ns, perf_counter_ns
 from actors.listener import polling
 from actors.listener.client_socket import ClientSocket
 from cluster.messages import ClientBytes, ClientReads, Event
+from cluster.mqtt.plain_reading import MANY_PUBACKS, PUBACK_BYTES
 
 PUBACK = 0x40
 SMALL_BYTES = 2048
@@ -107,6 +108,8 @@ class Gathering:
                 return True
             self._dispatch(self._waiting.pop(connection))
         is_small = len(data) <= SMALL_BYTES
+        if len(data) >= MANY_PUBACKS * PUBACK_BYTES and data[0] == PUBACK:
+            silent_us = 0  # this subscriber was not idle, but has waited for a commit
         if is_small and silent_us >= SILENT_US and self.wait_ms and self._count_sporadic(now_us):
             self._was_sporadic.add(connection)
         else:
@@ -177,7 +180,9 @@ class Gathering:
 
     def _start_round(self, round_ms: float) -> None:
         self._round_ms = round_ms
-        self._timer = asyncio.get_running_loop().call_later(round_ms / 1000, self._dispatch_batch)
+        # uvloop runs timers before the callback that ends a turn, so a long round would delay that turn's commit.
+        dispatch = self._dispatch_soon if self.is_saturated else self._dispatch_batch
+        self._timer = asyncio.get_running_loop().call_later(round_ms / 1000, dispatch)
         if self._polled is not None:
             self._polled.watch(False)
 

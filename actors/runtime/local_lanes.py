@@ -30,20 +30,27 @@ class LocalLanes:
         """The inbox of each running slice, by its identity and lane port."""
         self.due: deque[LocalInbox] = deque()
         """The inboxes that are not empty."""
+        self.urgent: deque[Callable[[], None]] = deque()
+        """Callbacks that `run` calls before the next inbox. Any thread may append one, and must then schedule `run`."""
         self.worked_ns = 0
         """When any of the slices last finished its input or its turn, by `perf_counter_ns`."""
         self._is_running = self._is_scheduled = False
 
     def run(self) -> None:
         """Deliver the queued messages, and those that they cause. Has no effect during a delivery."""
-        due = self.due
-        if self._is_running or not due:
+        due, urgent = self.due, self.urgent
+        if self._is_running or not (due or urgent):
             return
         self._is_running = True
         try:
             until_ns = perf_counter_ns() + RUN_NS
-            while due and due.popleft().deliver(until_ns):
-                pass
+            has_time = True
+            while has_time and (due or urgent):
+                if not urgent:
+                    has_time = due.popleft().deliver(until_ns)
+                if urgent:
+                    urgent.popleft()()
+                    has_time = perf_counter_ns() <= until_ns
         finally:
             self._is_running = False
         if due:

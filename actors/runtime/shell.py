@@ -231,7 +231,11 @@ class Shell:
 
     def stored(self, upto: int) -> None:
         """Report that the session store's write batches up to `upto` are durable. Thread-safe."""
-        self.post(Stored(upto))
+        # A subscriber gets at most one window of notifications per commit. With `post`, the next window would wait for
+        # two iterations of a busy event loop: one for the event, and one for the end of its turn.
+        self._handover.urgent.append(partial(self._dispatch_stored, Stored(upto)))
+        with contextlib.suppress(RuntimeError):  # the event loop is closed
+            self._loop.call_soon_threadsafe(self._handover.run)
 
     def store_failed(self, error: BaseException) -> None:
         """Stop this process because its sessions or its log of matched publications cannot be written. Thread-safe."""
@@ -331,6 +335,10 @@ class Shell:
         began_ns = perf_counter_ns()
         self.handle(event, began_ns)
         self.input_ended(began_ns)
+
+    def _dispatch_stored(self, event: Stored) -> None:
+        self.handle(event, perf_counter_ns())
+        self.end_turn()
 
     def _dispatch_of_client(self, event: Event) -> None:
         if type(event) is ClientReads and not self._drain_due:  # a whole batch, so no more input will follow

@@ -289,6 +289,8 @@ class Journal:
         """Why the oldest pending batch cannot be written (see `WritesWait`), or "" if nothing prevents it."""
         self.is_due = False
         """Whether the next `take` closes the current batch."""
+        self.expects_pubacks = False
+        """Set when a subscriber is sent many messages, until a tick or until PUBACKs need a batch at once."""
         self.gate_batch = 0
         """The batch until which the output gate is closed, or 0 if it is open."""
         self.gated: dict[int, int] = {}
@@ -353,7 +355,7 @@ class Journal:
         """Include the deferred, non-urgent changes in the next batch of disk writes."""
         if self._deferred and self._issued - self._issued_at_tick < FREQUENT:
             self._changed |= self._deferred
-        self._issued_at_tick = self._issued
+        self._issued_at_tick, self.expects_pubacks = self._issued, False
         self.is_due = bool(self._writes or self._changed or self._actions)
 
     def postpone(self) -> None:

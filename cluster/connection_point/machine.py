@@ -351,11 +351,15 @@ class ConnectionPoint:
             self._out.append(Again())
 
     def _may_hold_batch(self) -> bool:
-        """Return whether the journal's batch may stay open until the previous one is on disk, and so grow.
+        """Return whether the journal's batch may stay open, and so grow.
+
+        It waits until the previous batch is on disk, and then for the PUBACKs of the messages that were sent after it.
+        They would otherwise just miss the batch, and each of a subscriber's windows would take two commits.
 
         A process that may exit soon must not hold one, because it writes only the batches that it has closed.
         """
-        return bool(self.parts.journal.pending) and not self.parts.journal.gate_batch and self._is_stable()
+        journal = self.parts.journal
+        return (journal.pending > 0 or journal.expects_pubacks) and not journal.gate_batch and self._is_stable()
 
     def _is_stable(self) -> bool:
         return self._membership.next is None and not self._peer_messages.is_closing and self._may_publish_events()

@@ -19,6 +19,8 @@ from cluster.wire.content import CONTENT, PLAIN_HEADS, payload_attributes
 
 PLAIN_PACKET_BYTES = 2048
 """Maximum size of a PUBLISH that the fast decoder handles."""
+MANY_PUBACKS = 8
+"""A subscriber that acknowledges this many messages at once may be limited by its window."""
 PUBACK_HEAD = b"\x40\2"
 """The start of a PUBACK without a reason code. Only its packet identifier follows."""
 PUBACK_BYTES = 4

@@ -49,7 +49,7 @@ from cluster.mqtt.connection import MqttConnection, TickTime
 from cluster.mqtt.link import CLOSED, MqttSettings
 from cluster.mqtt.moving import StateCodec
 from cluster.mqtt.payloads import PayloadReader
-from cluster.mqtt.plain_reading import PUBACK_BYTES, PUBACK_HEAD
+from cluster.mqtt.plain_reading import MANY_PUBACKS, PUBACK_BYTES, PUBACK_HEAD
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
 from cluster.wire.frames import Bye, ClientFrame, HoldWill, Move, Relocate, ServerFrame, Welcome
@@ -250,6 +250,7 @@ class MqttEndpoint(SocketEndpoint):
         assert durable.mqtt is not None, "not an MQTT session"
         durable.mqtt.sent |= sent
         durable.journal.changed(durable, can_wait=True)  # an early PUBACK saves storing the identifier
+        durable.journal.expects_pubacks |= len(positions) >= MANY_PUBACKS
         return self._send(data)
 
     def send_puback(self, sequence: int) -> bool:

@@ -194,7 +194,9 @@ class MqttSessions:
         for packet_id in positions:
             durable.mqtt.sent.pop(packet_id, None)
         durable.mqtt.sent = durable.mqtt.sent or {}  # frees the hash table
-        durable.journal.changed(durable, can_wait=durable.progress.is_half_free)
+        can_wait = durable.progress.is_half_free
+        durable.journal.changed(durable, can_wait=can_wait)
+        durable.journal.expects_pubacks &= can_wait  # this subscriber must not wait for a slower one
         session = self._table.sessions[durable.number]
         session.stalled_ms = None
         if durable.unsettled or session.subscriptions.serving or session.subscriptions.replays:

@@ -27,7 +27,7 @@ from cluster.mqtt.plain_reading import puback_ids
 from cluster.mqtt.reader import PacketReader
 from cluster.wire.mqtt_state import SentMessage
 from tests.support.mqtt.many_devices import Fleet
-from tests.support.mqtt.steps import acknowledge, publish, with_persistent_subscriber
+from tests.support.mqtt.steps import acknowledge, publish, tick_all, with_persistent_subscriber
 
 
 @pytest.mark.full
@@ -143,6 +143,22 @@ def test_a_saturated_process_collects_its_writes_while_a_commit_is_pending(is_sa
     del fleet.assembly.unsynced
     fleet.settle()
     assert len(fleet.got(0)) == 3
+
+
+@pytest.mark.parametrize("ends_wait", [acknowledge, tick_all])
+@pytest.mark.parametrize(("is_saturated", "window", "commits"), [(True, 10, 0), (True, 1, 1), (False, 10, 1)])
+def test_a_saturated_process_commits_with_the_pubacks_of_a_large_window(is_saturated, window, commits, ends_wait):
+    fleet, stores = with_persistent_subscriber(11, receive_maximum=window)
+    fleet.assembly.is_saturated = is_saturated
+    fleet.written.clear()
+    publish(fleet, range(1, 11), 1)
+    stores.clear()
+    publish(fleet, [11], 1)
+    assert (len(fleet.got(0)), len(stores), 11 in fleet.written) == (window, commits, commits > 0)
+    if not commits:
+        ends_wait(fleet)
+        fleet.settle()
+        assert (len(stores), 11 in fleet.written) == (1, True)
 
 
 def test_a_single_notification_needs_no_frame_and_is_stored_as_with_frames(monkeypatch):

@@ -19,6 +19,7 @@ from cluster.messages import (
     LaneUp,
     Received,
     Send,
+    Stored,
 )
 from tests.support.brokers.shells import actors
 from tests.support.conversation import conversation
@@ -57,6 +58,18 @@ async def test_a_long_queue_keeps_its_order_and_lets_the_event_loop_run(monkeypa
         assert received(receiver) == messages
         assert seen == set(range(20))
         await sender.script.until(Flushed())
+
+
+@conversation
+async def test_commits_are_served_in_order_and_before_the_queued_messages(monkeypatch):
+    monkeypatch.setattr(local_lanes, "RUN_NS", 0)
+    async with actors(*PAIR, handover=LocalLanes()) as (sender, receiver):
+        await sender.connect(receiver)
+        sender.shell.perform([Send(receiver.peer, Delivered([1]))])
+        receiver.shell.stored(1)
+        receiver.shell.stored(2)
+        await receiver.script.until(message := Received(sender.peer, Delivered([1])))
+        assert receiver.script.events[1:] == [Stored(1), Stored(2), message]
 
 
 @conversation

@@ -71,14 +71,13 @@ async def test_a_write_that_does_not_complete(tmp_path, peer, place, gauge):
     ):
         await client.subscribe("n > 0")
         shell, held = cluster.shells[peer], []
-        dispatch = shell._dispatch_posted
-        shell._dispatch_posted = lambda event: held.append(event) if type(event) is Stored else dispatch(event)
+        handle = shell.handle
+        shell.handle = lambda event, *times: held.append(event) if type(event) is Stored else handle(event, *times)
         publishing = asyncio.create_task(client.publish({"n": 1}, ack="stored"))
         await until(lambda: held and cluster.gauge(peer.layer, gauge))
         assert place in places(cluster, peer)
-        shell._dispatch_posted = dispatch
-        await asyncio.sleep(0)
-        dispatch(held[-1])
+        shell.handle = handle
+        shell.dispatch(held[-1])
         await publishing
 
 

@@ -70,6 +70,7 @@ async def test_behind_a_backlog_a_clients_reads_are_joined_and_turns_are_bounded
     [
         pytest.param(1, ClientBytes(0, bytes(SMALL_BYTES + 1), NOW_US), id="large"),
         pytest.param(1, ClientBytes(399, b"next", NOW_US + 5000), id="soon after its last"),
+        pytest.param(1, ClientBytes(0, b"\x40\2\0\1" * 50, NOW_US), id="many PUBACKs"),
         pytest.param(1, ClientBytes(400, b"login", NOW_US), id="its first"),
         pytest.param(1, ClientBytes(0, b"reading", NOW_US + 200_000), id="quiet again"),
         pytest.param(1, ClientBytes(0, b"reading", NOW_US - 1_000_000), id="the clock was set back"),
