@@ -24,6 +24,7 @@ from pathlib import Path
 
 import msgspec
 
+from actors.storage import checked_database
 from actors.storage.output_lock import join_output
 from actors.supervision.processes import prepare_process
 from bench.common.process import rss_mb
@@ -112,6 +113,9 @@ class Runner:
 
 def _pace(_roles: object) -> None:
     ctypes.CDLL(None).pace()
+    # File times are not slowed. A commit that is not recorded at once would look like another program's write, and the
+    # worker would stop to examine its whole database.
+    checked_database.RECORD_NS = 0
 
 
 def _start_profile(_roles: object) -> None:
