@@ -458,6 +458,13 @@ class Admin:
         """
         return await self._request("sink_marks", (client_id, marks))
 
+    async def _sink_barrier(self, name: str) -> int | None:
+        """Return the epoch of the last recovery, or None if the request must be repeated.
+
+        With a `name`, the result is None until the queues have stored what was in flight at its first request.
+        """
+        return (await self._request("sink_barrier", name)).get("recovery_epoch")
+
     async def end_sink_sessions(self, kept: Sequence[str]) -> EndedSessions:
         """End the durable sessions of all sinks except those with these client ids.
 

@@ -3,8 +3,11 @@
 1. The new generation inherits the old one's *marks*: the last sequence of each publisher (`durable/marks.py`). Its
    connection points may be others, which cannot know whether the sink has received a retransmitted publication.
 2. The new generation subscribes, but writes nothing. Both generations now receive every publication.
-3. The old queues are marked as retiring. Each ends when the broker reports it as drained (`durable/retiring.py`).
-4. The new generation starts to write, one queue in this process and each other one in a child.
+3. A barrier brings the old queues what was matched before that. A crash could lose such a publication while a new queue
+   has a later one, and would take the retransmission for a duplicate. A new queue is therefore *provisional* until the
+   barrier has passed without a recovery. Otherwise it is discarded, and created again.
+4. The old queues are marked as retiring. Each ends when the broker reports it as drained (`durable/retiring.py`).
+5. The new generation starts to write, one queue in this process and each other one in a child.
 
 So nothing is lost, and nothing overtakes an earlier publication of its publisher. PostgreSQL skips what the old
 generation has written already (`postgres_overlap.py`), and Kafka gets it again. The sessions are the only state: after
@@ -14,6 +17,7 @@ a crash or another change, the same steps retire all older generations, oldest f
 from __future__ import annotations
 
 import asyncio
+import secrets
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any
@@ -27,7 +31,7 @@ from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
 from cluster.language.replay_clauses import split_past
 from cluster.rules.keys import publisher_bit
-from cluster.wire.sink_queues import RETIRING_VARIABLE, SinkQueue, queues_of, wanted_queues
+from cluster.wire.sink_queues import PROVISIONAL_VARIABLE, RETIRING_VARIABLE, SinkQueue, queues_of, wanted_queues
 
 POLL_S = 0.05
 END_S = 10.0
@@ -106,6 +110,8 @@ class SinkQueues:
                 successor.inherits_past = any(one.has_past for one in oldest)
                 successor.first_change = generations[1]
                 tasks.create_task(self._run_until(successor, lambda: not set(old) & set(self._existing())))
+        for successor in waiting:
+            successor.marks = []  # the runner is kept for its counters
         self._ended += waiting
 
     async def _marks_of(self, runner: _RetiringRunner) -> Marks:
@@ -148,17 +154,34 @@ class _WaitingRunner(SinkRunner):
         return row | {"stalled_s": 0.0} if row["state"] == "running" else row
 
     async def _deliver(self, client: Client) -> None:
+        if client.held and PROVISIONAL_VARIABLE in client.context:
+            await client.close(end_session=True)
+            return
         if not client.held:
+            await client.set_context({PROVISIONAL_VARIABLE: True})
             admin = await self._source.admin()
             for at in range(0, len(self.marks) or 1, MARKS_PER_REQUEST):  # without marks, everything is new to it
                 if not await admin._sink_marks(self.client_id, self.marks[at : at + MARKS_PER_REQUEST]):
                     raise KittiwakeError(f"the queue {self.client_id} is moving or unreachable")
-        self.marks = []
         if self.inherits_past and not client.held:
             await client.set_context({PAST_VARIABLE: self._past, OVERLAP_VARIABLE: 0})
         elif not client.held:  # a new `since` clause asks again for what was written during earlier changes
             await client.set_context({OVERLAP_VARIABLE: self.first_change})
         await super()._deliver(client)
+
+    async def _covering_subscription(self, client: Client, earlier: list[Subscription]) -> Subscription:
+        if earlier:
+            return await super()._covering_subscription(client, earlier)
+        epoch = await self._recovery_epoch()
+        subscription = await super()._covering_subscription(client, earlier)
+        if await self._recovery_epoch(after_barrier=secrets.token_hex(8)) != epoch:
+            raise KittiwakeError(f"a process failed while the queue {self.client_id} was created; creating it again")
+        return subscription
+
+    async def _recovery_epoch(self, after_barrier: str = "") -> int:
+        while (epoch := await (await self._source.admin())._sink_barrier(after_barrier)) is None:
+            await asyncio.sleep(self._retry_s[0])
+        return epoch
 
     def _open_destination(self, client: Client) -> Destination:
         return _Closed()
@@ -190,7 +213,7 @@ class _RetiringRunner(SinkRunner):
         return None
 
     async def _deliver(self, client: Client) -> None:
-        if client.held:
+        if client.held and PROVISIONAL_VARIABLE not in client.context:
             await super()._deliver(client)
             if not self._is_drained:
                 return

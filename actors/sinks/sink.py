@@ -38,7 +38,7 @@ from cluster.language.replay_clauses import NOW, Past, split_past, with_past
 from cluster.rules.spans import zone_named
 from cluster.users.names import INTERNAL_USER, prefix_of
 from cluster.wire.results import ANY_SEVERITY
-from cluster.wire.sink_queues import ONLY_QUEUE, SinkQueue
+from cluster.wire.sink_queues import ONLY_QUEUE, PROVISIONAL_VARIABLE, SinkQueue
 
 if TYPE_CHECKING:
     from actors.sinks.alertmanager import AlertmanagerDestination
@@ -214,6 +214,8 @@ class SinkRunner:
         # Subscribe first, so that the queue fills even if the destination's settings are wrong.
         earlier = [await client.take_up(number) for number in client.held]  # the subscriptions of earlier runs
         current = await self._covering_subscription(client, earlier)
+        if PROVISIONAL_VARIABLE in client.context:  # it has been checked, or has no predecessors left (`queues.py`)
+            await client.set_context({PROVISIONAL_VARIABLE: None})
         is_resumed = current in earlier
         output_id, past = zlib.crc32(str(self._config.output.path).encode()), _parts(self._text).past
         if is_new_output := client.context.get(OUTPUT_VARIABLE) != output_id:

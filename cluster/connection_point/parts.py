@@ -28,6 +28,7 @@ from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.groups import GroupRelay
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.durable.retiring import SinkBarriers
 from cluster.connection_point.interest.tracker import InterestTracker
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.client_moves import ClientMoves
@@ -455,6 +456,7 @@ class Parts:
         self.groups = GroupRelay(
             clock, table, out, self.resident_sessions, self.durable_sessions, self.client_departure.after_barrier
         )
+        self.sink_barriers = SinkBarriers(self.journal, out, self.client_departure.after_barrier)
         self.filter_checker = FilterChecker(clock, table, out)
         self.initial_delivery = InitialDelivery(
             config=config,

@@ -309,6 +309,8 @@ class PeerMessages:
             case TraceClient(question):
                 entries = msgspec.json.encode(parts.connections.traces.poll(message))
                 self._out.append(Send(peer, Explained(question, entries)))
+            case ChangeSessions(command="sink_barrier"):
+                parts.sink_barriers.answer(message, self._view_changes.recovered)
             case ChangeSessions():
                 change_sessions(
                     message,

@@ -45,6 +45,7 @@ SESSION_COMMANDS: dict[str, type] = {
     "resend": list[ResentLetter],
     "end_sink_sessions": set[str],
     "sink_marks": MarksRequest,
+    "sink_barrier": str,
 }
 """The commands for durable sessions, each with the type of its arguments."""
 
@@ -163,7 +164,8 @@ class Queries:
     ) -> list[Instruction]:
         """Start one of the SESSION_COMMANDS. Raises msgspec.DecodeError."""
         msgspec.json.decode(arguments, type=SESSION_COMMANDS[command])
-        joined = _joined_outcomes if command == "resend" else _joined_marks if command == "sink_marks" else _joined_ends
+        joins = {"resend": _joined_outcomes, "sink_marks": _joined_marks, "sink_barrier": _joined_barriers}
+        joined = joins.get(command, _joined_ends)
         return self._ask_all(operator, ChangeSessions(self._last_id + 1, command, arguments), joined, points, now_ms)
 
     def _ask_all(
@@ -239,6 +241,12 @@ def _joined_outcomes(missing: list[str], answers: list[Document]) -> Document:
 
 def _joined_marks(missing: list[str], answers: list[Document]) -> Document:
     return max(answers, key=len, default={})  # only the queue's connection point has any
+
+
+def _joined_barriers(missing: list[str], answers: list[Document]) -> Document:
+    if missing or not answers or not all(one["has_passed"] for one in answers):
+        return {}
+    return {"recovery_epoch": max(one["recovery_epoch"] for one in answers)}
 
 
 def _joined_ends(missing: list[str], answers: list[Document]) -> EndedSessions:

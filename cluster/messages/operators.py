@@ -73,7 +73,7 @@ class ChangeSessions(Message, frozen=True, array_like=True, tag=200, gc=False):
     question: int
     """The query id, echoed in the reply."""
     command: str
-    """`resend`, `sink_marks` or `end_sink_sessions`."""
+    """`resend`, `sink_marks`, `sink_barrier` or `end_sink_sessions`."""
     arguments: bytes
     """The request's JSON arguments, which the coordinator has validated."""
 

@@ -29,7 +29,7 @@ from cluster.messages import COORDINATOR_PEER, ChangeSessions, Explained, Send
 from cluster.wire import columns
 from cluster.wire.dead_letters import ResentLetter, resent_line
 from cluster.wire.sequences import Watermarks
-from cluster.wire.sink_queues import RETIRING_VARIABLE, MarksRequest, sink_id_of
+from cluster.wire.sink_queues import PROVISIONAL_VARIABLE, RETIRING_VARIABLE, MarksRequest, sink_id_of
 
 Reply = Callable[[dict[str, Any]], None]
 
@@ -104,13 +104,13 @@ def _sink_marks(arguments: bytes, resident: ResidentSessions, watermarks: Waterm
     if durable is None or durable.frozen_to is not None:
         reply({})
         return
-    if inherited is None:
+    if inherited is not None:
+        inherit_marks(durable, inherited)
+    elif PROVISIONAL_VARIABLE not in durable.context:
         in_use = watermarks if durable.marks is None else durable.marks
         listed = durable.publishers.digests
         latest = in_use.latest(PUBLISHERS_MAX)  # a successor keeps no more, and all could take seconds
         marks = [(*key, upto) for key, upto in latest if listed is None or digest_of(key[0]) in listed]
-    else:
-        inherit_marks(durable, inherited)
     # A successor must not skip a publication that a crash can still remove from this queue.
     resident.journal.then(lambda: reply({"marks": marks}))
 

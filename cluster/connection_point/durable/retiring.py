@@ -6,13 +6,38 @@ in the output, and the sink settles the queue up to there. After a restart or a 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 
+import msgspec
+
+from cluster.connection_point.journal import Journal
 from cluster.connection_point.records import Session
 from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.output import Output
+from cluster.messages import COORDINATOR_PEER, ChangeSessions, Explained, Send
 
 SKEW_US = 60_000_000
 """How far a subscription that stays behind must read past the barrier, because rows have other machines' times."""
+BARRIERS_KEPT = 1024
+
+
+class SinkBarriers:
+    """Answers `Admin._sink_barrier`. The sink polls, because a barrier can take longer than a request may."""
+
+    def __init__(self, journal: Journal, out: Output, after_barrier: Callable[[Callable[[], None]], None]) -> None:
+        self._journal = journal
+        self._out = out
+        self._after_barrier = after_barrier
+        self._passed: deque[str] = deque(maxlen=BARRIERS_KEPT)
+
+    def answer(self, request: ChangeSessions, recovery_epoch: int) -> None:
+        name = msgspec.json.decode(request.arguments, type=str)
+        has_passed = not name or name in self._passed
+        if not has_passed:
+            self._after_barrier(lambda: self._passed.append(name))
+        document = msgspec.json.encode({"has_passed": has_passed, "recovery_epoch": recovery_epoch})
+        self._journal.then(lambda: self._out.append(Send(COORDINATOR_PEER, Explained(request.question, document))))
 
 
 class RetiringQueue:

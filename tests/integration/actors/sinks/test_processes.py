@@ -32,7 +32,7 @@ from cluster.testing import LocalCluster
 from cluster.wire.sink_queues import SinkQueue
 from tests.integration.actors.sinks.postgres_support import batch, stored, write
 from tests.support.brokers.edge import edge_broker, edge_config
-from tests.support.cluster.faults import crash, stalled_lane
+from tests.support.cluster.faults import crash, machine_of, stalled_lane
 from tests.support.conversation import conversation
 from tests.support.sinks import FAST_RETRY_S, numbered, publish, query
 from tests.support.waiting import deadline, until
@@ -153,13 +153,62 @@ async def run_with(broker, *, is_down=False, **changes):
         running.cancel()
 
 
+@contextlib.asynccontextmanager
+async def three_connection_points(tmp_path, store_url, monkeypatch):
+    def sink_client(_, name, **options):  # the old queue is at connection point 0, and the new ones at 1
+        return local.connect(f"kittiwake/{name}", connection_point=int("of" in name), **options)
+
+    config = edge_config(tmp_path, sinks=sinks(store_url))
+    # If the sink added these, a query that waits for its lock would block its event loop.
+    query(store_url, "ALTER TABLE r ADD time timestamptz, ADD publisher text, ADD sequence int, ADD attributes jsonb")
+    settings = config_from({"layers": {"connection_points": 3}, "rebalancing": {"automatic": False}})
+    monkeypatch.setattr(sink, "internal_client", sink_client)
+    monkeypatch.setattr(alarms, "open_admin", lambda _: local.admin)
+    async with LocalCluster(config=settings) as local:
+        yield local, SimpleNamespace(config=config, admin=local.admin)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("restarts_with", [None, 2, 3])
+@conversation
+async def test_a_reading_that_was_in_flight_when_new_queues_subscribed_is_not_taken_for_a_duplicate(
+    tmp_path, store_url, monkeypatch, restarts_with
+):
+    async def resize_to(processes):
+        async with run_with(broker, processes=processes):
+            pass
+
+    def subscribed():
+        sessions = machine_of(local, Peer(CONNECTION_POINT, 1)).parts.resident_sessions
+        return [one for one in sessions if one.subscriptions]
+
+    async with three_connection_points(tmp_path, store_url, monkeypatch) as (local, broker):
+        await resize_to(1)
+        with stalled_lane(local, Peer(EXIT_POINT, 0), Peer(CONNECTION_POINT, 0), is_lost=True):
+            publisher = await local.connect("p", instance=7, connection_point=2)
+            await publisher.publish({"n": 0}, ack="none")
+            resizing = asyncio.create_task(resize_to(2))
+            await until(lambda: len(subscribed()) == 2)
+            await publisher.publish({"n": 1}, ack="none")
+            await until(lambda: sum(one.unsettled for one in subscribed()) == 1)
+            if restarts_with:
+                resizing.cancel()
+            await publisher.close(timeout_s=0)
+            for peer in (Peer(CONNECTION_POINT, 2), Peer(EXIT_POINT, 0)):
+                crash(local, peer)
+        with contextlib.suppress(asyncio.CancelledError):
+            await resizing
+        async with run_with(broker, processes=restarts_with or 2):
+            async with local.connect("p", instance=7) as returned:
+                await returned.publish_many(numbered(3))
+            await until(lambda: 2 in stored(store_url))
+    assert stored(store_url) == [0, 1, 2]
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("first_copy", ["before the change", "during the change", "missed by the old queue"])
 @conversation
 async def test_a_late_retransmission_is_written_once(tmp_path, store_url, monkeypatch, first_copy):
-    def sink_client(_, name, **options):  # the old queue is at connection point 0, and the new ones at 1
-        return local.connect(f"kittiwake/{name}", connection_point=int("of" in name), **options)
-
     async def crash_while_publishing(reached):
         """Let a reading reach only one of those connection points, and leave it unacknowledged."""
         async with local.connect(connection_point=reached, durable=True, client_id="other") as other:
@@ -172,14 +221,8 @@ async def test_a_late_retransmission_is_written_once(tmp_path, store_url, monkey
                 for peer in (Peer(CONNECTION_POINT, 2), exit_point):
                     crash(local, peer)
 
-    config, exit_point = edge_config(tmp_path, sinks=sinks(store_url)), Peer(EXIT_POINT, 0)
-    # If the sink added these, a query that waits for its lock would block its event loop.
-    query(store_url, "ALTER TABLE r ADD time timestamptz, ADD publisher text, ADD sequence int, ADD attributes jsonb")
-    settings = config_from({"layers": {"connection_points": 3}, "rebalancing": {"automatic": False}})
-    monkeypatch.setattr(sink, "internal_client", sink_client)
-    monkeypatch.setattr(alarms, "open_admin", lambda _: local.admin)
-    async with LocalCluster(config=settings) as local:
-        broker = SimpleNamespace(config=config, admin=local.admin)
+    exit_point = Peer(EXIT_POINT, 0)
+    async with three_connection_points(tmp_path, store_url, monkeypatch) as (local, broker):
         async with run_with(broker):
             if first_copy == "before the change":
                 await crash_while_publishing(0)
