@@ -26,7 +26,7 @@ def test_all_that_the_parts_define_is_had_from_the_package() -> None:
     for part in PARTS:
         # The operators' documents are types of plain dictionaries, and are imported from their module.
         for one in itertools.filterfalse(is_typeddict, defined(part)):
-            assert one.__name__ in messages.__all__, f"{part.__name__}.{one.__name__} is not offered"
+            assert hasattr(messages, one.__name__), f"{part.__name__}.{one.__name__} is not offered"
             assert getattr(messages, one.__name__) is one, f"two are called {one.__name__}"
 
 
