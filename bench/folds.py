@@ -40,7 +40,7 @@ from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.printing import show
 from cluster.config import FoldingSettings
-from cluster.connection_point.durable import StoredNotification
+from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.journal import Append, SaveRule
 from cluster.rules.parser import parse_rule
 from cluster.rules.records import RuleRecorder

@@ -20,7 +20,7 @@ from cluster.connection_point.client_requests import ClientRequests
 from cluster.connection_point.clients.forwarded_clients import ForwardedClients
 from cluster.connection_point.clients.sdk_endpoint import ForwardingSdkEndpoint, SdkEndpoint
 from cluster.connection_point.clients.turns import Turns
-from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.inspection.limit_watch import LimitWatch
 from cluster.connection_point.inspection.session_totals import SessionTotals
 from cluster.connection_point.migration.arrivals import ConnectionArrivals

@@ -13,7 +13,7 @@ from cluster.connection_point.clients.trace_buffer import Trace
 from cluster.connection_point.delivery.guard import Guard
 from cluster.connection_point.delivery.queue.interface import HeldSubscription, SessionQueue
 from cluster.connection_point.delivery.queue.outbox import MemoryQueue, Position
-from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.migration.overlap import Overlap
 from cluster.connection_point.past.replay import Replay
 from cluster.connection_point.publishing.publish_permissions import RefusedPublications

@@ -11,9 +11,11 @@ from unittest.mock import patch
 from cluster.connection_point.clients.login import Login
 from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.delivery.run_tokens import RunTokens
-from cluster.connection_point.durable import DurableSession, NotifyBatch, moving
+from cluster.connection_point.durable import moving
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
+from cluster.connection_point.durable.entries import NotifyBatch
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.migration.client_departure import ClientDeparture

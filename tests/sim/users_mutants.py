@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cluster.connection_point.delivery.guard import Guard
 from cluster.connection_point.delivery.queue.outbox import Chunk, MemoryQueue
-from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.records import Session
 from cluster.connection_point.subscribing.filter_task import FilterTask
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions

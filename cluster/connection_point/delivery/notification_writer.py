@@ -18,7 +18,7 @@ from cluster.connection_point.delivery.drop_reports import DropReports
 from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.delivery.run_tokens import RunTokens
-from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.migration.rule_moves import RuleMoves
 from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial_delivery import InitialDelivery

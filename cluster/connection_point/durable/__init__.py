@@ -42,21 +42,3 @@ Each file uses only those above it:
     retiring           finds out when a sink's replaced queue may end
     operator_requests  resends dead letters, passes on a resized sink's marks, and ends the sessions of removed sinks
 """
-
-from __future__ import annotations
-
-from cluster.connection_point.delivery.queue.interface import HeldSubscription
-from cluster.connection_point.durable.entries import NotifyBatch, OwedNotification, StoredNotification
-from cluster.connection_point.durable.queue import SharedUsage
-from cluster.connection_point.durable.reservations import RESERVED
-from cluster.connection_point.durable.session import DurableSession
-
-__all__ = [
-    "RESERVED",
-    "DurableSession",
-    "HeldSubscription",
-    "NotifyBatch",
-    "OwedNotification",
-    "SharedUsage",
-    "StoredNotification",
-]

@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from cluster.connection_point.clients.sweep import Sweep
-from cluster.connection_point.durable import DurableSession, deduplication
+from cluster.connection_point.durable import deduplication
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.state.table import ClientTable
 from cluster.users.gate import Gate
 

@@ -15,9 +15,9 @@ from functools import partial
 from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.delivery.shared_groups import group_member
-from cluster.connection_point.durable import DurableSession
 from cluster.connection_point.durable.deadlines import Deadlines
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions

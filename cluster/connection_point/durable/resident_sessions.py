@@ -10,8 +10,10 @@ from collections.abc import Iterator
 
 from cluster.config import Config, Durable, Flow
 from cluster.config.sinks import sink_of
-from cluster.connection_point.durable import DurableSession, SharedUsage, deduplication
+from cluster.connection_point.durable import deduplication
+from cluster.connection_point.durable.queue import SharedUsage
 from cluster.connection_point.durable.restoring import restore_session
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import EndSession, Journal, Recovered
 from cluster.connection_point.state.counters import decrement
 from cluster.helpers.quota import may_take, with_reserve

@@ -13,7 +13,7 @@ from operator import attrgetter
 
 from cluster.conditions.parts import part_of
 from cluster.config import Config
-from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.parts import Parts
 from cluster.health.verdict import (
     MEMORY,

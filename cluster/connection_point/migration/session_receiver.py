@@ -25,10 +25,13 @@ import msgspec
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.delivery.client_names import ClientNames
+from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.delivery.shared_groups import shared_numbers
-from cluster.connection_point.durable import DurableSession, HeldSubscription, StoredNotification, moving
+from cluster.connection_point.durable import moving
 from cluster.connection_point.durable.durable_sessions import DurableSessions
+from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.release import STEP_MS
 from cluster.connection_point.past.replays import Replays

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.clients.login_order import LoginOrder
-from cluster.connection_point.durable import DurableSession
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.mqtt.wills import Wills, WillWatch

@@ -16,7 +16,8 @@ from itertools import islice
 from cluster.config import Config
 from cluster.connection_point.clients.sweep import Sweep
 from cluster.connection_point.delivery.split_messages import is_mqtt_subscriber
-from cluster.connection_point.durable import DurableSession, deduplication
+from cluster.connection_point.durable import deduplication
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import Journal, SaveWatermarks
 from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial import Initial, frame_of

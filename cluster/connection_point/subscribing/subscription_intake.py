@@ -6,7 +6,7 @@ from collections import deque
 
 from cluster.connection_point.delivery.client_names import ClientNames
 from cluster.connection_point.delivery.drop_reports import DropReports
-from cluster.connection_point.durable import HeldSubscription
+from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.past.replays import Replays

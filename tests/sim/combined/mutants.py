@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from cluster import messages
 from cluster.connection_point.delivery.queue.chunk import joined
-from cluster.connection_point.durable import NotifyBatch
+from cluster.connection_point.durable.entries import NotifyBatch
 from cluster.connection_point.journal import RemoveRetained, RemoveRule
 from cluster.language.normal import OneOf
 from cluster.wire.frames import LeaseRenewed

@@ -8,7 +8,7 @@ import pytest
 
 from cluster.config import Flow
 from cluster.connection_point.client_requests import ClientRequests
-from cluster.connection_point.durable import NotifyBatch
+from cluster.connection_point.durable.entries import NotifyBatch
 from cluster.helpers import fast_paths
 from cluster.messages import (
     COORDINATOR_PEER,

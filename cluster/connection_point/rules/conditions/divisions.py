@@ -44,7 +44,7 @@ from cluster.conditions.parts import (
 )
 from cluster.conditions.runner import generation_of, part_instance
 from cluster.connection_point.channel import PeerChannel
-from cluster.connection_point.durable import RESERVED
+from cluster.connection_point.durable.reservations import RESERVED
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.journal import Recovered, SaveRule

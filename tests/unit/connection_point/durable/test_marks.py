@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from cluster.config import Config, Durable
-from cluster.connection_point.durable import DurableSession, HeldSubscription, deduplication, moving
+from cluster.connection_point.delivery.queue.interface import HeldSubscription
+from cluster.connection_point.durable import deduplication, moving
 from cluster.connection_point.durable.resident_sessions import ResidentSessions
+from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import SavedSession
 from cluster.connection_point.stored_policy import parse_policy
 from cluster.testing.session_disk import SessionDisk

@@ -7,7 +7,7 @@ from typing import Any
 import msgpack
 
 from cluster.config import Durable
-from cluster.connection_point.durable import RESERVED
+from cluster.connection_point.durable.reservations import RESERVED
 from cluster.connection_point.retained.initial import Initial, admitted
 from cluster.messages import CONNECTION_POINT, Peer, RetainedPublication
 from cluster.testing import LocalCluster
