@@ -6,7 +6,8 @@
 3. A barrier brings the old queues what was matched before that. A crash could lose such a publication while a new queue
    has a later one, and would take the retransmission for a duplicate. A new queue is therefore *provisional* until the
    barrier has passed without a recovery. Otherwise it is discarded, and created again.
-4. The old queues are marked as retiring. Each ends when the broker reports it as drained (`durable/retiring.py`).
+4. The old queues are marked as retiring. Each ends when the broker reports it as drained
+   (`durable_lifecycle/retiring.py`).
 5. The new generation starts to write, one queue in this process and each other one in a child.
 
 So nothing is lost, and nothing overtakes an earlier publication of its publisher. PostgreSQL skips what the old

@@ -7,7 +7,7 @@ happens in transport callbacks.
     migration   the connection point is being removed, so the client connects to another one and keeps the old
                 connection until it has drained (`core/move.py`)
     referral    the cluster is overloaded, so a new subscriber connects to a partner cluster, and returns when that
-                connection ends (`connection_point/clients/referrals.py`)
+                connection ends (`connection_point/login/referrals.py`)
     renewal     halfway through a token's remaining lifetime, the client sends a new one on the open connection
 """
 

@@ -12,6 +12,6 @@
     subjects     works out from a rule what its alarms are about
     recipients   works out which sinks receive a condition's alarms
 
-The coordinator stores the definitions, and `connection_point/rules/conditions/` hosts the runners. See
+The coordinator stores the definitions, and `connection_point/conditions/` hosts the runners. See
 docs/reference/conditions.md.
 """

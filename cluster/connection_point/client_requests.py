@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from cluster.connection_point.conditions.requests import is_shared_subscription
 from cluster.connection_point.interest.tracker import SourceFrame
 from cluster.connection_point.parts import Parts
-from cluster.connection_point.records import TURN_US, Connection, Refusal, Session
-from cluster.connection_point.rules.conditions.requests import is_shared_subscription
+from cluster.connection_point.state.records import TURN_US, Connection, Refusal, Session
 from cluster.connection_point.subscribing.subscription_checks import CHANGE_US
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import frames
@@ -14,7 +14,7 @@ from cluster.wire.content import CONTENT
 from cluster.wire.groups import group_of
 from cluster.wire.results import KEY_PREFIX
 
-# Estimated processing times in microseconds, which are charged to `Connection.allowance` (see `clients/turns.py`).
+# Estimated processing times in microseconds, which are charged to `Connection.allowance` (see `endpoints/turns.py`).
 PUBLISH_US = 20  # per Publish frame
 PERMIT_US = 6  # per publication, if the user's role restricts or sets attributes
 BIND_US = 16  # per message with a raw payload (MQTT, links, HTTP) to which such a role is applied

@@ -17,22 +17,22 @@ from collections.abc import Iterable
 
 from cluster.config import Config
 from cluster.connection_point.client_requests import ClientRequests
-from cluster.connection_point.clients.forwarded_clients import ForwardedClients
-from cluster.connection_point.clients.sdk_endpoint import ForwardingSdkEndpoint, SdkEndpoint
-from cluster.connection_point.clients.turns import Turns
+from cluster.connection_point.conditions.edits import ConditionEdits
+from cluster.connection_point.conditions.endings import AlarmEndings
+from cluster.connection_point.conditions.running import RunningConditions
 from cluster.connection_point.durable.session import DurableSession
+from cluster.connection_point.endpoints.arrivals import ConnectionArrivals
+from cluster.connection_point.endpoints.forwarded_clients import ForwardedClients
+from cluster.connection_point.endpoints.mqtt_clients import MqttClients, MqttEndpoint
+from cluster.connection_point.endpoints.sdk_endpoint import ForwardingSdkEndpoint, SdkEndpoint
+from cluster.connection_point.endpoints.turns import Turns
 from cluster.connection_point.inspection.limit_watch import LimitWatch
 from cluster.connection_point.inspection.session_totals import SessionTotals
-from cluster.connection_point.migration.arrivals import ConnectionArrivals
-from cluster.connection_point.mqtt.mqtt_clients import MqttClients, MqttEndpoint
 from cluster.connection_point.mqtt.system_topics import SystemTopics
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.peer_messages import PeerMessages
-from cluster.connection_point.records import Connection
 from cluster.connection_point.reloading import Reloading, with_own_limits
-from cluster.connection_point.rules.conditions.edits import ConditionEdits
-from cluster.connection_point.rules.conditions.endings import AlarmEndings
-from cluster.connection_point.rules.conditions.running import RunningConditions
+from cluster.connection_point.state.records import Connection
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.messages import (
     COORDINATOR_PEER,

@@ -6,16 +6,16 @@ from collections.abc import Callable
 
 import msgspec
 
-from cluster.connection_point.clients.forwarded_clients import ForwardedClients
-from cluster.connection_point.clients.turns import Turns
-from cluster.connection_point.durable.operator_requests import change_sessions
+from cluster.connection_point.conditions.running import RunningConditions
+from cluster.connection_point.durable_lifecycle.operator_requests import change_sessions
+from cluster.connection_point.endpoints.arrivals import ConnectionArrivals
+from cluster.connection_point.endpoints.forwarded_clients import ForwardedClients
+from cluster.connection_point.endpoints.turns import Turns
 from cluster.connection_point.inspection.client_list import clients_listed
 from cluster.connection_point.inspection.user_usage import usage_listed
 from cluster.connection_point.inspection.why import explained, part_for
-from cluster.connection_point.migration.arrivals import ConnectionArrivals
 from cluster.connection_point.parts import Parts
-from cluster.connection_point.records import Connection
-from cluster.connection_point.rules.conditions.running import RunningConditions
+from cluster.connection_point.state.records import Connection
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.messages import (
     CONNECTION_POINT,

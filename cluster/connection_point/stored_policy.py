@@ -6,7 +6,7 @@ drop_oldest                       an ordinary one, with any queue policy (`langu
 block wakes=false                 one that wakes no sources
 shared(DIGEST) NAME               a shared one, requested as `shared(NAME)`; its queue uses drop_oldest
 block partition 3/12 per truck    a partition of a worker group (`wire/groups.py`)
-block buckets ff00                a part of a divided condition (`conditions/parts.py`); no client can request it
+block buckets ff00                a part of a divided condition (`cluster/conditions/parts.py`); not for clients
 """
 
 from __future__ import annotations

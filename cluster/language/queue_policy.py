@@ -7,7 +7,7 @@
     disconnect                   end the client's session
 
 A policy is sent as this text, with the attribute name written as in a filter. The policies are implemented in
-`connection_point/delivery/queue/`.
+`connection_point/queue/`.
 
 For latest_per_key, 1 and 1.0 are the same key, and publications without the attribute share one key. The newer
 notification goes to the end of the queue, which preserves per-publisher order. "Newer" means accepted later by the

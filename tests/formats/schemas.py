@@ -43,9 +43,9 @@ from autoscaler.inputs import recording
 from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.notes import DueWill, OlderValues
-from cluster.connection_point.past import replay
-from cluster.connection_point.rules.conditions.divisions import DivisionCut
-from cluster.connection_point.rules.rule_subscription import RuleStatus
+from cluster.connection_point.rules.divisions import DivisionCut
+from cluster.connection_point.state import replay
+from cluster.connection_point.state.rule_subscription import RuleStatus
 from cluster.coordinator.stored_state import Operation, StoredState
 from cluster.language.normal import NormalForm
 from cluster.output import manifest, schema, write_ahead

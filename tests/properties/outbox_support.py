@@ -11,8 +11,8 @@ from typing import Any
 import msgpack
 import numpy as np
 
-from cluster.connection_point.delivery.queue.drops import Drops
-from cluster.connection_point.delivery.queue.outbox import REASONS, Chunk, MemoryQueue, Position
+from cluster.connection_point.queue.drops import Drops
+from cluster.connection_point.queue.outbox import REASONS, Chunk, MemoryQueue, Position
 from cluster.language.queue_policy import Policy
 from cluster.wire.columns import MASK_PAGE, UINT32, UINT64, pack
 

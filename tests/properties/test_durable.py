@@ -16,9 +16,9 @@ import numpy as np
 import pytest
 
 from cluster.config import Durable, Flow
-from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import EndSession
+from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.stored_policy import parse_policy
 from cluster.wire import columns
 from cluster.wire.frames import Dropped

@@ -14,8 +14,8 @@ import msgspec
 import pytest
 
 from cluster.config import Durable, Flow
-from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.paused_queue import PausedQueue
+from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.stored_policy import parse_policy
 from tests.support.cluster.durable_home import BIG, Home, chunk
 

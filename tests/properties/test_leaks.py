@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from cluster.connection_point.rules.conditions import audience
+from cluster.connection_point.rules import audience
 from cluster.payloads.reader import PayloadReader
 from cluster.rules.report import ReportRule
 from cluster.uplink.privacy import copies, results, rules

@@ -9,8 +9,8 @@ import msgpack
 import msgspec
 import pytest
 
-from cluster.connection_point.delivery.queue.drops import Drops
-from cluster.connection_point.delivery.queue.outbox import REASONS, MemoryQueue, Position
+from cluster.connection_point.queue.drops import Drops
+from cluster.connection_point.queue.outbox import REASONS, MemoryQueue, Position
 from cluster.language.queue_policy import Policy
 from cluster.wire.columns import MASK_PAGE, UINT32, pack
 from tests.properties.outbox_support import POLICIES, Item, Model, chunk_of, items_of

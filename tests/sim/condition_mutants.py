@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from cluster.conditions.publication import ResultWriter
 from cluster.conditions.runner import ConditionRunner, new_instance
+from cluster.connection_point.conditions.running import RunningConditions
 from cluster.connection_point.delivery import notification_intake
 from cluster.connection_point.retained.store import RetainedStore
-from cluster.connection_point.rules.conditions.running import RunningConditions
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.records import State
 from cluster.wire import frames

@@ -8,10 +8,11 @@ from msgspec import structs
 
 from cluster.client.core.requests import Requests
 from cluster.client.core.served import ServedInContext
+from cluster.connection_point.filters import context_filters as filters
+from cluster.connection_point.filters.context_filters import ContextFilter, ContextFilters
 from cluster.connection_point.migration.session_receiver import SessionReceiver
-from cluster.connection_point.subscribing.context import filters, switching
+from cluster.connection_point.subscribing.context import switching
 from cluster.connection_point.subscribing.context.barrier import MatcherBarrier
-from cluster.connection_point.subscribing.context.filters import ContextFilter, ContextFilters
 from cluster.connection_point.subscribing.context.switching import ContextSwitching
 from tests.sim.mutants import Replace, mutant
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import cluster.coordinator.recoveries as recoveries
 from cluster.access_point.machine import AccessPoint
-from cluster.connection_point.subscribing.changes import PendingChanges
+from cluster.connection_point.routing.changes import PendingChanges
 from cluster.coordinator.repairs import Repairs
 from cluster.exit_point.machine import ExitPoint
 from cluster.matcher.machine import Matcher

@@ -16,12 +16,12 @@ from unittest.mock import patch
 import numpy as np
 
 from cluster.access_point.machine import AccessPoint
-from cluster.connection_point.delivery.queue.conflation import Claims, KeyAttributes
-from cluster.connection_point.delivery.queue.drops import DropLog
-from cluster.connection_point.delivery.queue.outbox import Chunk, MemoryQueue
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
+from cluster.connection_point.queue.conflation import Claims, KeyAttributes
+from cluster.connection_point.queue.drops import DropLog
+from cluster.connection_point.queue.outbox import Chunk, MemoryQueue
 from cluster.connection_point.subscribing.subscription_intake import SubscriptionIntake
 from cluster.coordinator.machine import Coordinator
 from cluster.exit_point.machine import ExitPoint

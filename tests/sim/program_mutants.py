@@ -8,22 +8,22 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import patch
 
-from cluster.connection_point.clients.login import Login
-from cluster.connection_point.delivery.client_names import ClientNames
+from cluster.connection_point.delivery.initial_delivery import InitialDelivery
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable import moving
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import NotifyBatch
-from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.durable.state import SavedState
+from cluster.connection_point.login.login import Login
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.session_receiver import SessionReceiver
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
-from cluster.connection_point.records import PendingChange, Session
-from cluster.connection_point.retained.initial_delivery import InitialDelivery
-from cluster.connection_point.subscribing.changes import PendingChanges
+from cluster.connection_point.routing.changes import PendingChanges
+from cluster.connection_point.routing.client_names import ClientNames
+from cluster.connection_point.state.records import PendingChange, Session
+from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.messages import DurableHomes, PrepareMove, Send
 from tests.sim.mutants import Replace, mutant
 

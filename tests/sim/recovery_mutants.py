@@ -16,8 +16,8 @@ from cluster.access_point.machine import AccessPoint
 from cluster.connection_point.client_requests import ClientRequests
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.machine import ConnectionPoint
+from cluster.connection_point.routing.changes import PendingChanges
 from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.connection_point.subscribing.subscription_intake import SubscriptionIntake
 from cluster.connection_point.view_changes import ViewChanges
 from cluster.coordinator.recoveries import Recoveries

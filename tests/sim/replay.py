@@ -30,7 +30,7 @@ from cluster.client.core.protocol import ClientProtocol, Durable
 from cluster.client.core.publishing import Offer
 from cluster.client.core.served import ServedPast
 from cluster.connection_point.past import cuts, feeding, replays
-from cluster.connection_point.past.replay import Replay
+from cluster.connection_point.state.replay import Replay
 from cluster.exit_point.cuts import Cuts
 from cluster.exit_point.machine import ExitPoint
 from cluster.exit_point.marks import WrittenMarks
@@ -634,7 +634,7 @@ def run(seed, mutant=None, schedule=None):
         stack.enter_context(
             patch.multiple(replays, CUT_MS=100, CHECKPOINT_MS=300, ROUND_US=8, PAST_ROUND_US=8, READ_AHEAD=4)
         )
-        stack.enter_context(patch("cluster.connection_point.past.replay.SNAPSHOT_SLACK", 4))
+        stack.enter_context(patch("cluster.connection_point.state.replay.SNAPSHOT_SLACK", 4))
         if mutant is not None:
             stack.enter_context(patch.object(*MUTANTS[mutant]))
         if schedule is not None:

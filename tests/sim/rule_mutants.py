@@ -15,9 +15,9 @@ from cluster.connection_point.delivery.notification_intake import NotificationIn
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.journal import SaveWatermarks
 from cluster.connection_point.rules.rule_resumption import RuleResumption
-from cluster.connection_point.rules.rule_subscription import Backlog
 from cluster.connection_point.rules.runner import RuleRunner
-from cluster.connection_point.rules.session_rules import SessionRules
+from cluster.connection_point.state.rule_subscription import Backlog
+from cluster.connection_point.state.session_rules import SessionRules
 from cluster.rules import running as fold_module
 from cluster.rules.condition import ConditionRule
 from cluster.rules.periods import PeriodRule

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from cluster.connection_point.delivery.guard import Guard
-from cluster.connection_point.delivery.queue.outbox import Chunk, MemoryQueue
 from cluster.connection_point.durable.session import DurableSession
-from cluster.connection_point.records import Session
-from cluster.connection_point.subscribing.filter_task import FilterTask
+from cluster.connection_point.filters.filter_task import FilterTask
+from cluster.connection_point.queue.guard import Guard
+from cluster.connection_point.queue.outbox import Chunk, MemoryQueue
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
 from cluster.users.permission import EVERYTHING_ALLOWED
 from tests.sim.mutants import Replace, mutant

@@ -25,8 +25,8 @@ import msgpack
 import msgspec
 
 from cluster.config import Config, FoldingSettings, OutputSettings
-from cluster.connection_point.delivery.queue.outbox import REASONS
 from cluster.connection_point.machine import ConnectionPoint
+from cluster.connection_point.queue.outbox import REASONS
 from cluster.connection_point.retained import handover as valid_handover
 from cluster.connection_point.retained import searches
 from cluster.connection_point.state.counters import DROPPED_FOR

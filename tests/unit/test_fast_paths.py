@@ -16,8 +16,8 @@ from cluster.client.core.attributes import AttributePacker
 from cluster.client.core.tables import pack_rows
 from cluster.config import MqttSettings
 from cluster.config.listeners import MqttPayload
-from cluster.connection_point.delivery.queue.chunk import Chunk
-from cluster.connection_point.delivery.queue.outbox import MemoryQueue
+from cluster.connection_point.queue.chunk import Chunk
+from cluster.connection_point.queue.outbox import MemoryQueue
 from cluster.exit_point.marks import WrittenMarks
 from cluster.exit_point.matched import merge
 from cluster.helpers import fast_paths
@@ -72,17 +72,17 @@ PATHS = {
     "share of one": (f"{DELIVERY}/notification_shares.py", "index = chosen[0]"),
     "one split message": (f"{DELIVERY}/split_messages.py", "run=0, sequence=last)"),
     "comparison with a number": ("cluster/language/compiler.py", "return number"),
-    "policy of one match": (f"{DELIVERY}/queue/outbox.py", "return ((rank, chunk,"),
-    "policy of one notification": (f"{DELIVERY}/queue/outbox.py", "return ((max(ranks), chunk,"),
-    "whole queue in a frame": (f"{DELIVERY}/queue/outbox.py", "chunk = joined([entry.chunk for entry in self._fresh])"),
-    "few live matches": (f"{DELIVERY}/queue/chunk.py", "return self  # all are live"),
-    "few drops": (f"{DELIVERY}/queue/drops.py", "drops.counts.get(number, 0) + 1"),
+    "policy of one match": (f"{POINT}/queue/outbox.py", "return ((rank, chunk,"),
+    "policy of one notification": (f"{POINT}/queue/outbox.py", "return ((max(ranks), chunk,"),
+    "whole queue in a frame": (f"{POINT}/queue/outbox.py", "chunk = joined([entry.chunk for entry in self._fresh])"),
+    "few live matches": (f"{POINT}/queue/chunk.py", "return self  # all are live"),
+    "few drops": (f"{POINT}/queue/drops.py", "drops.counts.get(number, 0) + 1"),
     "quiet readings of an alarm": ("cluster/rules/running.py", "keys.append(key)"),
     "one database row": ("actors/storage/checksums.py", "database.execute(table.insert_one"),
     # Writing
     "QoS 0 without the queue": (f"{DELIVERY}/notification_writer.py", "outbox.flight.bypass(count)"),
     "QoS 0 direct encoder": ("cluster/mqtt/connection.py", "return direct.encode(payload)"),
-    "QoS 1 without a frame": (f"{POINT}/mqtt/mqtt_clients.py", "durable.mqtt.sent |= sent"),
+    "QoS 1 without a frame": (f"{POINT}/endpoints/mqtt_clients.py", "durable.mqtt.sent |= sent"),
     "PUBLISH encoder": ("cluster/mqtt/delivering.py", "plain = plain_packets("),
     "retained encoder": ("cluster/mqtt/plain_delivery.py", "return [_RETAINED_QOS_0 +"),
     "direct PUBACK": ("cluster/mqtt/publishing.py", "return encode_plain_puback(message."),

@@ -19,9 +19,9 @@ import msgspec
 from cluster.conditions.definition import UNRESTRICTED
 from cluster.config import Config
 from cluster.connection_point.clients.refusal_log import REASON_MAX
-from cluster.connection_point.records import Connection
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Connection
 from cluster.messages import Log
 from cluster.mqtt.topics import CLIENT_TOPICS, OWN_TOPIC, topic_of_client
 from cluster.wire.frames import Facts

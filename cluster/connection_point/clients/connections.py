@@ -15,16 +15,16 @@ from cluster.config import Config
 from cluster.config.mqtt_limits import mqtt_limits
 from cluster.connection_point.clients.admission import BROKEN, FAILED, Admission
 from cluster.connection_point.clients.client_events import ClientEvents
-from cluster.connection_point.clients.endpoint import ClientEndpoint, ClosedEndpoint, SocketEndpoint
+from cluster.connection_point.clients.drop_reports import DropReports
 from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.clients.sweep import PASS_MS, Sweep
-from cluster.connection_point.clients.traces import Traces, describe, trace_event
-from cluster.connection_point.delivery.drop_reports import DropReports
-from cluster.connection_point.records import Connection, Refusal, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.endpoint import ClientEndpoint, ClosedEndpoint, SocketEndpoint
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Connection, Refusal, Session
 from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.state.traces import Traces, describe, trace_event
 from cluster.health.verdict import OPEN_FILES
 from cluster.helpers.quota import may_take
 from cluster.messages.ids import SESSION_MASK

@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from cluster.connection_point.records import Session
 from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.wire.mqtt_state import login_time_of
 

@@ -6,15 +6,15 @@ from collections.abc import Iterator
 from functools import cache, partial
 
 from cluster.config import Config
-from cluster.connection_point.delivery.queue.outbox import MemoryQueue
-from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
-from cluster.connection_point.records import ClientPublications, Session
-from cluster.connection_point.rules.session_rules import ComingState
+from cluster.connection_point.queue.outbox import MemoryQueue
+from cluster.connection_point.queue.recent import Recent
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import ClientPublications, Session
+from cluster.connection_point.state.session_rules import ComingState
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import ACCESS_POINT, Peer, client_key
 from cluster.messages.ids import SESSION_MASK

@@ -16,16 +16,15 @@ import numpy as np
 
 from cluster.connection_point.delivery.notification_shares import can_merge, merged, shares
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
-from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.delivery.run_tokens import RunTokens, Token, tokens_of
-from cluster.connection_point.delivery.shared_groups import GroupDeliveries, shared_numbers
 from cluster.connection_point.delivery.split_messages import SplitMessages, is_mqtt_subscriber
 from cluster.connection_point.durable import deduplication
 from cluster.connection_point.journal import Journal, RemovePublisher, SaveWatermarks
 from cluster.connection_point.past.replays import Replays
-from cluster.connection_point.records import Session
+from cluster.connection_point.queue.outbox import Chunk
 from cluster.connection_point.retained.initial import admitted
-from cluster.connection_point.rules.conditions.audience import (
+from cluster.connection_point.routing.shared_groups import GroupDeliveries, shared_numbers
+from cluster.connection_point.rules.audience import (
     SummaryAudience,
     addressed,
     has_results,
@@ -36,6 +35,7 @@ from cluster.connection_point.rules.conditions.audience import (
 from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.helpers import fast_paths
 from cluster.messages import Deliver

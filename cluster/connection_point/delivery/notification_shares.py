@@ -22,7 +22,7 @@ from itertools import accumulate, chain, repeat
 
 import numpy as np
 
-from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.queue.chunk import Chunk
 from cluster.helpers import fast_paths
 from cluster.messages import Deliver
 from cluster.wire.columns import U32, UINT32, UINT64, cut, pack, pick, u32, u64, unpack

@@ -14,17 +14,17 @@ from __future__ import annotations
 
 from cluster.config import Config
 from cluster.connection_point.clients.connections import Connections
-from cluster.connection_point.delivery.drop_reports import DropReports
-from cluster.connection_point.delivery.queue.chunk import Chunk
-from cluster.connection_point.delivery.queue.recent import Recent
+from cluster.connection_point.clients.drop_reports import DropReports
+from cluster.connection_point.delivery.initial_delivery import InitialDelivery
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.migration.rule_moves import RuleMoves
-from cluster.connection_point.records import Session
-from cluster.connection_point.retained.initial_delivery import InitialDelivery
+from cluster.connection_point.queue.chunk import Chunk
+from cluster.connection_point.queue.recent import Recent
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters, count_drops
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.helpers import fast_paths
 from cluster.wire.frames import Bye

@@ -11,10 +11,10 @@ from collections import defaultdict
 from functools import partial
 from itertools import filterfalse
 
-from cluster.connection_point.delivery.queue.interface import Position
 from cluster.connection_point.journal import Journal
-from cluster.connection_point.records import Session
+from cluster.connection_point.queue.interface import Position
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import EXIT_POINT, Deliver, Delivered, Peer, Send
 

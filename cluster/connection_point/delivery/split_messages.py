@@ -19,8 +19,8 @@ from itertools import groupby, islice, starmap
 import msgspec
 from msgspec.structs import astuple
 
-from cluster.connection_point.delivery.queue.chunk import Chunk
-from cluster.connection_point.records import Session
+from cluster.connection_point.queue.chunk import Chunk
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.helpers import fast_paths
 from cluster.language import decode_normal, normal_matches

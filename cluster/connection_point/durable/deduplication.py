@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import ForgetMarks, SaveMarks
+from cluster.connection_point.queue.outbox import Chunk
 
 
 def keep_marks(session: DurableSession, marks: Iterable[tuple[str, int, int]]) -> None:

@@ -16,9 +16,9 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.config import Durable, Flow
-from cluster.connection_point.delivery.guard import Guard, fingerprint
 from cluster.connection_point.durable.entries import NotifyBatch, OwedNotification
 from cluster.connection_point.durable.queue import UnsettledQueue
+from cluster.connection_point.queue.guard import Guard, fingerprint
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST
 
 RETRY_MS, RETRY_MS_MAX = 100, 60_000

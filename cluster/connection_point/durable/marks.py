@@ -31,7 +31,7 @@ from collections.abc import Collection, Iterable, Iterator
 
 import numpy as np
 
-from cluster.connection_point.delivery.queue.outbox import Chunk
+from cluster.connection_point.queue.outbox import Chunk
 from cluster.messages.handover import SharedMatch
 from cluster.wire import columns
 from cluster.wire.sequences import Watermarks

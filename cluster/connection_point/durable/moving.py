@@ -12,7 +12,6 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from cluster.config.sinks import sink_of
-from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.deduplication import mark
 from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.marks import SessionMarks
@@ -20,6 +19,7 @@ from cluster.connection_point.durable.reservations import RESERVED
 from cluster.connection_point.durable.restoring import resume_retained
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable.state import decode_deliveries, decode_state
+from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.helpers.empty import NO_DICT
 from cluster.messages.handover import SharedMatch
 from cluster.wire import columns

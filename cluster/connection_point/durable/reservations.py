@@ -15,11 +15,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import islice
 
-from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.durable.settlement import Settlement
+from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.retained.store import EntryId
 from cluster.helpers.empty import NO_DICT, NO_LIST

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from cluster.config import Durable, Flow
-from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.entries import OwedNotification, decode_entries
 from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.queue import SharedUsage
 from cluster.connection_point.durable.session import CARRIED, DurableSession
 from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
 from cluster.connection_point.journal import ASIDE, Journal, SavedSession
+from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.stored_policy import parse_policy
 from cluster.helpers.empty import NO_DICT
 from cluster.wire.sequences import Ranges

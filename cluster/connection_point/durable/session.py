@@ -14,9 +14,6 @@ from typing import Any
 import msgspec
 
 from cluster.config import Durable, Flow
-from cluster.connection_point.delivery.guard import Guard, fingerprint
-from cluster.connection_point.delivery.queue.interface import HeldSubscription, SessionQueue
-from cluster.connection_point.delivery.queue.outbox import Chunk, Position
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress, Freed
 from cluster.connection_point.durable.entries import NotifyBatch, OwedNotification
 from cluster.connection_point.durable.losses import Losses
@@ -36,6 +33,9 @@ from cluster.connection_point.journal import (
     SaveSubscription,
     Write,
 )
+from cluster.connection_point.queue.guard import Guard, fingerprint
+from cluster.connection_point.queue.interface import HeldSubscription, SessionQueue
+from cluster.connection_point.queue.outbox import Chunk, Position
 from cluster.helpers.empty import NO_SET
 from cluster.language.tree import Scalar
 from cluster.users.gate import Gate

@@ -10,7 +10,7 @@ counts each refusal and, when a connection ends, the first unacknowledged notifi
 stopped. A crash of the connection point counts no delivery.
 
 While the client is connected, notifications of `block` subscriptions are kept and their publishers wait, as in any
-session (`delivery/queue/outbox.py`). The session's quota limits the notifications that match only `drop_oldest`
+session (`queue/outbox.py`). The session's quota limits the notifications that match only `drop_oldest`
 subscriptions, and all notifications while the client is offline. Beyond the quota, the oldest notification that is not
 in flight is dropped, counted, and reported to the client.
 
@@ -23,12 +23,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from itertools import takewhile
 
-from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
 from cluster.connection_point.durable.entries import OwedNotification
 from cluster.connection_point.durable.losses import MAX_DELIVER, QUOTA, REJECTED, Losses, dead_letter
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.journal import DeadLetter, Journal
+from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.wire import columns
 from cluster.wire.columns import Column
 from cluster.wire.frames import REASON_BYTES

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from cluster.connection_point.records import Session
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Explained, ListClients
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from cluster.connection_point.clients.sweep import PASS_MS, Sweep
-from cluster.connection_point.records import Session
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages.ids import SESSION_MASK
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import msgspec
 
 from cluster.connection_point.inspection.client_list import measure_rates
-from cluster.connection_point.records import Session
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.filter_work import FilterWork
 from cluster.messages import Explained, ListUsage

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, cast
 
 import msgspec
 
-from cluster.connection_point.delivery.queue.recent import Recent, columns_of, look
+from cluster.connection_point.queue.recent import Recent, columns_of, look
 from cluster.language.context import names_in
 from cluster.messages import Explain, Explained, subscription_id
 from cluster.messages.documents import NotificationFacts, PublisherFacts, SubscriberFacts, SubscriptionFacts, WhyFacts
@@ -25,7 +25,7 @@ from cluster.rules.skips import Skip
 from cluster.wire.results import publisher_of
 
 if TYPE_CHECKING:
-    from cluster.connection_point.records import Connection, Session
+    from cluster.connection_point.state.records import Connection, Session
 
 
 def explained(

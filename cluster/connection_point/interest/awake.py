@@ -21,9 +21,9 @@ from cluster.connection_point.interest.known_sources import KnownSource, KnownSo
 from cluster.connection_point.interest.own_sources import OwnSource, OwnSources
 from cluster.connection_point.interest.peers import Peers
 from cluster.connection_point.interest.wishes import Wish, decoded, wakes
-from cluster.connection_point.records import Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
 from cluster.interest.answers import WANTS_ALL
 from cluster.messages.interest import AnnouncedSource, AskAwake, SourcesAwake
 from cluster.wire.frames import LEASE_MS_MAX, AwaitSources, Done, Refused

@@ -22,10 +22,10 @@ from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.interest.peers import Peers
 from cluster.connection_point.interest.placements import Placements, why_unsummarised
 from cluster.connection_point.interest.roles import check_sizes, permitted
-from cluster.connection_point.records import Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import decrement
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
 from cluster.errors import FilterError, RefusedError
 from cluster.helpers.quota import may_take
 from cluster.interest.announcement import Announcement, without

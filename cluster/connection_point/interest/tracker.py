@@ -10,10 +10,10 @@ from cluster.connection_point.interest.known_sources import KnownSources
 from cluster.connection_point.interest.own_sources import OwnSources
 from cluster.connection_point.interest.peers import Peers
 from cluster.connection_point.interest.placements import Placements
-from cluster.connection_point.records import Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.filter_work import MERGE_US
 from cluster.interest.directory import SourceDirectory

@@ -11,7 +11,7 @@ from functools import lru_cache
 
 from cluster.conditions.definition import shared_name
 from cluster.conditions.runner import OF_RESULTS
-from cluster.connection_point.records import Session
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.interest.boxes import Boxes, filter_box
 from cluster.language import decode_normal, encode_normal

@@ -15,5 +15,5 @@ The new connection point subscribes first, and the old one lets go after a view 
     moved_login        the login that travels with that socket
     arrivals           continues the MQTT connections that other connection points have released
 
-Some keys of a condition move by a protocol of their own (`rules/conditions/divisions.py`).
+Some keys of a condition move by a protocol of their own (`rules/divisions.py`).
 """

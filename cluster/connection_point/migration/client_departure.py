@@ -18,14 +18,14 @@ from collections import deque
 from collections.abc import Callable
 
 from cluster.connection_point.migration.session_sender import SessionSender
-from cluster.connection_point.records import Session
 from cluster.connection_point.retained.service import RetainedService
-from cluster.connection_point.rules.conditions.divisions import Divisions
+from cluster.connection_point.routing.changes import PendingChanges
+from cluster.connection_point.rules.divisions import Divisions
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.messages import COORDINATOR_PEER, ClientsMoved, Emptied, Send
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire import frames

@@ -16,10 +16,10 @@ from cluster.connection_point.journal import Journal
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.connection_sender import ConnectionSender, is_live
 from cluster.connection_point.migration.release import STEP_MS, ConnectionRelease
-from cluster.connection_point.records import Connection, Session
-from cluster.connection_point.rules.conditions.divisions import Divisions
+from cluster.connection_point.rules.divisions import Divisions
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import ExpectClients
 from cluster.wire.sink_queues import consumer_of

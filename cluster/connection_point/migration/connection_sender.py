@@ -1,4 +1,4 @@
-"""Moves MQTT clients with clean sessions to other connection points (`arrivals.py`), without disconnecting them.
+"""Moves MQTT clients with clean sessions to other connection points, without disconnecting them.
 
 This connection point is the *donor*, and the one that receives a client is the *taker*. A move has four stages:
 
@@ -19,18 +19,18 @@ from typing import Literal
 import msgspec
 
 from cluster.connection_point.channel import PeerChannel
-from cluster.connection_point.delivery.queue.chunk import Chunk
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.moved_login import MovedLogin
-from cluster.connection_point.migration.overlap import Overlap
 from cluster.connection_point.migration.release import STEP_MS, ConnectionRelease
 from cluster.connection_point.migration.rule_moves import moved_rules
-from cluster.connection_point.past.replay import NEVER_US
-from cluster.connection_point.records import Connection, Session
+from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.rules.lifetimes import Lifetimes
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.overlap import Overlap
+from cluster.connection_point.state.records import Connection, Session
+from cluster.connection_point.state.replay import NEVER_US
 from cluster.messages.handover import AboutOffer, OfferClient, SharedMatch
 from cluster.wire.frames import Subscribe
 from cluster.wire.sequences import Watermarks

@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
-from cluster.connection_point.records import Connection, Refusal
 from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.records import Connection, Refusal
 from cluster.users.gate import ENDED, Gate, LoggedIn, LoginRefused
 from cluster.users.names import client_name
 from cluster.wire.frames import Hello

@@ -3,7 +3,7 @@
     Suspend     The connection handles no more of the client's packets, except for pings.
     Suspended   Its requests are answered. Once its publications are acknowledged too, and the exit points' clocks are
                 synced, it is *quiet*: none is lost or repeated, and none that follows can overtake them.
-    Relocate    The connection continues at the named connection point (`arrivals.py`).
+    Relocate    The connection continues at the named connection point (`endpoints/arrivals.py`).
 
 That is possible if the socket is there already, or is a plain TCP socket on the same machine. Any other client is
 disconnected once it is quiet, and its will is held.
@@ -17,10 +17,10 @@ from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.mqtt.held_wills import HeldWills
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
-from cluster.connection_point.records import Connection
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.records import Connection
 from cluster.wire.frames import Bye, Move, Relocate, Subscribe, Suspend, Unsubscribe
 
 STEP_MS = 20_000

@@ -20,15 +20,15 @@ from functools import partial
 import msgspec
 
 from cluster.connection_point.channel import PeerChannel
-from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.retained.service import RetainedService
+from cluster.connection_point.routing.changes import PendingChanges
 from cluster.connection_point.rules.rule_resumption import RuleResumption
-from cluster.connection_point.rules.rule_subscription import MovedRule, RuleSubscription
-from cluster.connection_point.rules.session_rules import Retained, Sequences
 from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.rule_subscription import MovedRule, RuleSubscription
+from cluster.connection_point.state.session_rules import Retained, Sequences
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.messages import ClientKey, RulesTaken, TransferRules, slot_of
 from cluster.messages.ids import SESSION_MASK
 

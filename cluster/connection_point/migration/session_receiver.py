@@ -24,26 +24,26 @@ import msgspec
 
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.sessions import SessionFactory
-from cluster.connection_point.delivery.client_names import ClientNames
-from cluster.connection_point.delivery.queue.interface import HeldSubscription
-from cluster.connection_point.delivery.shared_groups import shared_numbers
 from cluster.connection_point.durable import moving
-from cluster.connection_point.durable.durable_sessions import DurableSessions
 from cluster.connection_point.durable.entries import StoredNotification
-from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable.session import DurableSession
+from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.release import STEP_MS
 from cluster.connection_point.past.replays import Replays
-from cluster.connection_point.records import Session
+from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.retained.service import RetainedService
+from cluster.connection_point.routing.changes import PendingChanges
+from cluster.connection_point.routing.client_names import ClientNames
+from cluster.connection_point.routing.shared_groups import shared_numbers
 from cluster.connection_point.rules.rule_resumption import RuleResumption
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.stored_policy import parse_policy
-from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
 from cluster.messages import (
     ACCESS_POINT,

@@ -32,14 +32,14 @@ from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.durable import deduplication, moving
 from cluster.connection_point.durable.recent_publishers import MarksByDigest
-from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.migration.release import STEP_MS, ConnectionRelease, is_subscribing
 from cluster.connection_point.past.replays import moved_positions
-from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.rules.rule_resumption import moved_rules
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.records import Connection, Session
+from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import AboutHandover, CancelMove, PrepareMove, TransferSession
 from cluster.messages.ids import first_number

@@ -20,9 +20,9 @@ import numpy as np
 
 from cluster.connection_point.migration.client_moves import UNNOTICED, ClientMoves
 from cluster.connection_point.migration.key_hints import KeyHints
-from cluster.connection_point.records import Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import COORDINATOR_PEER, Send
 from cluster.messages.ids import SESSION_MASK

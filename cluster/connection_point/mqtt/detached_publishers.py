@@ -13,10 +13,10 @@ from typing import NamedTuple
 from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
 from cluster.connection_point.publishing.publication_intake import NO_CONNECTION, PublicationIntake
-from cluster.connection_point.records import ClientPublications, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import decrement
 from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.records import ClientPublications, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import ACCESS_POINT, Peer, client_key
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission

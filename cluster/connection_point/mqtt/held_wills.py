@@ -27,9 +27,9 @@ from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.mqtt.wills import Wills
 from cluster.connection_point.notes import DueWill, remove_note, save_note, stored_notes
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
-from cluster.connection_point.records import Connection, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Connection, Session
 from cluster.messages import Log
 from cluster.messages.sessions import LoginNotice
 from cluster.mqtt.publishing import digest_of_will

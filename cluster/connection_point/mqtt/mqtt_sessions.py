@@ -27,9 +27,9 @@ from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.mqtt.wills import Wills, WillWatch
 from cluster.connection_point.notes import DueWill, PublicationId, remove_note, save_note
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers, has_receipt
-from cluster.connection_point.records import Connection, Refusal, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Connection, Refusal, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import NotPermittedError
 from cluster.helpers import fast_paths
@@ -305,7 +305,7 @@ class MqttSessions:
     def _begin(self, will_id: PublicationId, due: DueWill) -> Callable[[], None]:
         """Count a noted will as pending, and return the action that deletes its note."""
         self._table.due_wills[will_id] = due
-        # The client's next login waits for the note's deletion, within the limit of `clients/takeovers.py`, so that a
+        # The client's next login waits for the note's deletion, within the limit of `login/takeovers.py`, so that a
         # crash does not repeat the will after the client's "online".
         self._publishers.begin_pending(will_id[0])
         return partial(self._delete_note, will_id)

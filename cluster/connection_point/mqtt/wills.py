@@ -8,7 +8,7 @@ A will and the CONNACK of a newer login exclude each other, at all connection po
 3. The will is dropped at the first `returned`, and published once all are `clear`. Its acknowledgement withdraws the
    notice, which releases the CONNACK.
 
-The hard case is a process that is suspended between any two steps. The barrier of a takeover (`clients/takeovers.py`)
+The hard case is a process that is suspended between any two steps. The barrier of a takeover (`login/takeovers.py`)
 gives up on it, and cannot work without the coordinator. So the barrier only decides whether the will comes first or is
 dropped, and their order does not depend on it.
 """

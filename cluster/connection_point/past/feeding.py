@@ -11,14 +11,14 @@ import msgspec
 import numpy as np
 
 from cluster.config import Config
-from cluster.connection_point.delivery.queue.chunk import Chunk, joined
-from cluster.connection_point.past.replay import NEVER_US, Buffer, Replay
-from cluster.connection_point.records import Session
+from cluster.connection_point.queue.chunk import Chunk, joined
 from cluster.connection_point.rules import rule_past
-from cluster.connection_point.rules.conditions.audience import addressed, without_internal
+from cluster.connection_point.rules.audience import addressed, without_internal
 from cluster.connection_point.rules.runner import NOTHING, RuleRunner
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.replay import NEVER_US, Buffer, Replay
 from cluster.connection_point.state.table import ClientTable
 from cluster.wire import columns
 from cluster.wire.frames import NotifyPast

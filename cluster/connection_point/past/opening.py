@@ -9,10 +9,10 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from cluster.connection_point.past.replay import NEVER_US, Cursor
-from cluster.connection_point.records import Session
+from cluster.connection_point.filters.filter_task import ParsedSubscription
+from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.replay import NEVER_US, Cursor
 from cluster.connection_point.stored_policy import StoredPolicy
-from cluster.connection_point.subscribing.filter_task import ParsedSubscription
 from cluster.errors import FilterError, RefusedError
 from cluster.helpers.timestamps import iso_text
 from cluster.language.replay_clauses import NOW, Past, time_us

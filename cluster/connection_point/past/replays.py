@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from cluster.config import Config
 from cluster.config.sinks import sink_of
 from cluster.connection_point.clients.clock_sync import ClockSync
-from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.filters.filter_task import ParsedSubscription
 from cluster.connection_point.journal import Journal, Recovered
 from cluster.connection_point.past.cuts import CutRequests
 from cluster.connection_point.past.feeding import Feeding
@@ -29,7 +29,15 @@ from cluster.connection_point.past.opening import (
     missing_rows,
     unstored_time,
 )
-from cluster.connection_point.past.replay import (
+from cluster.connection_point.queue.chunk import Chunk
+from cluster.connection_point.rules import rule_past
+from cluster.connection_point.rules.runner import NOTHING, RuleRunner
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.replay import (
     RECORD_KEY,
     Buffer,
     Checkpoint,
@@ -38,16 +46,8 @@ from cluster.connection_point.past.replay import (
     Replay,
     SavedPosition,
 )
-from cluster.connection_point.records import Session
-from cluster.connection_point.rules import rule_past
-from cluster.connection_point.rules.runner import NOTHING, RuleRunner
-from cluster.connection_point.state.clock import Clock
-from cluster.connection_point.state.counters import Counters
-from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.stored_policy import StoredPolicy
-from cluster.connection_point.subscribing.filter_task import ParsedSubscription
 from cluster.errors import FilterError, RefusedError
 from cluster.health.verdict import BACKLOG_GAUGES
 from cluster.language.replay_clauses import NOW, Past, split_past

@@ -24,11 +24,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from cluster.connection_point.publishing.outcomes import OutcomeCounters
-from cluster.connection_point.records import Session
 from cluster.connection_point.retained.store import RetainedStore
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
 from cluster.messages import EXIT_POINT, Peer, PublishersFinished, Send
 from cluster.wire.mqtt_state import MqttState
 from cluster.wire.sequences import Key
@@ -36,7 +36,7 @@ from cluster.wire.sequences import Key
 DELAY_MS = 25_000
 """The minimum time between the end of an instance and its announcement.
 
-New subscriptions need the instance's last sequence number for up to `PRUNING_MS` (`retained/initial_delivery.py`).
+New subscriptions need the instance's last sequence number for up to `PRUNING_MS` (`delivery/initial_delivery.py`).
 """
 PER_MESSAGE = 1000
 PER_SECOND = 5000

@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, MutableMapping
 
-from cluster.connection_point.records import Session
 from cluster.connection_point.state.counters import decrement
+from cluster.connection_point.state.records import Session
 
 OUTCOMES = ("outcome_matched", "outcome_unmatched", "outcome_rejected", "outcome_repeated")
 

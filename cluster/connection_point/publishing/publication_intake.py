@@ -30,21 +30,21 @@ from msgspec.structs import replace
 
 from cluster.config import Config
 from cluster.config.ngsi import RECORD_KEY_PREFIX, SERVER_CLIENT_ID
-from cluster.connection_point.delivery.queue.recent import Recent
 from cluster.connection_point.journal import Journal
-from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.publishing.originals import split_message_of
 from cluster.connection_point.publishing.outcomes import OutcomeCounters
-from cluster.connection_point.publishing.publish_permissions import REFUSED, RefusedPublications
 from cluster.connection_point.publishing.publisher_credit import PublisherCredit
-from cluster.connection_point.records import Connection, Refusal, Session
+from cluster.connection_point.queue.recent import Recent
 from cluster.connection_point.retained.in_flight import RecentValues
 from cluster.connection_point.retained.replacing import Permits
 from cluster.connection_point.retained.service import RetainedService
+from cluster.connection_point.routing.forwarder import Forwarder
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.publish_permissions import REFUSED, RefusedPublications
+from cluster.connection_point.state.records import Connection, Refusal, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import NotPermittedError
 from cluster.helpers import fast_paths

@@ -25,9 +25,9 @@ from __future__ import annotations
 from typing import Final
 
 from cluster.config import Config
-from cluster.connection_point.records import Refusal, Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.records import Refusal, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.users.budgets import Bucket, PublishingBudget
 from cluster.users.document import UNLIMITED

@@ -28,7 +28,7 @@ import numpy as np
 
 from cluster.conditions.asking import is_unasked_change
 from cluster.config import ClientLimits
-from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.retained.store import OVERHEAD_BYTES, EntryId
 from cluster.language import decode_normal, normal_matches
 from cluster.messages import RetainedPublication

@@ -13,11 +13,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from cluster.connection_point.channel import PeerChannel
-from cluster.connection_point.records import Connection, Session
-from cluster.connection_point.rules.rule_subscription import RuleSubscription
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Connection, Session
+from cluster.connection_point.state.rule_subscription import RuleSubscription
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages.relay import FindProgress, FoundProgress
 from cluster.wire.frames import AskProgress, Progress

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 from itertools import count
 
-from cluster.connection_point.records import Session
+from cluster.connection_point.state.records import Session
 from cluster.rules.subscription import read_lifetime, with_start
 
 HEAP_SLACK = 64

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.state.counters import Counters
 from cluster.rules.keys import key_values
 from cluster.rules.rows import RuleResult

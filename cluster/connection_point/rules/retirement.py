@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from cluster.conditions.definition import check_device
 from cluster.connection_point.journal import Journal
-from cluster.connection_point.records import Session
-from cluster.connection_point.rules.rule_subscription import RuleSubscription
 from cluster.connection_point.rules.runner import ROW_US, RuleRunner, is_migrating
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.rule_subscription import RuleSubscription
 from cluster.errors import RefusedError
 from cluster.messages import COORDINATOR_PEER, Send
 from cluster.messages.conditions import Device, DeviceRetired, RetireDevice

@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from cluster.config import FoldingSettings
-from cluster.connection_point.records import Session
+from cluster.connection_point.state.records import Session
 from cluster.errors import FilterError
 from cluster.rules.event_time import CLOCK_SIZE
 from cluster.rules.parsed import ParsedRule

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from cluster.connection_point.delivery.queue.chunk import Chunk
-from cluster.connection_point.past.replay import Replay
-from cluster.connection_point.records import Session
-from cluster.connection_point.rules.rule_subscription import RuleSubscription
+from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.rules.runner import RuleRunner
+from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.replay import Replay
+from cluster.connection_point.state.rule_subscription import RuleSubscription
 from cluster.rules.rows import RuleInput, RuleResult, decode_attributes
 from cluster.wire import columns
 from cluster.wire.columns import UINT32, UINT64

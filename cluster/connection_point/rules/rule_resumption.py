@@ -14,11 +14,11 @@ from collections.abc import Callable
 import msgspec
 
 from cluster.connection_point.journal import Recovered
-from cluster.connection_point.records import Session
-from cluster.connection_point.rules.conditions.divisions import Divisions
-from cluster.connection_point.rules.rule_subscription import MovedRule, RuleSubscription
+from cluster.connection_point.rules.divisions import Divisions
 from cluster.connection_point.rules.runner import RuleRunner
-from cluster.connection_point.rules.session_rules import Sequences
+from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.rule_subscription import MovedRule, RuleSubscription
+from cluster.connection_point.state.session_rules import Sequences
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import FilterError
 from cluster.language.limits import WIDEST_LIMITS

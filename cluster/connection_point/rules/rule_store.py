@@ -15,8 +15,8 @@ from itertools import islice
 import msgspec
 
 from cluster.connection_point.journal import Journal, RemoveRule, SaveListening, SaveRule, Write
-from cluster.connection_point.records import Session
-from cluster.connection_point.rules.rule_subscription import Backlog, RuleStatus, RuleSubscription
+from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.rule_subscription import Backlog, RuleStatus, RuleSubscription
 from cluster.messages.ids import SESSION_MASK
 from cluster.rules.records import RuleRecord, RuleRecorder
 from cluster.rules.rows import RuleInput

@@ -34,22 +34,22 @@ import numpy as np
 from cluster.conditions.asking import accepted_tree
 from cluster.config import Config
 from cluster.connection_point.channel import PeerChannel
-from cluster.connection_point.delivery.queue.chunk import Chunk, joined
 from cluster.connection_point.journal import Journal
-from cluster.connection_point.past.replay import Replay
-from cluster.connection_point.records import Session
+from cluster.connection_point.queue.chunk import Chunk, joined
 from cluster.connection_point.rules.forwarders import Forwarders
 from cluster.connection_point.rules.lifetimes import Lifetime, Lifetimes
 from cluster.connection_point.rules.result_chunks import result_chunk
 from cluster.connection_point.rules.rule_budgets import RuleBudgets
 from cluster.connection_point.rules.rule_store import RuleStore
-from cluster.connection_point.rules.rule_subscription import Backlog, RuleSubscription, Taken
 from cluster.connection_point.rules.skip_notices import SkipNotices
 from cluster.connection_point.rules.wait_allowance import WaitAllowance
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.replay import Replay
+from cluster.connection_point.state.rule_subscription import Backlog, RuleSubscription, Taken
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import RefusedError
 from cluster.helpers import fast_paths

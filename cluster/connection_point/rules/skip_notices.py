@@ -11,12 +11,12 @@ from collections.abc import Callable
 
 import msgspec
 
-from cluster.connection_point.records import Session
-from cluster.connection_point.rules.rule_subscription import RuleSubscription, SkipNotice
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import SKIPPED_FOR, Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.rule_subscription import RuleSubscription, SkipNotice
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Log
 from cluster.messages.relay import SharedRuleSkipped

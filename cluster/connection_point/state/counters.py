@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
-from cluster.connection_point.delivery.queue.outbox import REASONS
+from cluster.connection_point.queue.outbox import REASONS
 from cluster.rules import skips
 
 Counters = dict[str, int]

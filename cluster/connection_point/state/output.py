@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from functools import partial
 
-from cluster.connection_point.clients.traces import trace_frame
 from cluster.connection_point.journal import Journal
-from cluster.connection_point.records import Session
 from cluster.connection_point.state.output_gate import PASSES, OutputGate
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
+from cluster.connection_point.state.traces import trace_frame
 from cluster.messages import Instruction
 from cluster.wire import frames
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from cluster.conditions.definition import shared_name
-from cluster.connection_point.records import Session
+from cluster.connection_point.state.records import Session
 
 
 class SharedRules:

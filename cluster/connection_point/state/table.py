@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from cluster.connection_point.notes import DueWill, PublicationId
-from cluster.connection_point.records import Connection, Session
+from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.shared_rules import SharedRules
 
 

@@ -12,9 +12,9 @@ import contextlib
 import msgspec
 
 from cluster.conditions.definition import shared_name
-from cluster.connection_point.records import Session
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.subscribing.filter_work import MERGE_US
 from cluster.errors import FilterError

@@ -14,9 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from cluster.connection_point.records import TURN_US, Session
-from cluster.connection_point.state.output import Output
-from cluster.connection_point.subscribing.filter_task import (
+from cluster.connection_point.filters.filter_task import (
     DefinitionTask,
     FilterJob,
     FilterTask,
@@ -24,6 +22,8 @@ from cluster.connection_point.subscribing.filter_task import (
     ParsedSubscription,
     Task,
 )
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import TURN_US, Session
 from cluster.language import FilterLimits
 from cluster.messages import FilterParsed, ParseFilter
 from cluster.wire.frames import Define

@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from cluster.connection_point.records import Connection
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.records import Connection
 from cluster.connection_point.state.table import ClientTable
 from cluster.users.budgets import Bucket
 

@@ -3,7 +3,7 @@
 The matchers get the filter and the permission as one normal form, and know nothing about users. When a permission
 changes:
 
-    1. a guard (`delivery/guard.py`) immediately filters the client's queue by the new permission
+    1. a guard (`queue/guard.py`) immediately filters the client's queue by the new permission
     2. each subscription is updated with its new normal form, a few per round, without loss or duplication
     3. once the matchers have confirmed all updates, the coordinator is notified that the new users file is in effect
 
@@ -20,19 +20,19 @@ from collections import deque
 
 from cluster.conditions.definition import shared_definition, shared_form, shared_name
 from cluster.config import Config
-from cluster.connection_point.delivery.guard import CLOCKS_US, Guard
-from cluster.connection_point.delivery.shared_groups import follow_role
-from cluster.connection_point.durable.durable_sessions import DurableSessions
-from cluster.connection_point.records import Session
+from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
+from cluster.connection_point.filters.context_filters import Filing
+from cluster.connection_point.filters.filter_quota import FilterQuotas
+from cluster.connection_point.filters.filter_task import permitted_form
+from cluster.connection_point.queue.guard import CLOCKS_US, Guard
+from cluster.connection_point.routing.changes import PendingChanges
+from cluster.connection_point.routing.shared_groups import follow_role
 from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import PendingChanges
-from cluster.connection_point.subscribing.context.filters import Filing
-from cluster.connection_point.subscribing.filter_quota import FilterQuotas
-from cluster.connection_point.subscribing.filter_task import permitted_form
 from cluster.errors import FilterError
 from cluster.helpers.empty import NO_SET
 from cluster.language import encode_normal

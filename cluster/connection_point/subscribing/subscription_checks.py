@@ -7,17 +7,17 @@ from typing import NamedTuple
 
 from cluster.config import Config
 from cluster.connection_point.clients.refusal_log import RefusalLog
-from cluster.connection_point.past.replay import Replay
+from cluster.connection_point.filters.context_filters import ContextFilter
+from cluster.connection_point.filters.filter_task import ParsedSubscription
 from cluster.connection_point.past.replays import Replays
-from cluster.connection_point.records import Session
 from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.replay import Replay
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.stored_policy import StoredPolicy, requested_policy
-from cluster.connection_point.subscribing.context.filters import ContextFilter
 from cluster.connection_point.subscribing.context.switching import ContextSwitching
 from cluster.connection_point.subscribing.filter_parsing import FilterParsing
-from cluster.connection_point.subscribing.filter_task import ParsedSubscription
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
 from cluster.errors import FilterError, FilterNotPermittedError, PolicyError, RefusedError
 from cluster.language import decode_normal, encode_normal

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections import deque
 
-from cluster.connection_point.delivery.client_names import ClientNames
-from cluster.connection_point.delivery.drop_reports import DropReports
-from cluster.connection_point.delivery.queue.interface import HeldSubscription
-from cluster.connection_point.durable.durable_sessions import DurableSessions
+from cluster.connection_point.clients.drop_reports import DropReports
+from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.past.replays import Replays
-from cluster.connection_point.records import AskedSubscription, Refusal, Session
+from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.retained.service import RetainedService
+from cluster.connection_point.routing.changes import PendingChanges
+from cluster.connection_point.routing.client_names import ClientNames
 from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import AskedSubscription, Refusal, Session
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.connection_point.subscribing.context.switching import ContextSwitching
 from cluster.connection_point.subscribing.filter_work import MERGE_US
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions

@@ -12,7 +12,7 @@ from autoscaler.decision import Decision, LayerDecision, Stage
 from autoscaler.explain import text_of
 from autoscaler.policy_file import PolicyFileError, policy_of
 from cluster.client import connect
-from cluster.connection_point.clients import referrals
+from cluster.connection_point.login import referrals
 from cluster.uplink.settings import BrokerSettings
 from tests.autoscale.burst import PARTNERS, POLICY, crowd
 from tests.support.brokers.edge import edge_broker, write_users

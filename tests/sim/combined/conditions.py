@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 
-from cluster.connection_point.rules.conditions import divisions
+from cluster.connection_point.rules import divisions
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER
 from cluster.rules.keys import ALL_BUCKETS, BUCKETS
 from cluster.wire.results import publisher_of

@@ -11,7 +11,7 @@ from itertools import permutations
 
 from cluster import messages as m
 from cluster.connection_point.channel import PeerChannel
-from cluster.connection_point.mqtt.mqtt_clients import MqttEndpoint
+from cluster.connection_point.endpoints.mqtt_clients import MqttEndpoint
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, Peer
 
 STEPS = 28

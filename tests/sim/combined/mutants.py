@@ -10,9 +10,9 @@ import numpy as np
 from msgspec.structs import replace
 
 from cluster import messages
-from cluster.connection_point.delivery.queue.chunk import joined
 from cluster.connection_point.durable.entries import NotifyBatch
 from cluster.connection_point.journal import RemoveRetained, RemoveRule
+from cluster.connection_point.queue.chunk import joined
 from cluster.language.normal import OneOf
 from cluster.wire.frames import LeaseRenewed
 from cluster.wire.split import is_split, publications_of
@@ -81,14 +81,14 @@ def _users_in_force_early():
 
 
 RIGHTS, PERMISSION = "users.publishing_rights.PublishingRights", "users.permission.Permission"
-PROGRESS, DIVISIONS = ".durable.delivery_progress.DeliveryProgress", ".rules.conditions.divisions.Divisions"
+PROGRESS, DIVISIONS = ".durable.delivery_progress.DeliveryProgress", ".rules.divisions.Divisions"
 SOURCES, EXCHANGES = ".interest.own_sources.OwnSources", "mqtt.exchanges.Exchanges"
 SYNC = ".clients.clock_sync.ClockSync"
 
 MUTANTS = {
     # Effects before their write, and duties that end too early
     "no-gate": returns(".journal.Journal.close_gate"),
-    "matchers-change-early": around(".subscribing.changes.PendingChanges.create", _without_gate),
+    "matchers-change-early": around(".routing.changes.PendingChanges.create", _without_gate),
     "ended-session-acknowledges": around(".delivery.notification_intake.NotificationIntake._deliver", _without_gate),
     "end-reported-early": passes(messages.DurableEnded),
     "users-in-force-early": _users_in_force_early,
@@ -105,7 +105,8 @@ MUTANTS = {
     "no-redelivered-flag": around(f"{PROGRESS}._batch", lambda _, __, rows: NotifyBatch(rows, [False] * len(rows))),
     "promised-before-stored": returns(".delivery.run_tokens.RunTokens.hold_until_stored"),
     "sequences-not-restored": around(
-        ".durable.durable_sessions.DurableSessions.restore", lambda old, self, found: old(self, found._replace(took=[]))
+        ".durable_lifecycle.durable_sessions.DurableSessions.restore",
+        lambda old, self, found: old(self, found._replace(took=[])),
     ),
     "taken-by-both-homes": around(".durable.moving.take_over", lambda old, *given, **_: old(*given[:-1], [])),
     "marks-end-early": returns(".durable.marks.SessionMarks.tick_expiry", value=True),
@@ -118,7 +119,7 @@ MUTANTS = {
         f"{EXCHANGES}._write_in_order", lambda _, self, data: self._link.to_client.append(data)
     ),
     "group-deduplicates-like-others": around(
-        ".delivery.shared_groups.GroupDeliveries.deduplicate",
+        ".routing.shared_groups.GroupDeliveries.deduplicate",
         lambda _, self, session, chunk, came_before: chunk.select(
             np.flatnonzero(~np.array(came_before or [False] * len(chunk)))
         ),
@@ -136,7 +137,7 @@ MUTANTS = {
         "coordinator.sessions.SessionRegistry.handle",
         lambda old, self, one: old(self, replace(one, login_us=1 << 51) if hasattr(one, "login_us") else one),
     ),
-    "socket-not-read": returns(".mqtt.mqtt_clients.MqttEndpoint.catch_up"),
+    "socket-not-read": returns(".endpoints.mqtt_clients.MqttEndpoint.catch_up"),
     "will-ignores-return": returns(".mqtt.wills.WillWatch.has_returned", False),
     "will-not-held": returns(".mqtt.held_wills.HeldWills.hold"),
     "leaves-before-socket": changed(".migration.session_receiver.STEP_MS", lambda _: -1),
@@ -165,7 +166,7 @@ MUTANTS = {
     "no-watermarks": before(f"{DIVISIONS}._save", lambda _, division: division.cut.marks.clear()),
     "donor-goes-on": after("rules.running.RunningRule.divide", lambda self, *_: setattr(self, "buckets", None)),
     "cut-not-stored": returns(f"{DIVISIONS}._save"),
-    "narrows-early": around(".subscribing.changes.PendingChanges.update_member", _without_gate),
+    "narrows-early": around(".routing.changes.PendingChanges.update_member", _without_gate),
     # Worker groups
     "partition-released-early": returns("client.groups.member.Member._is_handling", value=False),
     "partition-has-two-owners": around(
@@ -176,9 +177,9 @@ MUTANTS = {
         "coordinator.groups.GroupLeases._remove", lambda old, *given, has_left: has_left and old(*given, has_left=True)
     ),
     "partitions-ignore-the-key": around(
-        ".delivery.shared_groups.GroupMember", lambda old, **named: old(**named | {"per": ""})
+        ".routing.shared_groups.GroupMember", lambda old, **named: old(**named | {"per": ""})
     ),
-    "queue-retires-early": around(".durable.retiring.RetiringQueue.advance", lambda *_: True),
+    "queue-retires-early": around(".durable_lifecycle.retiring.RetiringQueue.advance", lambda *_: True),
     # Sources
     "missing-answer-is-no": before(
         f"{SOURCES}._merge_answers",

@@ -7,7 +7,8 @@ from dataclasses import replace
 from functools import partial
 from math import inf
 
-from cluster.connection_point.retained import handover, initial_delivery, searches
+from cluster.connection_point.delivery import initial_delivery
+from cluster.connection_point.retained import handover, searches
 from cluster.errors import RejectedError
 from tests.sim.client import require
 from tests.sim.combined.devices import Device

@@ -7,12 +7,12 @@ import struct
 import msgpack
 
 from cluster.config import Durable, Flow
-from cluster.connection_point.delivery.queue.interface import HeldSubscription
-from cluster.connection_point.delivery.queue.outbox import Chunk
 from cluster.connection_point.durable.queue import SharedUsage
 from cluster.connection_point.durable.restoring import restore_session
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import Journal
+from cluster.connection_point.queue.interface import HeldSubscription
+from cluster.connection_point.queue.outbox import Chunk
 from cluster.connection_point.stored_policy import parse_policy
 from cluster.testing.session_disk import SessionDisk
 from cluster.wire import columns

@@ -11,9 +11,9 @@ import pytest
 
 from actors.commands.condition import _runs_on
 from cluster.config import Config, Durable, FoldingSettings, Layers
+from cluster.connection_point.conditions import running
 from cluster.connection_point.inspection.limit_watch import _subject
-from cluster.connection_point.rules.conditions import running
-from cluster.connection_point.rules.conditions.divisions import Divisions
+from cluster.connection_point.rules.divisions import Divisions
 from cluster.coordinator import divisions
 from cluster.coordinator.divisions import next_division, parts_after
 from cluster.messages import CONNECTION_POINT, Definition, Peer

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from cluster.config import Config, FoldingSettings
-from cluster.connection_point.rules.conditions import edits
-from cluster.connection_point.rules.conditions.running import RECEIVE_WINDOW
+from cluster.connection_point.conditions import edits
+from cluster.connection_point.conditions.running import RECEIVE_WINDOW
 from cluster.errors import RefusedError
 from cluster.health.verdict import warnings_in
 from cluster.testing import LocalCluster

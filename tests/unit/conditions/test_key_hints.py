@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from cluster.connection_point.migration.key_hints import CLEAN_MESSAGES, MISSES_MAX, KeyHints
-from cluster.connection_point.publishing.forwarder import Forwarder
-from cluster.connection_point.records import NO_OUTBOX, Session
+from cluster.connection_point.routing.forwarder import Forwarder
+from cluster.connection_point.state.records import NO_OUTBOX, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Definition, Part, Run
 from cluster.rules.bucket_homes import bucket_homes

@@ -11,8 +11,8 @@ import pytest
 from cluster.conditions.recipients import sink_hints
 from cluster.conditions.runner import ConditionRunner
 from cluster.config import Config, FoldingSettings, Layers
+from cluster.connection_point.conditions import edits
 from cluster.connection_point.retained.initial import Initial
-from cluster.connection_point.rules.conditions import edits
 from cluster.messages import Definition, RetainedPublication
 from cluster.testing import LocalCluster
 from cluster.wire.results import ANY_SEVERITY, SEVERITIES, SEVERITY_ATTRIBUTE

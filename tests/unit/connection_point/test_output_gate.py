@@ -5,8 +5,8 @@ from typing import get_args
 import pytest
 
 from cluster.connection_point import journal
+from cluster.connection_point.routing import changes
 from cluster.connection_point.state.output_gate import OutputGate
-from cluster.connection_point.subscribing import changes
 from cluster.messages import (
     COORDINATOR_PEER,
     DISK_FULL,

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from cluster.connection_point.subscribing import changes as subscription_changes
+from cluster.connection_point.routing import changes as subscription_changes
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,

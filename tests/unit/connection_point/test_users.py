@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cluster.connection_point.clients.authentication import DIRECTORY_CHECKS_MAX, DIRECTORY_MS, REFUSED_MS, TOO_MANY
 from cluster.connection_point.clients.refusal_log import LINES_PER_S
+from cluster.connection_point.login.authentication import DIRECTORY_CHECKS_MAX, DIRECTORY_MS, REFUSED_MS, TOO_MANY
 from cluster.messages import (
     COORDINATOR_PEER,
     Authenticated,

@@ -16,7 +16,7 @@ from cluster import admin
 from cluster.config import Config, Layers, RebalancingSettings
 from cluster.connection_point.migration import shedding
 from cluster.connection_point.migration.client_moves import RESUMES, UNNOTICED
-from cluster.connection_point.records import NO_OUTBOX, Session
+from cluster.connection_point.state.records import NO_OUTBOX, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.coordinator import rebalancing
 from cluster.messages import (

@@ -10,8 +10,8 @@ import pytest
 from cluster.config import OutputSettings
 from cluster.connection_point import machine
 from cluster.connection_point.past import replays
-from cluster.connection_point.past.replay import FinishedLog
 from cluster.connection_point.publishing import finished_publishers
+from cluster.connection_point.state.replay import FinishedLog
 from cluster.messages import EXIT_POINT, ClientBytes, ClientClosed, ClientConnected, ClientsMoved, Emptied, Peer, Send
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest, Will

@@ -8,8 +8,8 @@ import tracemalloc
 import pytest
 
 from cluster.connection_point.clients import sweep
-from cluster.connection_point.durable import deadlines
 from cluster.connection_point.durable.state import decode_state
+from cluster.connection_point.durable_lifecycle import deadlines
 from cluster.connection_point.inspection import session_totals
 from cluster.connection_point.journal import SaveSession
 from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_SET

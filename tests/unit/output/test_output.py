@@ -15,7 +15,7 @@ import pyarrow.dataset as ds
 import pytest
 from fsspec.implementations.memory import MemoryFileSystem
 
-from cluster.connection_point.delivery.client_names import NAMES_PER_MESSAGE, ClientNames
+from cluster.connection_point.routing.client_names import NAMES_PER_MESSAGE, ClientNames
 from cluster.helpers.timestamps import iso_text
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, NameClients, Peer, Send
 from cluster.output.disk import LocalDisk, open_disk

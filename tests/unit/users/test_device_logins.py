@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from msgspec.msgpack import encode as packed
 
-from cluster.connection_point.clients.authentication import REFUSED_MS
+from cluster.connection_point.login.authentication import REFUSED_MS
 from cluster.errors import ConfigError
 from cluster.messages import Authenticated, Users
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket

@@ -8,8 +8,8 @@ time share a barrier.
 from __future__ import annotations
 
 from cluster.connection_point.clients.sessions import SessionFactory
+from cluster.connection_point.routing.changes import PendingChanges
 from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.messages import ACCESS_POINT, Peer, client_key, subscription_id
 from cluster.messages.ids import SUBSCRIPTION_MASK
 from cluster.view import View

@@ -25,21 +25,21 @@ from collections import deque
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
 
+from cluster.connection_point.filters.context_filters import ContextFilter, ContextFilters, Filing, SharedPredicate
+from cluster.connection_point.filters.filter_task import ParsedSubscription
 from cluster.connection_point.migration.client_departure import ClientDeparture
-from cluster.connection_point.records import Session
 from cluster.connection_point.retained.initial import Initial, frame_of
 from cluster.connection_point.retained.service import RetainedService
+from cluster.connection_point.routing.changes import PendingChanges
 from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
-from cluster.connection_point.subscribing.changes import PendingChanges
 from cluster.connection_point.subscribing.context.barrier import MatcherBarrier
-from cluster.connection_point.subscribing.context.filters import ContextFilter, ContextFilters, Filing, SharedPredicate
 from cluster.connection_point.subscribing.filter_parsing import FilterParsing
-from cluster.connection_point.subscribing.filter_task import ParsedSubscription
 from cluster.connection_point.subscribing.filter_work import MERGE_US, FilterWork
 from cluster.errors import FilterError
 from cluster.language import FilterLimits

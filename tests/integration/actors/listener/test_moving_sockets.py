@@ -120,8 +120,9 @@ async def test_a_device_whose_socket_cannot_be_passed_reconnects_without_a_will(
         roles = [role for peer, role in cluster.roles.items() if peer.layer == CONNECTION_POINT]
         return [one for role in roles for one in role.machine.parts.table.sessions.values()]
 
-    for module in ("arrivals", "connection_sender", "session_receiver"):  # no timeout ends the wait for the socket
-        monkeypatch.setattr(f"cluster.connection_point.migration.{module}.STEP_MS", 10**9)
+    # No timeout ends the wait for the socket.
+    for module in ("endpoints.arrivals", "migration.connection_sender", "migration.session_receiver"):
+        monkeypatch.setattr(f"cluster.connection_point.{module}.STEP_MS", 10**9)
     monkeypatch.setattr(SocketPassing, "_connect", refuse)
     async with shared_cluster(1) as cluster, connect(cluster.doors[0], client_id="watcher") as watcher:
         seen, device = await watcher.subscribe('topic starts_with "gone/"'), await device_of(cluster, **kind)

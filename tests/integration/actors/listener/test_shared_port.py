@@ -12,7 +12,7 @@ import pytest
 from actors.listener.clients import Clients
 from cluster.client import connect
 from cluster.config import ClientPort, MqttListener, MqttSettings, Timing, config_from
-from cluster.connection_point.clients.forwarded_clients import WINDOW_BYTES
+from cluster.connection_point.endpoints.forwarded_clients import WINDOW_BYTES
 from cluster.connection_point.peer_messages import PeerMessages
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, Peer, Received, Serve, Users

@@ -15,7 +15,8 @@ from actors.process import logs
 from actors.process.logs import Info, announce, log, logging_to_stderr, report
 from cluster.client import connect
 from cluster.config.logs import LogSettings
-from cluster.connection_point.clients import client_events, trace_buffer, traces
+from cluster.connection_point.clients import client_events
+from cluster.connection_point.state import trace_buffer, traces
 from cluster.errors import KittiwakeError
 from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.waiting import deadline, take

@@ -6,7 +6,7 @@ from collections import defaultdict
 import pytest
 
 from cluster.connection_point.delivery import notification_shares
-from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.queue.chunk import Chunk
 from cluster.messages import Deliver
 from cluster.wire.columns import UINT32, UINT64, cut, pack, unpack
 

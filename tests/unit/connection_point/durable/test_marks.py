@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from cluster.config import Config, Durable
-from cluster.connection_point.delivery.queue.interface import HeldSubscription
 from cluster.connection_point.durable import deduplication, moving
-from cluster.connection_point.durable.resident_sessions import ResidentSessions
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import SavedSession
+from cluster.connection_point.queue.interface import HeldSubscription
+from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.stored_policy import parse_policy
 from cluster.testing.session_disk import SessionDisk
 from tests.support.cluster.durable_home import Home, chunk

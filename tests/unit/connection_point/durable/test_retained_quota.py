@@ -1,8 +1,8 @@
 """Valid publications enter a durable session's queue only as fast as the client consumes them."""
 
 from cluster.config import Config, Durable
+from cluster.connection_point.delivery import initial_delivery
 from cluster.connection_point.durable import reservations
-from cluster.connection_point.retained import initial_delivery
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import durable
 from tests.support.cluster.faults import gauge

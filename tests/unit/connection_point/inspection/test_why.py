@@ -14,8 +14,8 @@ import pytest
 from cluster.client import Client
 from cluster.client.core.attributes import AttributePacker
 from cluster.config import Config, Flow, Layers
-from cluster.connection_point.delivery.queue.outbox import Chunk, MemoryQueue
-from cluster.connection_point.delivery.queue.recent import CHUNK_BYTES, FRAMES, Recent
+from cluster.connection_point.queue.outbox import Chunk, MemoryQueue
+from cluster.connection_point.queue.recent import CHUNK_BYTES, FRAMES, Recent
 from cluster.coordinator.queries import ANSWER_MS, OPEN_MAX
 from cluster.errors import KittiwakeError, RejectedError
 from cluster.language.why import judged

@@ -8,7 +8,7 @@ import pytest
 
 from cluster import RejectedError
 from cluster.config import Config, Layers, ValidSettings
-from cluster.connection_point.retained.initial_delivery import InitialDelivery
+from cluster.connection_point.delivery.initial_delivery import InitialDelivery
 from cluster.messages import Log
 from cluster.testing import LocalCluster
 from tests.support.conversation import simulated

@@ -7,10 +7,10 @@ import asyncio
 import pytest
 
 from cluster.config import Config, Layers, Timing
-from cluster.connection_point.publishing.forwarder import Forwarder
 from cluster.connection_point.retained.in_flight import InFlight
 from cluster.connection_point.retained.initial import WAIT_MS, Initial
 from cluster.connection_point.retained.searches import Searches
+from cluster.connection_point.routing.forwarder import Forwarder
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, RetainedPublication, Send
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from cluster.config import Config
-from cluster.connection_point.publishing.forwarder import MESSAGE_CHANGES
-from cluster.connection_point.subscribing.changes import REMOVALS_IN_FLIGHT
+from cluster.connection_point.routing.changes import REMOVALS_IN_FLIGHT
+from cluster.connection_point.routing.forwarder import MESSAGE_CHANGES
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,

@@ -8,7 +8,7 @@ import pytest
 
 from cluster.client import BlockingClient, connect_sync
 from cluster.client.loop_thread import LoopThread
-from cluster.connection_point.subscribing.context import filters
+from cluster.connection_point.filters import context_filters as filters
 from cluster.errors import FilterError, RefusedError
 from cluster.testing import LocalCluster
 from tests.support.clients.server import serving

@@ -9,7 +9,7 @@ import pytest
 from actors.runtime.filter_worker import FilterWorker
 from bench.hostile.attacks import costly_filters
 from cluster.config import Config
-from cluster.connection_point.subscribing.filter_task import FilterTask
+from cluster.connection_point.filters.filter_task import FilterTask
 from cluster.language import FilterLimits
 from cluster.language.normalise import Work
 from cluster.messages import (
@@ -85,7 +85,7 @@ def test_a_filter_that_waits_costs_nothing_in_the_rounds_of_others(edge, monkeyp
     asked(edge, connection, WIDE)
     with monkeypatch.context() as patch:
         patch.setattr(
-            "cluster.connection_point.clients.turns.decode_client_frame", lambda _: pytest.fail("it was tried again")
+            "cluster.connection_point.endpoints.turns.decode_client_frame", lambda _: pytest.fail("it was tried again")
         )
         edge.drain()
     edge.pass_ms(100)

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from cluster.config import Config
-from cluster.connection_point.delivery.guard import CLOCKS_US, Guard
-from cluster.connection_point.delivery.queue.chunk import Chunk
+from cluster.connection_point.queue.chunk import Chunk
+from cluster.connection_point.queue.guard import CLOCKS_US, Guard
 from cluster.connection_point.subscribing.receive_permissions import NOTHING, RENEWED_AT_ONCE
 from cluster.language import Filter, decode_normal, normal_matches, parse
 from cluster.language.evaluate import evaluate

@@ -1,0 +1,241 @@
+"""Delivers the retained messages to new subscriptions that request them.
+
+The session's outbox is paused until all of them are written, so that they precede live notifications. For a durable
+session they go into its queue, which preserves that order even while the client is offline.
+
+An `Initial` (`retained/initial.py`) is one subscription's progress. The methods' `number` is the session's number, and
+`initial.number` the subscription's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import islice
+
+from cluster.config import Config
+from cluster.connection_point.clients.sweep import Sweep
+from cluster.connection_point.delivery.split_messages import is_mqtt_subscriber
+from cluster.connection_point.durable import deduplication
+from cluster.connection_point.durable.session import DurableSession
+from cluster.connection_point.journal import Journal, SaveWatermarks
+from cluster.connection_point.retained.initial import Initial, frame_of
+from cluster.connection_point.retained.searches import PAGE_MESSAGES
+from cluster.connection_point.retained.service import RetainedService
+from cluster.connection_point.rules.audience import addressed_retained
+from cluster.connection_point.rules.runner import RuleRunner
+from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.records import Session
+from cluster.connection_point.state.table import ClientTable
+from cluster.messages import Log, RetainedPublication
+from cluster.wire.sequences import Watermarks
+
+SERVED_AT_ONCE = 32
+"""Maximum subscriptions per session that fetch retained messages at once. Each may buffer a page per peer."""
+
+PRUNING_MS = 20_000
+"""The period in which every session's record of delivered retained messages is pruned once."""
+
+
+class InitialDelivery:
+    """Delivers retained messages to the new subscriptions that are waiting for them."""
+
+    def __init__(
+        self,
+        config: Config,
+        membership: Membership,
+        table: ClientTable,
+        out: Output,
+        counters: Counters,
+        watermarks: Watermarks,
+        journal: Journal,
+        retained: RetainedService,
+        rule_runner: RuleRunner,
+    ) -> None:
+        self._limits = config.client_limits
+        self._membership = membership
+        self._table = table
+        self._out = out
+        self._counters = counters
+        self._watermarks = watermarks
+        self._sweep = Sweep(self._table.sessions, PRUNING_MS)
+        self._journal = journal
+        self._retained = retained
+        self._rule_runner = rule_runner
+
+    def update_peers(self) -> None:
+        """Set the connection points to search for retained messages: those in the current or next cluster view."""
+        slots: set[int] = set()
+        for view in (self._membership.view, self._membership.next):
+            if view is not None:
+                slots.update(view.connection_points)
+        self._retained.view(slots)
+
+    def find(self) -> None:
+        """Advance the searches for retained messages, wake sessions with results, and answer unpublish requests."""
+        self._retained.searches.step()
+        if self._retained.warning:
+            self._out.append(Log(self._retained.warning))
+            self._retained.warning = ""
+        if self._retained.searches.found:
+            found, self._retained.searches.found = self._retained.searches.found, set()
+            for number in sorted({number for number, _ in found}):
+                session = self._table.sessions.get(number)
+                if session is not None:
+                    self._table.touched[number] = session
+        if self._retained.withdrawn:
+            withdrawn, self._retained.withdrawn = self._retained.withdrawn, []
+            for number, answer in withdrawn:
+                connection = self._table.connections.get(number)
+                if connection is not None and connection.session is not None:
+                    self._out.write(connection.session, answer)
+
+    def give(self, number: int, session: Session) -> None:
+        """Write retained messages to the client while it has credit, and request further pages."""
+        for initial in _being_served(session):
+            if not session.outbox.flight.credit:
+                return
+            self._retained.searches.ask_more(number, initial)
+            while not initial.needs_page and (credit := session.outbox.flight.credit):
+                if self._write_some(session, initial, credit):
+                    self._retained.searches.forget(number, initial)
+                    del session.subscriptions.serving[initial.number]
+                    if not initial.prune(self._watermarks.upto):
+                        _end(session, initial.number)
+                    break
+                self._retained.searches.ask_more(number, initial)
+
+    def _write_some(self, session: Session, initial: Initial, credit: int) -> bool:
+        """Write one frame of buffered retained messages; return whether the subscription now has all of them."""
+        batch, skipped = self._take(session, initial, min(credit, PAGE_MESSAGES))
+        self._raise_watermarks((*batch, *skipped))
+        if session.guard is not None:
+            batch = session.guard.admitted_retained(batch)
+        batch = addressed_retained(session, initial.number, batch)
+        is_last = initial.is_exhausted
+        if initial.number in session.rule_subscriptions:
+            self._rule_runner.take_retained(session, initial.number, batch, last=is_last)
+            batch = []
+        if batch or is_last:
+            self._out.write(session, frame_of(initial.number, batch, last=is_last))
+        if batch:
+            self._counters["valid_given"] += len(batch)
+            # as `Chunk.size` counts
+            session.outbox.flight.add(len(batch), sum([len(one.payload) + 28 for one in batch]))
+        return is_last
+
+    def queue(self, number: int, session: Session, durable: DurableSession) -> None:
+        """Add retained messages to a durable session's queue while it has capacity, and request further pages."""
+        for initial in _being_served(session):
+            is_served = self._queue_some(session, durable, initial)
+            while (
+                not is_served
+                and durable.reservations.has_space(initial.number)
+                and self._retained.searches.ask_more(number, initial)
+            ):
+                is_served = self._queue_some(session, durable, initial)
+            if is_served:
+                self._retained.searches.forget(number, initial)
+                durable.reservations.close(initial.number)
+                if initial.number in session.rule_subscriptions:
+                    self._rule_runner.take_retained(session, initial.number, [], last=True)
+                if not initial.prune(self._last_live(session)):
+                    _end(session, initial.number)
+
+    def _queue_some(self, session: Session, durable: DurableSession, initial: Initial) -> bool:
+        """Queue the buffered retained messages; return whether the subscription now has all of them."""
+        while not initial.is_exhausted and durable.reservations.has_space(initial.number):
+            batch, skipped = self._take(session, initial, PAGE_MESSAGES)
+            if not batch and not skipped:
+                break
+            for key in self._raise_watermarks((*batch, *skipped)):
+                # Save the watermark, so that duplicates are detected after a restart.
+                self._journal.write(SaveWatermarks({key: self._watermarks.upto(key)}))
+            deduplication.received_from(durable, (one.publisher for one in (*batch, *skipped) if not one.is_final))
+            for one in (*batch, *skipped):
+                if one.settled and not one.is_final:
+                    deduplication.mark(durable, (one.publisher, one.instance), one.sequence)
+            batch = addressed_retained(session, initial.number, batch)
+            if session.guard is not None:
+                batch = session.guard.admitted_retained(batch)
+            if initial.number in session.rule_subscriptions:
+                self._rule_runner.take_retained(session, initial.number, batch, last=False)
+                batch = []
+            durable.reservations.fill(initial.number, batch)
+            self._counters["valid_given"] += len(batch)
+        return initial.is_exhausted
+
+    def _take(
+        self, session: Session, initial: Initial, most: int
+    ) -> tuple[list[RetainedPublication], list[RetainedPublication]]:
+        def takes_original(message: bytes) -> bool:
+            is_plain = is_mqtt_subscriber(self._table, session) and initial.number not in session.rule_subscriptions
+            return is_plain and session.permission.admits(message)
+
+        limits, wanted = self._limits, _wanted(session, initial)
+        return initial.take(most, limits.frame_bytes // 2, wanted, takes_original, limits.string_bytes)
+
+    def _raise_watermarks(self, publications: tuple[RetainedPublication, ...]) -> dict[tuple[str, int], None]:
+        """Advance the deduplication watermarks past the fully delivered publications, and return their publishers.
+
+        Retransmissions of these publications are then dropped.
+        """
+        origins: dict[tuple[str, int], None] = {}
+        for one in publications:
+            if one.settled and not one.is_final:
+                self._watermarks.raise_to((one.publisher, one.instance), one.sequence)
+                origins[one.publisher, one.instance] = None
+        return origins
+
+    def _last_live(self, session: Session) -> Callable[[tuple[str, int]], int]:
+        """Return a lookup from (publisher, instance) to the last sequence number seen live for this session."""
+        marks = session.queue.marks
+        return self._watermarks.upto if marks is None else marks.upto
+
+    def forget_given(self, elapsed_ms: int) -> None:
+        """Prune the next few sessions' records of delivered retained messages.
+
+        A record is needed only while the publication may still arrive as a live duplicate.
+        """
+        for session in self._sweep.batch(elapsed_ms):
+            for number, initial in list(session.subscriptions.initials.items()):
+                if number not in session.subscriptions.serving and not initial.prune(self._last_live(session)):
+                    _end(session, number)
+
+    def forget(self, session: Session, number: int) -> None:
+        """Cancel the searches for retained messages of a session whose connection has closed."""
+        for initial in session.subscriptions.serving.values():
+            self._retained.searches.forget(number, initial)
+
+
+def _end(session: Session, number: int) -> None:
+    """Delete the record of a subscription's retained messages."""
+    initials = session.subscriptions.initials
+    del initials[number]
+    if not initials:
+        initials.clear()  # frees the hash table
+
+
+def _being_served(session: Session) -> Iterator[Initial]:
+    """Yield the subscriptions whose turn it is to fetch retained messages.
+
+    These are the session's first SERVED_AT_ONCE searching subscriptions. When one finishes, the next takes its place.
+    """
+    visited: set[int] = set()
+    while True:
+        asking = (initial for initial in session.subscriptions.serving.values() if initial.asking)
+        unvisited = [initial for initial in islice(asking, SERVED_AT_ONCE) if initial.number not in visited]
+        if not unvisited:
+            return
+        visited.update(initial.number for initial in unvisited)
+        yield from unvisited
+
+
+def _wanted(session: Session, initial: Initial) -> Callable[[RetainedPublication], bool] | None:
+    """Return a predicate that rechecks search results against the client's `$name` values; None if not needed."""
+    filters = session.context_filters
+    if filters is None or initial.number not in filters.by_number:
+        return None
+    return partial(filters.takes_retained, initial.number)

@@ -1,0 +1,1 @@
+"""Creates, restores and ends durable sessions. The session itself is in `durable/`."""

@@ -1,0 +1,1 @@
+"""The endpoints, which turn each kind of client's input into frames for `client_requests.py`."""

@@ -1,0 +1,218 @@
+"""Continues the MQTT connections that other connection points have released (`migration/release.py`).
+
+A connection waits here until its session is here too. A persistent session arrives by itself
+(`migration/session_receiver.py`). A clean one is opened in advance, on a *stand-in*: a connection record without a
+socket. A socket that is passed during its login, because its session is here, just continues the login.
+
+If the session does not come, or the client has connected again meanwhile, the connection is closed and its will held.
+So is a socket that returns because it could not be passed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from cluster.connection_point.endpoints.mqtt_clients import MovedConnection, MqttEndpoint
+from cluster.connection_point.endpoints.turns import Turns
+from cluster.connection_point.migration.connection_sender import CleanSession, Offer
+from cluster.connection_point.migration.release import STEP_MS
+from cluster.connection_point.parts import Parts
+from cluster.connection_point.routing.shared_groups import shared_numbers
+from cluster.connection_point.state.endpoint import ClientEndpoint
+from cluster.connection_point.state.overlap import Overlap
+from cluster.connection_point.state.records import Connection, Refusal, Session
+from cluster.connection_point.state.session_rules import REMEMBERED_MS, ComingState, Sequences
+from cluster.helpers.empty import NO_DICT
+from cluster.messages.handover import AboutOffer, CancelSocket, OfferClient
+from cluster.messages.ids import SESSION_MASK
+from cluster.wire.frames import Done, Refused, ServerFrame
+
+BUFFERED_BYTES = 256 << 20
+"""The notifications that all stand-ins together may buffer. Beyond that, moves are cancelled."""
+
+
+class _StandIn(ClientEndpoint):
+    """The endpoint of a clean session whose socket has not arrived."""
+
+    def __init__(self, unanswered: int) -> None:
+        self.unanswered = unanswered  # the subscriptions that the matchers have yet to confirm
+        self.has_failed = False  # a subscription was refused, or the connection was closed
+        self.is_accepted = self.is_declined = False  # whether the donor was sent an acceptance, or a refusal
+
+    def send(self, frame: ServerFrame) -> None:
+        self.unanswered -= isinstance(frame, Done)
+        self.has_failed |= isinstance(frame, Refused)
+
+    def close(self) -> None:
+        self.has_failed = True
+
+
+class ConnectionArrivals:
+    """The receiving side of the moves of MQTT connections. The sending connection point is the *donor*.
+
+    Args:
+        waiting: The connections that have arrived, which `MqttClients` adds.
+        new_number: Returns a number for a connection without a socket.
+    """
+
+    def __init__(
+        self, parts: Parts, turns: Turns, waiting: dict[MqttEndpoint, MovedConnection], new_number: Callable[[], int]
+    ) -> None:
+        self._parts = parts
+        self._table = parts.table
+        self._turns = turns
+        self._waiting = waiting
+        self._new_number = new_number
+        self.stand_ins: dict[tuple[int, int], tuple[Connection, _StandIn]] = {}
+        """By the donor's slot and its number for the move."""
+        self._arrived: list[Session] = []
+        """The clean sessions that still skip what their donor had received."""
+        self._earlier: dict[tuple[int, int], Sequences] = {}
+        """The last sequence that a donor had received from each publisher, by the key of the offer with that list."""
+        parts.channel.on_restart.append(self._donor_restarted)
+
+    def offered(self, donor: int, message: OfferClient) -> None:
+        """Open the session that a donor offers, or close it because the offer is withdrawn."""
+        parts, key = self._parts, (donor, message.number)
+        if not message.offer:
+            self._close(key)
+            return
+        offer = msgspec.msgpack.decode(message.offer, type=Offer)
+        if offer.earlier_in == message.number:
+            self._earlier[key] = {(publisher, instance): upto for publisher, instance, upto in offer.earlier}
+        stand_in, hello = _StandIn(len(offer.subscriptions)), offer.login.hello
+        connection = parts.connections.new(self._new_number(), stand_in)
+        connection.is_mqtt = connection.is_translated = connection.is_relocating = True
+        self.stand_ins[key] = connection, stand_in
+        if parts.login.is_closed or not parts.availability.may_serve or hello.client_id in self._table.by_client_id:
+            self._close(key)
+            return
+        try:
+            offer.login.apply(connection, parts.gate, parts.clock)
+        except Refusal:
+            self._close(key)
+            return
+        parts.connections.add(connection)
+        session = parts.login.attach(connection, hello)
+        session.greeting = False, []  # nothing is sent to a session whose Welcome is pending
+        session.awaits_socket = True
+        session.rules.coming = ComingState()
+        session.overlap = Overlap(is_taker=True)
+        session.overlap.earlier = self._earlier.get((donor, offer.earlier_in), NO_DICT)
+        self._turns.submit(connection, offer.subscriptions)
+
+    def _close(self, key: tuple[int, int]) -> None:
+        if key in self.stand_ins:
+            connection, _ = self.stand_ins.pop(key)
+            if connection.session is not None:
+                self._parts.connections.remove(connection)
+            self._answer(key, is_held=False)
+
+    def _answer(self, key: tuple[int, int], *, is_held: bool) -> None:
+        donor, number = key
+        self._parts.channel.send(donor, AboutOffer(number, is_held))
+
+    def _donor_restarted(self, slot: int) -> None:
+        for key in [(donor, number) for donor, number in self.stand_ins if donor == slot]:
+            connection, _ = self.stand_ins.pop(key)  # the new process has its own numbers, and gets no reply
+            if connection.session is not None:
+                self._parts.connections.remove(connection)
+
+    def step(self) -> None:
+        """Join the waiting connections to their sessions, and answer the donors."""
+        parts = self._parts
+        for endpoint, arrival in list(self._waiting.items()) if parts.availability.may_serve else ():
+            try:
+                if endpoint.connection.number in self._table.connections and not self._join(endpoint, arrival):
+                    continue
+            except Refusal as refusal:
+                parts.connections.refuse(endpoint.connection, refusal.bye)
+            del self._waiting[endpoint]
+            if arrival.slot != parts.membership.slot:
+                self._report_return(endpoint, arrival)
+        self._review_stand_ins()
+
+    def _report_return(self, endpoint: MqttEndpoint, arrival: MovedConnection) -> None:
+        """End the receiver's wait for a socket that could not be passed. Logins and further moves wait behind it."""
+        if arrival.session:
+            _, number = msgspec.msgpack.decode(arrival.session, type=CleanSession).offer
+            self._parts.channel.send(arrival.slot, OfferClient(number, b""))
+        elif endpoint.mqtt.login.is_in:
+            self._parts.channel.send(arrival.slot, CancelSocket(arrival.login.hello.client_id))
+
+    def _review_stand_ins(self) -> None:
+        """Answer the offers. A socket may be on its way, so a stand-in is closed only at twice the usual limits."""
+        buffered = 0
+        for key, (connection, stand_in) in list(self.stand_ins.items()):
+            if connection.session is not None and connection.session.overlap is not None:
+                buffered += connection.session.overlap.buffered_bytes
+            is_late = self._parts.clock.now_ms - connection.since_ms > 2 * STEP_MS
+            if stand_in.has_failed or is_late or buffered > 2 * BUFFERED_BYTES:
+                self._close(key)
+            elif buffered > BUFFERED_BYTES and not stand_in.is_declined:
+                stand_in.is_declined = True  # the donor withdraws the offer, unless the socket is on its way
+                self._answer(key, is_held=False)
+            elif not stand_in.unanswered and not stand_in.is_accepted:
+                stand_in.is_accepted = True
+                self._answer(key, is_held=True)
+
+    def _join(self, endpoint: MqttEndpoint, arrival: MovedConnection) -> bool:
+        """Continue or close a connection. Return False if it must wait. Raises Refusal."""
+        parts, connection, hello = self._parts, endpoint.connection, arrival.login.hello
+        login, durable = endpoint.mqtt.login, parts.resident_sessions.find(hello.client_id)
+        is_expected = arrival.slot == parts.membership.slot and parts.clock.now_ms - connection.since_ms <= STEP_MS
+        if login.is_in and hello.durable and is_expected and (durable is None or durable.frozen_to is not None):
+            return False  # the persistent session has not arrived yet
+        if login.is_in and durable is not None:  # also if the connection is refused
+            self._table.sessions[durable.number].awaits_socket = False
+        arrival.login.apply(connection, parts.gate, parts.clock)
+        if not login.is_in:  # the socket was passed during its login
+            parts.login.enter(connection, hello)
+        elif not is_expected or parts.login.stops:
+            parts.release.disconnect(connection)
+        elif not hello.durable:
+            self._join_clean(endpoint, msgspec.msgpack.decode(arrival.session, type=CleanSession))
+        elif durable is None or durable.instance != hello.instance or hello.client_id in self._table.by_client_id:
+            raise Refusal("taken_over", f"client id {hello.client_id!r} has connected again")
+        else:
+            connection.is_relocating = True
+            session = parts.login.attach(connection, msgspec.structs.replace(hello, session=durable.name))
+            connection.is_relocating, session.ends_with_connection = False, login.goodbye().end_session
+        return True
+
+    def _join_clean(self, endpoint: MqttEndpoint, state: CleanSession) -> None:
+        """Move a clean session from its stand-in to the connection that has arrived, and queue its notifications."""
+        parts, connection = self._parts, endpoint.connection
+        former, _ = self.stand_ins.get(state.offer, (None, None))
+        session = None if former is None else former.session
+        if former is None or session is None or session.overlap is None or session.client_id != connection.client_id:
+            parts.release.disconnect(connection)
+            return
+        connection.session, connection.counted_user = session, former.counted_user
+        former.session, former.counted_user = None, ""  # so that removing the stand-in does not end the session
+        session.connection, session.greeting, session.has_moved_here = connection.number, None, True
+        session.awaits_socket = False
+        parts.connections.remove(former)
+        parts.connections.traces.attach(connection)
+        self._close(state.offer)
+        parts.sessions.welcome(session, False, [])
+        buffered = session.overlap.take_over(state.marks, state.given, shared_numbers(session))
+        for chunk in filter(len, [*state.unsent, *buffered]):
+            session.outbox.push(chunk)
+        if session.guard is not None:  # the permission has changed during the move
+            session.outbox.sift(session.guard.admitted)
+        session.rules.coming = ComingState(state.rules)
+        parts.rule_moves.move_over(session, is_whole=True)
+        self._table.touched[session.key & SESSION_MASK] = session
+        self._arrived.append(session)
+
+    def expire_marks(self, now_ms: int) -> None:
+        """Stop looking for duplicates in the sessions that arrived long ago."""
+        if not self.stand_ins:
+            self._earlier.clear()
+        for session in self._arrived:
+            if session.overlap is not None and session.overlap.marks.tick_expiry(now_ms, REMEMBERED_MS):
+                session.overlap, session.has_moved_here = None, False
+        self._arrived = [session for session in self._arrived if session.has_moved_here]

@@ -1,0 +1,456 @@
+"""The endpoints of MQTT clients. `cluster/mqtt/connection.py` translates between their packets and frames.
+
+Frames made from a client's packets are submitted at once. A frame for the client is also translated at once, but the
+resulting bytes, and any frames it triggers, are buffered until `MqttClients.flush` runs at the end of the event. So a
+client gets one write per event, and the connection point is never re-entered.
+
+A device's single reading takes a shorter path: it is published without a frame, and its PUBACK is written at once.
+Likewise, a persistent session's QoS 1 notifications are sent and settled in batches, without frames.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from cluster.config import Config
+from cluster.config.mqtt_limits import mqtt_limits
+from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.clients.login_order import LoginOrder
+from cluster.connection_point.clients.sweep import REST_MS, Sweep
+from cluster.connection_point.endpoints.forwarded_clients import (
+    HOME_LOST,
+    ForwardedClients,
+    HomeChannel,
+    decode_server_frames,
+)
+from cluster.connection_point.endpoints.turns import Turns
+from cluster.connection_point.migration.moved_login import MovedLogin
+from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions, unhindered_session
+from cluster.connection_point.mqtt.system_topics import SystemTopics
+from cluster.connection_point.publishing.publication_intake import PublicationIntake
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.endpoint import PassedEndpoint, SocketEndpoint
+from cluster.connection_point.state.output import Output
+from cluster.connection_point.state.traces import trace_event
+from cluster.messages import (
+    Again,
+    CatchUpClient,
+    ClientConnected,
+    CloseClient,
+    PassClient,
+    PauseClient,
+    ResumeClient,
+    SendClient,
+    ToClient,
+)
+from cluster.mqtt.connection import MqttConnection, TickTime
+from cluster.mqtt.link import CLOSED, MqttSettings
+from cluster.mqtt.moving import StateCodec
+from cluster.mqtt.payloads import PayloadReader
+from cluster.mqtt.plain_reading import MANY_PUBACKS, PUBACK_BYTES, PUBACK_HEAD
+from cluster.mqtt.reader import KnownTopics
+from cluster.users.gate import Gate
+from cluster.wire.frames import Bye, ClientFrame, HoldWill, Move, Relocate, ServerFrame, Welcome
+
+
+class MovedConnection(NamedTuple):
+    """What a connection needs, beside its protocol state, to continue at the connection point in `slot`."""
+
+    slot: int
+    login: MovedLogin
+    session: bytes  # an encoded `CleanSession`; empty for a persistent session, and during the login
+
+
+class MqttClients:
+    """Creates the MQTT endpoints of a connection point, flushes them and runs their timers."""
+
+    def __init__(
+        self,
+        config: Config,
+        clock: Clock,
+        out: Output,
+        gate: Gate,
+        payloads: PayloadReader,
+        connections: Connections,
+        turns: Turns,
+        intake: PublicationIntake,
+        forwarded: ForwardedClients,
+        sessions: MqttSessions,
+        system_topics: SystemTopics,
+        order: LoginOrder,
+    ) -> None:
+        self.order = order
+        self.sessions = sessions
+        self.clock = clock
+        self.out = out
+        self.gate = gate
+        self.connections = connections
+        self.turns = turns
+        self.intake = intake
+        self.forwarded = forwarded
+        self.system_topics = system_topics
+        limits, own_limits = config.client_limits, mqtt_limits(config)
+        self._settings = MqttSettings(
+            packet_bytes=own_limits.packet_bytes,
+            frame_bytes=limits.frame_bytes,
+            publications_per_frame=limits.publications_per_frame,
+            attributes=limits.attributes,
+            string_bytes=limits.string_bytes,
+            partial_packet_ms=own_limits.partial_packet_ms,
+            where=config.mqtt.where,
+            filter_suffix=config.mqtt.filter_suffix,
+            keep_alive_s=config.mqtt.keep_alive_s_max or 0,
+            separate_copies=tuple(config.mqtt.separate_copies),
+            expiry_s_max=config.durable.expires_s_max,
+            filters=config.filter_limits,
+            subscriptions=limits.subscriptions,
+        )
+        self._topics = KnownTopics()
+        self.payloads = payloads
+        self.codec = StateCodec(self._settings, self._topics, payloads)
+        self.arrivals: dict[MqttEndpoint, MovedConnection] = {}
+        """The connections that have moved here, until they have their sessions (`arrivals.py`)."""
+        self.clients: dict[int, MqttEndpoint] = {}
+        """Endpoints by connection number."""
+        self.pending: dict[int, MqttEndpoint] = {}
+        """The endpoints that need a flush."""
+        self.catching_up: dict[int, list[Callable[[], None]]] = {}
+        """By connection number, the actions that wait for the answer to a CatchUpClient."""
+        self.next_tick = TickTime()
+        self._sweep = Sweep(self.clients)
+
+    def endpoint(self, event: ClientConnected) -> MqttEndpoint:
+        """Create the endpoint for a new socket."""
+        number = event.connection
+        protocol = MqttConnection(number, self._settings, self._topics, self.payloads, has_users=not self.gate.is_open)
+        endpoint = self.clients[number] = MqttEndpoint(self, event, protocol)
+        return endpoint
+
+    def adopt(self, event: ClientConnected) -> None:
+        """Continue a connection whose socket has been passed here."""
+        protocol, arrival = self.codec.decode(event.state)
+        protocol.hold(False)
+        protocol.restart_timeouts(self.next_tick)
+        self.arrive(event, protocol, arrival).connection.is_passable = arrival.slot == self.forwarded.membership.slot
+
+    def arrive(self, event: ClientConnected, protocol: MqttConnection, arrival: MovedConnection) -> MqttEndpoint:
+        """Give a connection a new endpoint and record, with which it waits for its session."""
+        endpoint = MqttEndpoint(self, event, protocol)
+        self.clients[event.connection] = self.connections.sockets[event.connection] = endpoint
+        self.connections.add(endpoint.connection)
+        self.arrivals[endpoint] = arrival
+        self.out.append(Again())
+        return endpoint
+
+    def caught_up(self, number: int) -> None:
+        for action in self.catching_up.pop(number, ()):
+            action()
+
+    def flush(self) -> None:
+        """Flush all pending endpoints, including those that become pending as a result."""
+        while self.pending:
+            pending, self.pending = self.pending, {}
+            for number, endpoint in pending.items():
+                if self.clients.get(number) is endpoint:
+                    self._sweep.wake(number)
+                    endpoint.flush()
+
+    def tick(self, now_ms: int, elapsed_ms: int) -> None:
+        """Run the timers of the next batch of MQTT endpoints."""
+        self.system_topics.started_ms = self.system_topics.started_ms or now_ms
+        self.next_tick.now_ms = now_ms
+        self.next_tick = TickTime()
+        for endpoint in self._sweep.batch(elapsed_ms):
+            if endpoint.tick(now_ms):
+                self._sweep.rest(endpoint.connection.number)
+
+
+class MqttEndpoint(SocketEndpoint):
+    """Connects one client's `MqttConnection` to its socket and to the connection point that has its session."""
+
+    __slots__ = (
+        "_home", "_home_heard_ms", "_is_disconnected", "_is_paused", "_is_reading", "_link", "_number", "_owner",
+        "_protocol", "_read_ms", "_sent_goodbye", "connection",
+    )  # fmt: skip
+
+    def __init__(self, owner: MqttClients, event: ClientConnected, protocol: MqttConnection) -> None:
+        self._owner = owner
+        self._number = event.connection
+        self._protocol = protocol
+        self._link = protocol.link  # the protocol's buffers of packets, frames and log lines
+        self.connection = owner.connections.new(
+            event.connection, self, event.address, event.certificate_name, event.listener
+        )
+        """The client's connection record at this connection point.
+
+        If the client is forwarded to another connection point, the record is closed, but it still holds the login.
+        """
+        self.connection.is_mqtt = self.connection.is_translated = True
+        self.connection.is_pinned = event.is_pinned
+        self._home: HomeChannel | None = None  # set while forwarding to the session's connection point (its home)
+        self._home_heard_ms = 0
+        self._read_ms = -1  # the `time_ms` of the latest `catch_up`
+        self._is_paused = False  # the connection point wants no more frames for now
+        self._is_reading = True  # whether the shell was last asked to read the socket
+        self._is_disconnected = False  # the socket is closed, but received packets may remain
+        self._sent_goodbye = False  # Goodbye was submitted, or is needless because the home has ended the connection
+
+    # From the socket ----------------------------------------------------------------------------------------------
+
+    def received(self, data: bytes) -> None:
+        owner, connection = self._owner, self.connection
+        owner.system_topics.bytes_received += len(data)
+        now_us = owner.clock.time_us
+        # The two short paths: a persistent session's PUBACKs, and a single reading.
+        if data[:2] == PUBACK_HEAD and (durable := unhindered_session(connection)):
+            if ended := self._protocol.take_pubacks(data, owner.next_tick):
+                owner.sessions.settle(durable, ended)
+                if not (data := data[PUBACK_BYTES * len(ended) :]):
+                    return
+        elif owner.intake.takes_reading(connection) and (
+            reading := self._protocol.take_reading(data, now_us, owner.next_tick)
+        ):
+            owner.intake.publish_reading(connection, reading)
+            return
+        link = self._link
+        if not link.version:  # these bytes belong to CONNECT, whose time becomes part of the connection's instance
+            now_us = connection.login_us = connection.login_us or owner.order.assign(now_us)
+        if self._protocol.received(data, now_us, owner.next_tick) or self._home is not None:
+            owner.pending[self._number] = self
+        if link.is_over:
+            self.flush()  # end the session now, since the next read may be this client's new connection
+        elif link.to_broker and self._home is None:
+            frames, link.to_broker = link.to_broker, []
+            owner.turns.submit(self.connection, frames)
+
+    def disconnected(self) -> None:
+        self._is_disconnected = True
+        self._owner.pending[self._number] = self
+
+    def set_full(self, full: bool) -> None:
+        self._protocol.hold(full)
+        self._owner.pending[self._number] = self
+
+    # From the connection point ------------------------------------------------------------------------------------
+
+    def send(self, frame: ServerFrame) -> None:
+        if self.connection.home is None:  # otherwise this is the Bye that names the home, and `close` follows
+            self._translate(frame)
+
+    def send_unacknowledged(self, payload: bytes, matches: bytes, numbers: bytes) -> bool:
+        return not self._is_disconnected and self._send(self._protocol.encode_unacknowledged(payload, matches, numbers))
+
+    def send_batch(self, positions: list[int], payload: bytes, numbers: bytes) -> bool:
+        durable = None if self._is_disconnected else unhindered_session(self.connection)
+        if durable is None or (begun := self._protocol.encode_batch(positions, payload, numbers)) is None:
+            return False
+        data, sent = begun
+        assert durable.mqtt is not None, "not an MQTT session"
+        durable.mqtt.sent |= sent
+        durable.journal.changed(durable, can_wait=True)  # an early PUBACK saves storing the identifier
+        durable.journal.expects_pubacks |= len(positions) >= MANY_PUBACKS
+        return self._send(data)
+
+    def send_puback(self, sequence: int) -> bool:
+        return not (self._is_disconnected or self.connection.traces) and self._send(self._protocol.puback(sequence))
+
+    def _send(self, data: bytes) -> bool:
+        """Write the result of a fast path to the socket. Return False if it has none."""
+        if not data:
+            return False
+        self._owner.system_topics.bytes_sent += len(data)
+        # The NamedTuple constructor takes twice as long as tuple.__new__.
+        self._owner.out.append(tuple.__new__(SendClient, (self._number, data)))
+        return True
+
+    def _relocate(self, slot: int, session: bytes = b"") -> None:
+        """End this endpoint, and let the connection continue at a connection point, which may be this one."""
+        owner, former, protocol = self._owner, self.connection, self._protocol
+        self._write()  # a quiet connection has no frames that matter
+        arrival = MovedConnection(slot, MovedLogin.of(former, protocol.login.hello_again()), session)
+        owner.clients.pop(self._number, None)
+        if self._home is None:  # the socket moves; otherwise it stays, and a forwarded client's session comes to it
+            order = PassClient(self._number, slot, owner.codec.encode((protocol, arrival), protocol.payloads))
+            owner.connections.sockets[self._number] = PassedEndpoint(owner.out, order)
+            return
+        self._home.close()
+        origin = former.address, former.certificate_name, "mqtt", former.listener, former.is_pinned
+        endpoint = owner.arrive(ClientConnected(self._number, *origin), protocol, arrival)
+        endpoint.connection.is_passable = former.is_passable
+        endpoint._is_reading, endpoint._is_disconnected = self._is_reading, self._is_disconnected
+        if self._is_disconnected:
+            del owner.connections.sockets[self._number]
+
+    def _translate(self, frame: ServerFrame) -> None:
+        if type(frame) is Relocate:
+            self._relocate(frame.slot, frame.session)
+            return
+        self._link.now_us = self._owner.clock.time_us
+        if type(frame) is Welcome and not self._protocol.login.is_in:
+            self._protocol.check_will(
+                partial(self.connection.permission.published, payloads=self._owner.payloads, is_mqtt=True)
+            )
+        self._protocol.handle_frame(frame)
+        self._owner.pending[self._number] = self
+
+    def close(self) -> None:
+        """Close the socket, or pass or forward it if the login has found the session at another connection point."""
+        owner, home, hello = self._owner, self.connection.home, self._protocol.login.hello
+        if home is None or hello is None or self._link.is_over:
+            self._close_socket()
+            return
+        if self.connection.is_passable and not self._is_disconnected and owner.forwarded.membership.is_beside(home):
+            self._relocate(home)
+            return
+        self._home = HomeChannel(owner.forwarded, self, home)
+        self._home_heard_ms = owner.clock.now_ms
+        self._home.send([hello], opens=True)
+        self.set_paused(False)
+
+    def catch_up(self, time_ms: int) -> None:
+        if time_ms > self._read_ms:
+            self._read_ms = time_ms
+            self.after_reading(lambda: None)
+
+    def after_reading(self, action: Callable[[], None]) -> None:
+        if self._is_disconnected:
+            action()
+        else:
+            self._owner.catching_up.setdefault(self._number, []).append(action)
+            self._owner.out.append(CatchUpClient(self._number))
+
+    def set_paused(self, paused: bool) -> None:
+        self._is_paused = paused
+        self._owner.pending[self._number] = self
+
+    def connection_ended(self) -> Sequence[ClientFrame]:
+        if self._is_disconnected and self.connection.home is None:  # otherwise its packets have yet to be forwarded
+            self._owner.clients.pop(self._number, None)
+        return () if self.connection.session is None else self._protocol.login.will_frames()
+
+    @property
+    def mqtt(self) -> MqttConnection:
+        return self._protocol
+
+    @property
+    def is_ending(self) -> bool:
+        return self._is_disconnected or self._link.is_over or self._protocol.is_leaving
+
+    @property
+    def discards_durable_session(self) -> bool:
+        return not self._protocol.login.is_persistent
+
+    @property
+    def is_abandoned(self) -> bool:
+        return (self._is_disconnected or self.connection.has_left) and self._protocol.has_only_connect
+
+    @property
+    def has_unsubmitted(self) -> bool:
+        return self._protocol.waits_to_publish or bool(self._link.to_broker) or self._number in self._owner.catching_up
+
+    def received_from_home(self, message: ToClient) -> None:
+        """Handle the frames for this client from the connection point that stores its session."""
+        self._home_heard_ms = self._owner.clock.now_ms
+        for frame in decode_server_frames(message.data) if message.data else ():
+            self._translate(frame)
+        if message.ended:
+            self.lose_home("the link to the connection point with this session was interrupted")
+            self._sent_goodbye = True
+
+    def move(self, addresses: list[str]) -> None:
+        if not self.is_ending:
+            self._link.to_broker.append(HoldWill())
+        self._translate(Move(addresses))
+
+    def lose_home(self, reason: str) -> None:
+        if not self._link.is_over:
+            self._link.log(CLOSED, reason)
+            if not self._protocol.login.is_in:
+                self._owner.connections.forwarding_failed()
+            self._translate(Bye("unavailable", reason))
+
+    # Flushing and timers ------------------------------------------------------------------------------------------
+
+    def flush(self) -> None:
+        """Write the buffered packets, submit the buffered frames, and end the connection if it is finished."""
+        owner, protocol = self._owner, self._protocol
+        frames = self._write()
+        is_drained = False  # the socket is closed, and none of its packets remains to be published
+        if self._link.is_over and self.connection.session is None and self._home is None:
+            owner.connections.refuse(self.connection, Bye("malformed", "an invalid CONNECT"), is_logged=True)
+            return
+        if self._link.is_over and not self._sent_goodbye:
+            self._sent_goodbye = True
+            frames += [*protocol.login.will_frames(), protocol.login.goodbye()]
+        elif self._is_disconnected and not protocol.waits_to_publish:
+            frames += protocol.login.will_frames()
+            is_drained = True
+        if self._home is not None:
+            if frames or is_drained:
+                self._home.send(frames, ended=is_drained)
+            if is_drained or self._sent_goodbye:
+                self._close_socket()
+        elif frames:
+            owner.turns.submit(self.connection, frames)
+            if self._is_disconnected:  # a further flush, without frames, ends the connection
+                owner.pending[self._number] = self
+        elif is_drained:
+            owner.turns.disconnected(self.connection)
+        is_reading = not self._is_paused and not protocol.is_behind
+        if is_reading != self._is_reading and not self._is_disconnected:
+            self._is_reading = is_reading
+            owner.out.append(ResumeClient(self._number) if is_reading else PauseClient(self._number))
+
+    def _write(self) -> list[ClientFrame]:
+        """Write the buffered packets to the socket and lines to the log, and return the buffered frames."""
+        link = self._link
+        if link.to_log and (link.is_over or self._protocol.login.is_in):  # the login determines the client's name
+            log, client_id = self._owner.connections.refusal_log, self.connection.client_id or link.client_id
+            for outcome, reason in link.to_log:
+                log.write_about(outcome, client_id, self.connection.address, reason)
+                trace_event(self.connection, "warning", f"{outcome}: {reason}")
+                if outcome == CLOSED:
+                    self.connection.abort_reason = reason
+            link.to_log.clear()
+        frames, data = self._protocol.take()
+        if data and not self._is_disconnected:
+            self._owner.system_topics.bytes_sent += len(data)
+            self._owner.out.append(SendClient(self._number, data))
+        return frames
+
+    def _close_socket(self) -> None:
+        self._write()
+        if not self._is_disconnected:
+            self._is_disconnected = True
+            self._owner.out.append(CloseClient(self._number))
+        if self._home is not None:
+            self._home.close()
+        self._owner.clients.pop(self._number, None)
+        self._owner.connections.sockets.pop(self._number, None)
+
+    def stalled(self, stalled_ms: int) -> None:
+        self._protocol.stalled(stalled_ms)
+        self._home_heard_ms += self._home_heard_ms and stalled_ms  # 0 means not set, and stays 0
+
+    def tick(self, now_ms: int) -> bool:
+        """Check the timeouts, and send the `$SYS` metrics that are due.
+
+        Returns whether the client is idle, in which case the caller may skip it for a while.
+        """
+        owner, protocol, link = self._owner, self._protocol, self._link
+        protocol.tick(now_ms, is_read=self._is_reading and not self._is_disconnected)
+        if link.wants_metrics:
+            values = owner.system_topics.current()
+            login = self.connection
+            permission = owner.gate.permission(login.permission.user, login.guest, login.client_name)
+            if values is not None and permission is not None:
+                protocol.send_metrics(values, permission.admits)
+        if self._home is not None:
+            self._home_heard_ms = self._home_heard_ms or now_ms  # the clock is 0 before the first Tick
+            if now_ms - self._home_heard_ms > owner.connections.silence_ms:
+                self.lose_home(HOME_LOST)
+        if link.is_over or link.to_client:
+            owner.pending[self._number] = self
+        return not link.wants_metrics and self._home is None and protocol.has_no_deadline(now_ms + REST_MS)

@@ -1,0 +1,1 @@
+"""Filters as data: how they are parsed, padded and counted. `subscribing/` decides when."""

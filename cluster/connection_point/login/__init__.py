@@ -1,0 +1,1 @@
+"""A client's login, from its credentials to its session."""

@@ -1,0 +1,100 @@
+"""The interface that the in-memory `MemoryQueue` and the on-disk `DurableSession` have in common."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import NamedTuple, NewType
+
+from cluster.connection_point.queue.chunk import Chunk
+from cluster.connection_point.stored_policy import StoredPolicy
+from cluster.wire.columns import Column
+from cluster.wire.sequences import Watermarks
+
+Position = NewType("Position", int)
+"""A point in a session's queue. Notifications that are queued later have higher positions."""
+
+
+class HeldSubscription(NamedTuple):
+    """A subscription as a durable session stores it."""
+
+    filter: str
+    """The text that the client sent, including any rule."""
+    policy: StoredPolicy
+    normal_form: bytes
+
+    def encoded(self) -> tuple[str, str, bytes]:
+        return self.filter, self.policy.text, self.normal_form
+
+
+class SessionQueue(ABC):
+    """The notifications of one session that its client has not consumed.
+
+    The defaults describe a queue that ends with its connection: it stores nothing and never moves to another
+    connection point. `DurableSession` overrides them.
+    """
+
+    frozen = False
+    """Whether the queue accepts no more notifications, because it is moving to another connection point."""
+    arriving: tuple[int, int] | None = None
+    """While the queue is moving here: the connection point that it comes from, and the handover attempt's number."""
+    marks: Watermarks | None = None
+    """Each publisher's last received sequence number, to drop duplicates during and for a while after a migration."""
+
+    @property
+    @abstractmethod
+    def queued(self) -> int:
+        """The number of notifications that wait to be sent."""
+
+    @property
+    @abstractmethod
+    def unsettled(self) -> int:
+        """The number of notifications that are queued or in flight."""
+
+    @property
+    @abstractmethod
+    def last(self) -> Position:
+        """The position of the newest notification that can cause backpressure on a publisher."""
+
+    @abstractmethod
+    def next_accepted_us(self) -> int | None:
+        """Return when the publication of the next notification to send was accepted, or None if there is none."""
+
+    @abstractmethod
+    def push(self, chunk: Chunk) -> Position:
+        """Append notifications. Their publishers must wait until `admits` is true for the returned position."""
+
+    @abstractmethod
+    def admits(self, position: Position) -> bool:
+        """Return whether the queue has space for all notifications up to `position`.
+
+        Notifications that have already left the queue need no space.
+        """
+
+    @abstractmethod
+    def has_credit(self) -> bool:
+        """Return whether the client's receive window allows another notification."""
+
+    @abstractmethod
+    def consume(self, upto: int) -> bool:
+        """Apply the client's cumulative acknowledgement. Return False if it is out of range."""
+
+    @abstractmethod
+    def keep(self, live: Column) -> None:
+        """Remove the queued notifications of closed subscriptions. `live` is a mask by subscription number."""
+
+    @property
+    def aside(self) -> frozenset[int]:
+        """The numbers of the subscriptions that the client has paused with a SetAside frame."""
+        return frozenset()
+
+    def save(self) -> None:  # noqa: B027
+        """Write the session's state to disk with the journal's current batch."""
+
+    def save_subscription(self, number: int, held: HeldSubscription) -> None:  # noqa: B027
+        """Write a new or updated subscription to disk with the journal's current batch."""
+
+    def save_normal_form(self, number: int, normal_form: bytes) -> None:  # noqa: B027
+        """Write a subscription's normalised filter to disk, after the user's permission or `$names` have changed."""
+
+    def mark_owned(self, identity: str) -> None:  # noqa: B027
+        """Record on disk that the session belongs to the user with this `Permission.identity`."""

@@ -1,0 +1,580 @@
+"""The in-memory notification queue of one subscriber, with flow control and the policies for slow consumers.
+
+A notification is *queued*, then *sent* (written to the socket), then *consumed* (the client reports that the
+application took it). The client's window and a byte limit bound the notifications that are sent but not consumed; the
+others stay queued. The queue is limited in count and bytes. At the limit, the policy of the matching subscription
+applies (`language/queue_policy.py`):
+
+    block             The notification is queued, but its publisher is not acknowledged until the queue `admits` it.
+                      A slow subscriber therefore slows down only the publishers that it receives from, and their
+                      windows bound how far the queue can exceed its limit.
+    drop_oldest       The notification is queued, and the oldest droppable notifications are dropped.
+    drop_newest       The new notification is dropped.
+    latest_per_key    The notification replaces a queued one with the same attribute value (`conflation.py`), even if
+                      the queue is not full. If the queue is still over its limit, drop_oldest applies.
+    disconnect        The session ends if the notification does not fit after all droppable ones were dropped.
+
+A publication becomes one notification, however many of the client's subscriptions it matches, and the strictest of
+their policies applies. In ascending strictness: latest_per_key, drop_oldest, drop_newest, block, disconnect. So a
+notification is dropped only if all its subscriptions allow loss, is replaced only if each has a newer one, and delays
+its publisher only if one of them blocks.
+
+Each drop is counted once under its reason and once for each matching subscription. A latest_per_key notification that
+is dropped because of the limit, rather than replaced, counts as drop_oldest.
+
+`settle` applies the policies after `take` has sent everything that the credit allows, so a burst never triggers them
+for a client that keeps up. If the queue is full and the client has no credit, `push` applies them at once, so that no
+publisher waits for a notification that will be dropped. A changed policy applies to later notifications. `keep` removes
+the notifications of closed subscriptions without counting them as drops.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Final
+
+import numpy as np
+
+from cluster.connection_point.queue.chunk import Chunk, joined
+from cluster.connection_point.queue.conflation import KeyAttributes, Newest
+from cluster.connection_point.queue.drops import FEW_BYTES, DropLog
+from cluster.connection_point.queue.flight import Flight
+from cluster.connection_point.queue.interface import Position, SessionQueue
+from cluster.helpers import fast_paths
+from cluster.helpers.empty import NO_DEQUE
+from cluster.language.queue_policy import (
+    BLOCK,
+    DISCONNECT,
+    DROP_NEWEST,
+    DROP_OLDEST,
+    LATEST_PER_KEY,
+    Policy,
+)
+from cluster.wire import columns
+from cluster.wire.columns import UINT32, Column
+
+__all__ = ["REASONS", "Chunk", "MemoryQueue", "Position"]
+
+REASONS = (DROP_OLDEST, DROP_NEWEST, LATEST_PER_KEY)
+"""The reasons for which an outbox drops notifications."""
+
+STRICTNESS = {LATEST_PER_KEY: -3, DROP_OLDEST: -2, DROP_NEWEST: -1, BLOCK: 0, DISCONNECT: 1}
+"""The rank of each overflow policy. If a notification matches several subscriptions, the highest rank wins."""
+_LATEST: Final = -3
+_OLDEST: Final = -2
+_NEWEST: Final = -1
+_BLOCK: Final = 0
+_DISCONNECT: Final = 1
+
+BURST_TIMES = 5
+"""Bursts of rule results can raise a queue's limit in bytes to this many times the configured limit."""
+_PUBLISHED: Final = -1
+"""A pseudo subscription number for tracking bursts of results from conditions and shared rules."""
+
+RUN_NAME_BYTES = 160
+"""The maximum encoded size of a run's name in a frame, which is (publisher, instance, time)."""
+
+
+@dataclass(slots=True, eq=False)
+class _QueuedStretch:
+    """Consecutive queued notifications with the same policy. Under latest_per_key, always a single notification."""
+
+    position: Position
+    """The position that `push` returned for these notifications."""
+    chunk: Chunk
+    strictness: int = _BLOCK
+    number: int = 0
+    """The entry's sequence number in the queue."""
+    beyond: bool = False
+    """Whether the entry is beyond the queue's limit, so that its publisher has to wait."""
+
+
+class MemoryQueue(SessionQueue):
+    """The in-memory notification queue of one subscriber. Each call of `push` gets the next queue position.
+
+    Args:
+        window: The maximum number of notifications in flight.
+        flight_bytes: The maximum bytes in flight.
+        queue_messages: The maximum number of queued notifications. The block policy can exceed it; see `admits`.
+        queue_bytes: The same limit in bytes.
+        frame_bytes: The maximum size of a Notify frame.
+    """
+
+    def __init__(
+        self, *, window: int, flight_bytes: int, queue_messages: int, queue_bytes: int, frame_bytes: int
+    ) -> None:
+        self._queue_messages = queue_messages
+        self._queue_bytes = queue_bytes
+        self._limits = queue_messages, queue_bytes  # without the allowances for bursts
+        self._bursts: dict[int, tuple[int, int]] | None = None  # the allowances (messages, bytes) by subscription
+        # Reserve half of each frame for the names of its runs, which is enough for the worst case.
+        self._frame_bytes = frame_bytes // 2
+        self._pushed = Position(0)  # the position of the latest `push`
+        self._numbered = 0  # the `number` of the latest entry of `_queue`
+        # Entries to which the policies were applied, in order, and the droppable subset.
+        self._queue: OrderedDict[int, _QueuedStretch] = OrderedDict()
+        self._droppable: OrderedDict[int, _QueuedStretch] = OrderedDict()
+        self._messages = self._bytes = 0  # totals of _queue
+        # The tail of _queue that exceeds the limit and blocks publishers, with its totals.
+        self._beyond: deque[_QueuedStretch] = NO_DEQUE
+        self._beyond_messages = self._beyond_bytes = 0
+        self._fresh: deque[_QueuedStretch] = deque()  # pushed, but the policies are not applied yet
+        self._fresh_messages = self._fresh_bytes = 0
+        self.flight = Flight(window, flight_bytes)
+        # Entries up to _sifted_upto must pass the filter that `sift` has set. _sifted is the last that did.
+        self._sieve: Callable[[Chunk], Chunk] | None = None
+        self._sifted_upto = Position(0)
+        self._sifted: _QueuedStretch | None = None
+        self._strictness = np.zeros(64, np.int8)  # by subscription number
+        self._only_block = True  # no subscription has ever had another policy
+        self._attributes = KeyAttributes()
+        self._newest = Newest()
+        self.drops = DropLog()
+        self.overflowed = False
+        """Whether a notification with the disconnect policy did not fit, so that the session must end."""
+
+    @property
+    def queued(self) -> int:
+        return self._messages + self._fresh_messages
+
+    @property
+    def unsettled(self) -> int:
+        return self.queued + self.flight.sent - self.flight.consumed
+
+    def next_accepted_us(self) -> int | None:
+        first = next(iter(self._queue.values() or self._fresh), None)
+        return first.chunk.runs[0][2] if first is not None and first.chunk.runs else None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no notification is queued or in flight, and no drop is still to be reported."""
+        flight, drops = self.flight, self.drops
+        return not (self._fresh_messages or self._messages or flight.sent != flight.consumed or (drops.total and drops))
+
+    @property
+    def queued_bytes(self) -> int:
+        """The total `Chunk.size` of the queued notifications."""
+        return self._bytes + self._fresh_bytes
+
+    def set_policy(self, number: int, policy: Policy) -> None:
+        """Set the policy that applies to a subscription's future notifications."""
+        strictness = STRICTNESS[policy.name]
+        self._attributes.set(number, policy.attribute)
+        if strictness != _BLOCK:
+            self._strictness = columns.mask_with(self._strictness, number)
+            self._only_block = False
+        if number < len(self._strictness):
+            self._strictness[number] = strictness
+
+    # Queue --------------------------------------------------------------------------------------------------------
+
+    def push(self, chunk: Chunk) -> Position:
+        """Append notifications to the queue, and return their position.
+
+        Overflow policies are applied later, in `settle`. If the queue is full and the client has no credit, they are
+        applied at once.
+        """
+        self._pushed = Position(self._pushed + 1)
+        self._fresh.append(_QueuedStretch(self._pushed, chunk))
+        self._fresh_messages += len(chunk.run) >> 2
+        self._fresh_bytes += chunk.size
+        if not self._fits() and self.flight.credit <= 0:
+            self._take_in()
+        return self._pushed
+
+    def allow_burst(self, number: int, chunk: Chunk) -> None:
+        """Temporarily raise the queue's limits to fit a burst of results from one rule.
+
+        The limits stay raised until the queue is empty. Only a subscription's largest burst counts.
+        """
+        messages, size = (self._bursts or {}).get(number, (0, 0))
+        self._raise_limits(number, max(len(chunk) - messages, 0), max(chunk.size - size, 0))
+
+    def allow_published_burst(self, chunk: Chunk, most: int) -> None:
+        """Temporarily raise the queue's limits to fit results from conditions and shared rules.
+
+        Their bursts arrive in several batches, so the allowance grows until it covers `most` results. A client whose
+        subscriptions all block needs no allowance, because its full queue slows the rule down.
+        """
+        if not self._only_block and (self._bursts or {}).get(_PUBLISHED, (0, 0))[0] < most:
+            self._raise_limits(_PUBLISHED, len(chunk), chunk.size)
+
+    @property
+    def message_limit(self) -> int:
+        """The maximum number of queued notifications, including the allowances for bursts."""
+        return self._queue_messages
+
+    def grow(self, queue_messages: int, queue_bytes: int) -> None:
+        """Raise the limits to at least these values. They never fall, because admitted notifications stay admitted."""
+        messages, size = self._limits
+        self._limits = max(messages, queue_messages), max(size, queue_bytes)
+        self._queue_messages += self._limits[0] - messages
+        self._queue_bytes += self._limits[1] - size
+
+    def _raise_limits(self, number: int, messages: int, size: int) -> None:
+        available = BURST_TIMES * self._limits[1] - self._queue_bytes
+        if available > 0:
+            size = min(size, available)
+            bursts = self._bursts = self._bursts or {}
+            former_messages, former_size = bursts.get(number, (0, 0))
+            bursts[number] = former_messages + messages, former_size + size
+            self._queue_messages += messages
+            self._queue_bytes += size
+
+    def _fits(self) -> bool:
+        """Return whether the whole queue, including newly pushed notifications, is within the limits."""
+        return (
+            self._messages + self._fresh_messages <= self._queue_messages
+            and self._bytes + self._fresh_bytes <= self._queue_bytes
+        )
+
+    @property
+    def last(self) -> Position:
+        return self._pushed
+
+    def admits(self, position: Position) -> bool:
+        """Return whether the queue has space for all notifications up to `position`.
+
+        Notifications that have already left the queue need no space. Notifications not yet subjected to a policy
+        count in full. An admitted position stays admitted.
+        """
+        if self._fits():
+            return True
+        first = self._beyond[0] if self._beyond else self._fresh[0] if self._fresh else None
+        return first is None or position < first.position
+
+    def settle(self) -> Mapping[str, int]:
+        """Apply the overflow policies to new notifications, and return the drop counts by reason. Call after `take`."""
+        if self._fresh:
+            self._take_in()
+        elif self._beyond:
+            self._advance()
+        if self._bursts and not self._messages:
+            self._queue_messages, self._queue_bytes = self._limits
+            self._bursts = None
+        return self.drops.take_counts()
+
+    def _take_in(self) -> None:
+        """Apply the overflow policies to all newly pushed notifications."""
+        while self._fresh:
+            entry = self._fresh.popleft()
+            self._fresh_messages -= len(entry.chunk)
+            self._fresh_bytes -= entry.chunk.size
+            whole = entry.chunk
+            for strictness, chunk, conflating in self._alike(whole):
+                if chunk is not whole:
+                    entry = _QueuedStretch(entry.position, chunk)
+                entry.strictness = strictness
+                self._arrive(entry, conflating)
+        if self._beyond:
+            self._advance()
+
+    def _over(self) -> bool:
+        return self._messages > self._queue_messages or self._bytes > self._queue_bytes
+
+    def _alike(self, chunk: Chunk) -> Iterable[tuple[int, Chunk, bool]]:
+        """Split a batch of notifications by overflow policy.
+
+        Each part is returned as (policy rank, notifications, whether latest_per_key applies).
+        """
+        if self._only_block:
+            return ((_BLOCK, chunk, False),)
+        known, mask = len(self._strictness), self._strictness
+        if fast_paths.ENABLED and len(chunk.numbers) == 4:  # one notification with one match
+            number = int.from_bytes(chunk.numbers, "little")
+            rank = int(mask[number]) if number < known else _BLOCK
+            return ((rank, chunk, rank == _LATEST),)
+        if fast_paths.ENABLED and len(chunk) == 1 and len(chunk.numbers) <= FEW_BYTES:
+            ranks = [
+                int(mask[number]) if number < known else _BLOCK for number in columns.unpack(UINT32, chunk.numbers)
+            ]
+            return ((max(ranks), chunk, min(ranks) == _LATEST),)
+        return self._cut(chunk)
+
+    def _cut(self, chunk: Chunk) -> Iterator[tuple[int, Chunk, bool]]:
+        numbers = columns.u32(chunk.numbers)
+        begins = columns.starts(columns.u32(chunk.matches))[:-1]
+        clipped = np.minimum(numbers, len(self._strictness) - 1)
+        per_match = np.where(numbers < len(self._strictness), self._strictness[clipped], _BLOCK).astype(np.int8)
+        strictness = np.maximum.reduceat(per_match, begins)
+        conflating = np.minimum.reduceat(per_match, begins) == _LATEST
+        kinds = strictness.astype(np.int16) * 2 + conflating  # changes wherever either of the two changes
+        cuts = [0, *(np.flatnonzero(np.diff(kinds)) + 1).tolist(), len(chunk)]
+        for first, end in pairwise(cuts):
+            part = chunk if end - first == len(chunk) else chunk.select(np.arange(first, end))
+            if conflating[first]:
+                for row in part.rows():
+                    yield int(strictness[first]), row, True
+            else:
+                yield int(strictness[first]), part, False
+
+    def _arrive(self, entry: _QueuedStretch, conflating: bool) -> None:
+        """Queue or drop an entry according to its policy."""
+        if entry.strictness == _NEWEST:
+            fitting = self._fitting_in(entry.chunk)
+            if fitting is None:
+                return
+            entry.chunk = fitting
+        claims = self._attributes.claims(entry.chunk.numbers, entry.chunk.payload) if conflating else []
+        for number in self._newest.outdate(claims) if claims else ():
+            outdated = self._queue[number]
+            self._remove(outdated)
+            self.drops.add(outdated.chunk, LATEST_PER_KEY)
+        self._append(entry)
+        if entry.strictness == _LATEST:
+            self._newest.add(entry.number, claims)
+        while self._droppable and self._over():
+            self._drop_oldest()
+        # Nothing droppable is left, so any excess is at the tail, unless this entry was itself dropped.
+        if self._over() and entry.number in self._queue:
+            if entry.strictness == _DISCONNECT:
+                self.overflowed = True
+            self._set_beyond(entry)
+
+    def _fitting_in(self, chunk: Chunk) -> Chunk | None:
+        """Drop the notifications that do not fit into the queue, and return the others, or None if none fits."""
+        messages, size = self._queue_messages - self._messages, self._queue_bytes - self._bytes
+        if len(chunk) <= messages and chunk.size <= size:
+            return chunk
+        if len(chunk) == 1:
+            self.drops.add(chunk, DROP_NEWEST)
+            return None
+        fits = np.zeros(len(chunk), np.bool_)
+        for place, cost in enumerate(chunk.costs().tolist()):
+            if messages > 0 and cost <= size:
+                fits[place] = True
+                messages -= 1
+                size -= cost
+        lost = np.flatnonzero(~fits)
+        if len(lost):
+            self.drops.add(chunk.select(lost), DROP_NEWEST)
+        return chunk.select(np.flatnonzero(fits)) if fits.any() else None
+
+    def _drop_oldest(self) -> None:
+        """Drop as many notifications from the oldest droppable entry as the limits require."""
+        entry = next(iter(self._droppable.values()))
+        chunk = entry.chunk
+        count = len(chunk)
+        excess = self._messages - self._queue_messages
+        if self._bytes > self._queue_bytes and count > 1:
+            gained = np.cumsum(chunk.costs())
+            excess = max(excess, int(np.searchsorted(gained, self._bytes - self._queue_bytes)) + 1)
+        if excess >= count or count == 1:
+            self._remove(entry)
+            self.drops.add(chunk, DROP_OLDEST)
+        else:
+            dropped, kept = chunk.split(excess)
+            self._replace(entry, kept)
+            self.drops.add(dropped, DROP_OLDEST)
+
+    def keep(self, live: Column) -> None:
+        """Remove the queued notifications of closed subscriptions. `live` is a mask by subscription number.
+
+        The remaining notifications are queued again under the policies of their remaining subscriptions. Admitted
+        notifications stay admitted, and a notification stops blocking its publisher once no blocking subscription is
+        left.
+        """
+        self._attributes.keep(lambda number: number < len(live) and bool(live[number]))
+        for entry in self._fresh:
+            before = entry.chunk
+            entry.chunk = before.only(live)
+            self._fresh_messages -= len(before) - len(entry.chunk)
+            self._fresh_bytes -= before.size - entry.chunk.size
+        self._fresh = deque(entry for entry in self._fresh if len(entry.chunk))
+        if all(entry.chunk.only(live) is entry.chunk for entry in self._queue.values()):
+            return
+        waiting, self._queue = list(self._queue.values()), OrderedDict()
+        self._droppable.clear()
+        self._newest.clear()
+        self._beyond.clear()
+        self._messages = self._bytes = self._beyond_messages = self._beyond_bytes = 0
+        for entry in waiting:
+            chunk = entry.chunk.only(live)
+            if len(chunk):
+                for strictness, part, conflating in self._alike(chunk):
+                    self._arrive(_QueuedStretch(entry.position, part, strictness), conflating)
+
+    # Accounting -------------------------------------------------------------------------------------------------------
+
+    def _append(self, entry: _QueuedStretch) -> None:
+        self._numbered += 1
+        entry.number = self._numbered
+        self._queue[entry.number] = entry
+        if entry.strictness in (_OLDEST, _LATEST):
+            self._droppable[entry.number] = entry
+        self._messages += len(entry.chunk)
+        self._bytes += entry.chunk.size
+
+    def _remove(self, entry: _QueuedStretch) -> None:
+        del self._queue[entry.number]
+        self._droppable.pop(entry.number, None)
+        if entry.strictness == _LATEST:
+            self._newest.remove(entry.number)
+        self._messages -= len(entry.chunk)
+        self._bytes -= entry.chunk.size
+        if entry.beyond:
+            # Entries beyond the limit cannot be dropped, so they leave in order.
+            assert self._beyond[0] is entry, "what is beyond the limit leaves in order"
+            self._set_admitted()
+
+    def _replace(self, entry: _QueuedStretch, rest: Chunk) -> None:
+        """Shrink an entry to `rest`. The entry must be droppable or at the head of the queue."""
+        if entry.beyond:
+            self._beyond_messages -= len(entry.chunk) - len(rest)
+            self._beyond_bytes -= entry.chunk.size - rest.size
+        self._messages -= len(entry.chunk) - len(rest)
+        self._bytes -= entry.chunk.size - rest.size
+        entry.chunk = rest
+
+    def _set_beyond(self, entry: _QueuedStretch) -> None:
+        entry.beyond = True
+        self._beyond = self._beyond or deque()
+        self._beyond.append(entry)
+        self._beyond_messages += len(entry.chunk)
+        self._beyond_bytes += entry.chunk.size
+
+    def _set_admitted(self) -> None:
+        entry = self._beyond.popleft()
+        entry.beyond = False
+        self._beyond_messages -= len(entry.chunk)
+        self._beyond_bytes -= entry.chunk.size
+
+    def _advance(self) -> None:
+        """Stop blocking the publishers of the entries that are now within the queue's limit."""
+        while self._beyond:
+            first = self._beyond[0].chunk
+            messages = self._messages - self._beyond_messages + len(first)
+            size = self._bytes - self._beyond_bytes + first.size
+            if messages > self._queue_messages or size > self._queue_bytes:
+                return
+            self._set_admitted()
+
+    def waiting(self) -> list[Chunk]:
+        """Return the queued chunks in order."""
+        return [entry.chunk for entry in (*self._queue.values(), *self._fresh)]
+
+    # Sending ----------------------------------------------------------------------------------------------------------
+
+    def has_credit(self) -> bool:
+        return self.flight.credit > 0
+
+    def consume(self, upto: int) -> bool:
+        return self.flight.consume(upto)
+
+    def take(self) -> list[Chunk]:
+        """Dequeue as many notifications as the credit allows, one chunk per frame, and count them as sent."""
+        if fast_paths.ENABLED and self._fresh and not self._queue and self._sieve is None and self._fits_one_frame():
+            # Fast path for a client that keeps up: one frame is cheaper for both sides than one per push.
+            chunk = joined([entry.chunk for entry in self._fresh])
+            self.flight.add(self._fresh_messages, self._fresh_bytes)
+            self._fresh.clear()
+            self._fresh_messages = self._fresh_bytes = 0
+            return [chunk]
+        groups: list[list[Chunk]] = []
+        group_size: int | None = None  # bytes of the last group; None if it cannot be extended
+        while self._queue or self._fresh:
+            credit = self.flight.credit
+            if credit <= 0:
+                break
+            # Entries in `_queue` are older than those in `_fresh`. A fresh entry that is sent here never meets an
+            # overflow policy.
+            entry = next(iter(self._queue.values())) if self._queue else self._fresh[0]
+            if self._sieve is not None and not self._sift(entry, self._sieve):
+                continue
+            chunk = entry.chunk
+            size = chunk.size
+            count = min(len(chunk), credit)
+            # At least one notification is taken, or an oversized one would block the queue for ever.
+            if size > self._frame_bytes:
+                count = min(count, max(1, self._fitting_frame(chunk)))
+            chunk, rest = chunk.split(count) if count < len(chunk) else (chunk, None)
+            self._leave(entry, rest)
+            self.flight.add(len(chunk), chunk.size)
+            alone = entry.strictness != _LATEST  # conflated entries are single notifications, so they are merged
+            # `facts` has an item for every notification of a chunk or for none, so the two kinds cannot be joined.
+            alike = bool(groups) and bool(chunk.facts) is bool(groups[-1][0].facts)
+            if group_size is not None and alike and not alone and group_size + chunk.size <= self._frame_bytes:
+                groups[-1].append(chunk)
+                group_size += chunk.size
+            else:
+                groups.append([chunk])
+                group_size = None if alone else chunk.size
+        # Sending has made space, which may unblock the publishers of entries that were beyond the limit.
+        self._advance()
+        return [joined(group) for group in groups]
+
+    def _fits_one_frame(self) -> bool:
+        """Return whether all newly pushed notifications fit into the client's credit and into one frame."""
+        size = self._fresh_bytes
+        if self._fresh_messages > self.flight.credit or size > self._frame_bytes:
+            return False
+        if len(self._fresh) == 1:
+            return True
+        runs = 0
+        for entry in self._fresh:
+            if entry.chunk.facts:
+                return False
+            runs += len(entry.chunk.runs)
+        return size <= self.flight.free_bytes and RUN_NAME_BYTES * runs <= self._frame_bytes
+
+    def sift(self, sieve: Callable[[Chunk], Chunk] | None) -> None:
+        """Set a filter that the currently queued notifications must pass before they are sent.
+
+        Notifications that it removes are not reported as drops.
+        """
+        self._sieve, self._sifted_upto, self._sifted = sieve, self._pushed, None
+
+    def _sift(self, entry: _QueuedStretch, sieve: Callable[[Chunk], Chunk]) -> bool:
+        """Filter the first queue entry through `sieve`, and return whether any of its notifications remain."""
+        if entry.position > self._sifted_upto:
+            self._sieve = None  # every entry that needed the sieve has left the queue
+        elif entry is not self._sifted:
+            rest = sieve(entry.chunk)
+            if len(rest) < len(entry.chunk) or rest.payload != entry.chunk.payload:
+                self._leave(entry, rest if len(rest) else None)
+            self._sifted = entry
+            return len(rest) > 0
+        return True
+
+    def _leave(self, entry: _QueuedStretch, rest: Chunk | None) -> None:
+        """Remove the head entry from the queue, except for `rest`."""
+        if self._queue:
+            if rest is None:
+                self._remove(entry)
+            else:
+                self._replace(entry, rest)
+            return
+        before = entry.chunk
+        self._fresh_messages -= len(before) - (0 if rest is None else len(rest))
+        self._fresh_bytes -= before.size - (0 if rest is None else rest.size)
+        if rest is None:
+            self._fresh.popleft()
+        else:
+            entry.chunk = rest
+
+    def _fitting_frame(self, chunk: Chunk) -> int:
+        return int(np.searchsorted(np.cumsum(chunk.costs()), self._frame_bytes, side="right"))
+
+    # Tests -------------------------------------------------------------------------------------------------------
+
+    def check(self) -> None:
+        """Assert all invariants. Slow; for tests."""
+        entries = list(self._queue.values())
+        assert [entry.number for entry in entries] == list(self._queue) == sorted(self._queue)
+        assert self._messages == sum(len(entry.chunk) for entry in entries)
+        assert self._bytes == sum(entry.chunk.size for entry in entries)
+        assert self._fresh_messages == sum(len(entry.chunk) for entry in self._fresh)
+        assert self._fresh_bytes == sum(entry.chunk.size for entry in self._fresh)
+        assert list(self._droppable) == [one.number for one in entries if one.strictness in (_OLDEST, _LATEST)]
+        assert all(len(entry.chunk) for entry in [*entries, *self._fresh])
+        assert all(len(entry.chunk) == 1 for entry in entries if entry.strictness == _LATEST)
+        assert list(self._beyond) == entries[len(entries) - len(self._beyond) :]
+        assert [entry for entry in entries if entry.beyond] == list(self._beyond)
+        assert self._beyond_messages == sum(len(entry.chunk) for entry in self._beyond)
+        assert self._beyond_bytes == sum(entry.chunk.size for entry in self._beyond)
+        assert not (self._over() and self._droppable), "over the limit with something that may go"
+        self._newest.check()
+        assert len(self._newest) == sum(entry.strictness == _LATEST for entry in entries)
