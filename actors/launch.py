@@ -329,10 +329,10 @@ async def start_cluster(
         users: None if the users are in the store.
         replacement: Names a running cluster, which is stopped once the new processes are ready.
     """
-    from actors.supervision.coordinator import CoordinatorActor
+    from actors.coordinator_actor import CoordinatorActor
+    from actors.slice_actor import SliceActor
     from actors.supervision.node_watch import reachable_node
     from actors.supervision.processes import actor_options, list_nodes
-    from actors.supervision.roles import RoleActor
 
     is_local_ray = config.ray.address is None
     secret = secrets.token_bytes(32)
@@ -360,7 +360,7 @@ async def start_cluster(
             for number in range(1 if config.starts_shared else config.layers.slices):
                 name = f"{PREFIX}{tag}-{number}"
                 options = actor_options(name, config, is_local_ray)
-                actor = ray.remote(RoleActor).options(**options).remote(config.output.path is not None)
+                actor = ray.remote(SliceActor).options(**options).remote(config.output.path is not None)
                 processes.append((name, actor))
                 (actor.warm if config.starts_shared else actor.begin).remote()
         if replacement is not None:

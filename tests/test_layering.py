@@ -406,12 +406,12 @@ def test_the_map_shows_who_imports_from_whom() -> None:
     ("module", "absent"),
     [
         (
-            "actors.supervision.roles",
+            "actors.slice_actor",
             {"pyarrow", "numba", "autoscaler", "actors.supervision.active_coordinator", "cluster.matcher.machine"},
         ),
         ("actors.supervision.active_coordinator", {"pyarrow", "numba", "cluster.matcher.machine"}),
         (
-            "actors.supervision.coordinator",
+            "actors.coordinator_actor",
             {
                 "pyarrow",
                 "numba",

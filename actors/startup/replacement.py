@@ -23,10 +23,10 @@ import msgspec
 
 from actors.process.release import RELEASE
 from actors.runtime.probes import probe
+from actors.slice_actor import SliceActor
 from actors.storage.postgres_coordinator import PostgresCoordinatorStore
 from actors.supervision.node_watch import LIST_S
 from actors.supervision.processes import actor_class, actor_options, list_nodes
-from actors.supervision.roles import RoleActor
 from actors.supervision.spares import PREFIX
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
@@ -90,7 +90,7 @@ class Replacement:
         for number, node in enumerate(nodes):
             name = f"{PREFIX}{tag}-{number}@{node}"
             options = actor_options(name, config, False, on=node)
-            actors[name] = actor_class(RoleActor).options(**options).remote(config.output.path is not None)
+            actors[name] = actor_class(SliceActor).options(**options).remote(config.output.path is not None)
         async with asyncio.timeout(config.ray.start_timeout_s):
             prepared = [one.prepare.remote(msgspec.json.encode(config), RELEASE) for one in actors.values()]
             await asyncio.gather(coordinator.prepare.remote(), *prepared)

@@ -154,7 +154,7 @@ class RaySupervisor:
     def kill(self, peer: Peer, incarnation: int, host: str, pid: int) -> None:
         """Kill the process of a slice that was declared dead. It may be hung, and so unable to handle a request."""
         process, here = self._process_of(peer, incarnation), host == self._host
-        if not here or _is_role(pid):  # otherwise it has already died, which `_watch` reports
+        if not here or _is_slice_actor(pid):  # otherwise it has already died, which `_watch` reports
             log.warning("%s is taken for dead: process %d on %s is ended", peer, pid, host)
             process.is_death_logged = True
             if here:
@@ -274,9 +274,9 @@ class RaySupervisor:
         self._processes.pop(process.name, None)
 
 
-def _is_role(pid: int) -> bool:
+def _is_slice_actor(pid: int) -> bool:
     """Return whether this pid still belongs to a broker process, since pids are reused."""
-    return "RoleActor" in command_of(pid)
+    return "SliceActor" in command_of(pid)
 
 
 async def _returned(actor: Any) -> Any:

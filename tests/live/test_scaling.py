@@ -125,7 +125,7 @@ def is_actor(pid: int, kind: str) -> bool:
 
 def newcomer(known: set[int]) -> int | None:
     """Return the pid of a slice process under this test's Ray that is not in `known`, if there is one."""
-    return next((pid for pid in tree(os.getpid()).keys() - known if is_actor(pid, "RoleActor")), None)
+    return next((pid for pid in tree(os.getpid()).keys() - known if is_actor(pid, "SliceActor")), None)
 
 
 def test_a_killed_coordinator_is_restarted_and_continues(live: Lasting) -> None:

@@ -16,7 +16,7 @@ import sys
 from actors.startup.lean_ray import keep_ray_lean
 
 keep_ray_lean()
-import actors.runtime.start, actors.storage.output_lock, actors.supervision.roles, requests
+import actors.runtime.start, actors.storage.output_lock, actors.slice_actor, requests
 from ray._private import serialization
 
 serialization.serialization_addons.apply(None)

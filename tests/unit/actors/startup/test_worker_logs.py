@@ -24,7 +24,7 @@ def test_whole_lines_are_shown_once_and_the_rest_at_the_end(tmp_path, followed):
     (logs, lines), pid = followed, os.getpid()
     (tmp_path / "raylet.err").write_text("not of a worker\n")
     with (tmp_path / f"worker-ab12-01000000-{pid}.err").open("ab", buffering=0) as file:
-        file.write(b":job_id:01000000\n:actor_name:RoleActor\none\n8 \xc2")
+        file.write(b":job_id:01000000\n:actor_name:SliceActor\none\n8 \xc2")
         logs.poll()
         file.write(b"\xb0C\nunfinished")
         logs.poll(scans=True)

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from ray.actor import ActorClass
 
-from actors.supervision.coordinator import CoordinatorActor
+from actors.coordinator_actor import CoordinatorActor
 from actors.supervision.processes import without_former_nodes
 from cluster.config import Config
 

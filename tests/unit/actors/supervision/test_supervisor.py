@@ -66,7 +66,7 @@ class Bench:
         monkeypatch.setattr(module, "LOADING_S", 0.0)
         monkeypatch.setattr(module, "_find", self._find)
         monkeypatch.setattr(module, "_kill", self.killed.append)
-        monkeypatch.setattr(module, "_is_role", lambda pid: pid == 77)
+        monkeypatch.setattr(module, "_is_slice_actor", lambda pid: pid == 77)
         monkeypatch.setattr(os, "kill", lambda pid, number: self.signals.append((pid, number)))
         self.supervisor = RaySupervisor(
             self,
@@ -357,5 +357,5 @@ async def test_a_new_coordinator_stops_and_adds_slices_in_the_shared_process(ben
 
 
 def test_a_pid_belongs_to_a_role_only_if_its_process_confirms_it() -> None:
-    assert not module._is_role(os.getpid())
-    assert not module._is_role(1 << 30)
+    assert not module._is_slice_actor(os.getpid())
+    assert not module._is_slice_actor(1 << 30)

@@ -67,7 +67,7 @@ def _check_machine(config: Config) -> None:
         open_storage(config).close()  # loads the code for its location, and sends no request
 
 
-class RoleActor:
+class SliceActor:
     """The Ray actor that runs a slice, such as a matcher, or all slices that share a process.
 
     `writes` is true if the cluster logs matched publications to disk.

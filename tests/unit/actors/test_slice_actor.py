@@ -10,9 +10,9 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
+from actors import slice_actor as module
 from actors.runtime.following import ReplacedError
-from actors.supervision import roles as module
-from actors.supervision.roles import RoleActor
+from actors.slice_actor import SliceActor
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.messages import ACCESS_POINT, EXIT_POINT, MATCHER, Peer
@@ -44,7 +44,7 @@ class Loading:
         self.failed[peer.layer] = failed
         created(Mock(stop=AsyncMock()))
 
-    def start(self, actor: RoleActor, layer: str) -> asyncio.Task[None]:
+    def start(self, actor: SliceActor, layer: str) -> asyncio.Task[None]:
         config = msgspec.json.encode(Config())
         place = ("127.0.0.1", 1)
         return asyncio.create_task(actor.start(Peer(layer, 0), 1, config, b"secret", place, "127.0.0.1", ""))
@@ -63,7 +63,7 @@ def loading(monkeypatch: pytest.MonkeyPatch) -> Loading:
 def test_one_that_waits_loads_all_and_is_free(loading: Loading) -> None:
     @conversation
     async def story() -> None:
-        actor = RoleActor(writes=True)
+        actor = SliceActor(writes=True)
         warming = asyncio.create_task(actor.warm())
         await loading.reaches("matcher")
         assert await actor.free()
@@ -81,7 +81,7 @@ def test_one_that_waits_loads_all_and_is_free(loading: Loading) -> None:
 def test_one_that_is_taken_while_it_loads_waits_for_what_it_needs_alone(loading: Loading) -> None:
     @conversation
     async def story() -> None:
-        actor = RoleActor(writes=True)
+        actor = SliceActor(writes=True)
         warming = asyncio.create_task(actor.warm())
         await loading.reaches("matcher")
         await loading.start(actor, ACCESS_POINT)
@@ -90,7 +90,7 @@ def test_one_that_is_taken_while_it_loads_waits_for_what_it_needs_alone(loading:
         await warming
         assert loading.begun == ["matcher"], "the rest is for others"
 
-        matcher = RoleActor()
+        matcher = SliceActor()
         loading.leave["matcher"].clear()
         warming = asyncio.create_task(matcher.warm())
         await loading.reaches("matcher", "matcher")
@@ -122,7 +122,7 @@ def test_one_that_never_waited_loads_what_its_layer_needs(
     async def story() -> None:
         for event in loading.leave.values():
             event.set()
-        await loading.start(RoleActor(writes), layer)
+        await loading.start(SliceActor(writes), layer)
         assert loading.begun == loaded
 
     story()
@@ -130,7 +130,7 @@ def test_one_that_never_waited_loads_what_its_layer_needs(
 
 @conversation
 async def test_only_a_slice_that_raises_ends_a_shared_process(loading: Loading) -> None:
-    actor = RoleActor()
+    actor = SliceActor()
     loading.leave["matcher"].set()
     for layer in (ACCESS_POINT, MATCHER, EXIT_POINT):
         await loading.start(actor, layer)
@@ -145,7 +145,7 @@ async def test_only_a_slice_that_raises_ends_a_shared_process(loading: Loading) 
 
 @conversation
 async def test_a_slice_that_is_stopped_while_it_loads_does_not_start(loading: Loading) -> None:
-    actor = RoleActor()
+    actor = SliceActor()
     starting = loading.start(actor, MATCHER)
     await loading.reaches("matcher")
     await actor.stop(Peer(MATCHER, 0), 1)
@@ -157,7 +157,7 @@ async def test_a_slice_that_is_stopped_while_it_loads_does_not_start(loading: Lo
 
 @conversation
 async def test_a_process_of_another_release_starts_no_slice(loading):
-    actor, config = RoleActor(), msgspec.json.encode(Config())
+    actor, config = SliceActor(), msgspec.json.encode(Config())
     with pytest.raises(KittiwakeError, match=r"but the cluster needs 0\.0\.1"):
         await actor.prepare(config, "0.0.1")
     with pytest.raises(KittiwakeError, match=r"but the cluster needs 0\.0\.1"):

@@ -1,7 +1,8 @@
 """The Ray actor of the coordinator. One instance is active, and others may be on standby.
 
 The launcher creates and starts the first instance, which creates the standby. The standby preloads its modules and
-waits to be elected (`succession.py`). Without a standby, recovery waits several seconds for Ray to restart the actor.
+waits to be elected (`actors/supervision/succession.py`). Without a standby, recovery waits several seconds for Ray to
+restart the actor.
 
     without `store.url`   a standby runs on the same machine if `ray.spares` is above 0, and takes over the same port
     with `store.url`      a standby runs on each of up to two other machines
@@ -25,6 +26,7 @@ import ray
 
 from actors.process.logs import start_logging
 from actors.process.release import RELEASE, check_release
+from actors.slice_actor import SliceActor
 from actors.storage.lease import Candidate
 from actors.supervision.lock_succession import LockSuccession
 from actors.supervision.processes import (
@@ -36,7 +38,6 @@ from actors.supervision.processes import (
     nodes_alive,
     prepare_process,
 )
-from actors.supervision.roles import RoleActor
 from actors.supervision.standby import NAMES
 from actors.supervision.succession import Succession
 from cluster.config import Config, config_from
@@ -200,7 +201,7 @@ class CoordinatorActor:
     def _make_process(self, name: str, node: str) -> Any:
         _, _, _, is_private_ray, _ = self._arguments
         options = actor_options(name, self._settings, is_private_ray, on=node)
-        return actor_class(RoleActor).options(**options).remote(self._settings.output.path is not None)
+        return actor_class(SliceActor).options(**options).remote(self._settings.output.path is not None)
 
     def _make_standby(self, name: str, node: str, reserves_cpu: bool) -> Any:
         # Ray ignores the preferred node of an actor that reserves nothing, so such a standby is bound to its node.
