@@ -1,7 +1,5 @@
-"""The Ray actors, and how they are started, monitored and replaced.
+"""Starts, monitors and replaces the Ray actors (`actors/slice_actor.py` and `actors/coordinator_actor.py`).
 
-roles               the actor of a slice, or of the slices that share a process
-coordinator         the actor of the coordinator, active or on standby
 active_coordinator  what the active coordinator runs
 succession          the interface of the election of the active coordinator
 lock_succession     the election by a file lock

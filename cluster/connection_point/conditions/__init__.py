@@ -2,8 +2,6 @@
 
 requests   passes clients' requests about conditions and shared rules to the coordinator
 running    runs the conditions whose durable session is stored here
-divisions  gives some of a condition's keys to a new part at another connection point
 edits      applies an edit to a running condition, which keeps its state
 endings    ends the active alarms of a condition that was replaced or removed
-audience   decides which matching subscriptions receive a condition's result
 """

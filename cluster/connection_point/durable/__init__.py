@@ -35,10 +35,4 @@ Each file uses only those above it:
     restoring          rebuilds a session from disk
     deduplication      updates and stores a session's marks and recent publishers
     moving             exports a session, and imports it at another home
-    resident_sessions  the durable sessions of one connection point
-    deadlines          which of them to check for expiry in each second
-    durable_sessions   their lifecycle: create, restore, attach, detach, end
-    groups             relays the heartbeats of worker groups, whose partitions are durable sessions
-    retiring           finds out when a sink's replaced queue may end
-    operator_requests  resends dead letters, passes on a resized sink's marks, and ends the sessions of removed sinks
 """

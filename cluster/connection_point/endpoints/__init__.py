@@ -1,1 +1,8 @@
-"""The endpoints, which turn each kind of client's input into frames for `client_requests.py`."""
+"""The endpoints, which turn each kind of client's input into frames for `client_requests.py`.
+
+sdk_endpoint       the endpoints of SDK sockets
+mqtt_clients       the endpoints of MQTT sockets
+forwarded_clients  relays a client to the connection point that stores its durable session
+arrivals           continues the MQTT connections that other connection points have released
+turns              schedules the clients' frames fairly
+"""

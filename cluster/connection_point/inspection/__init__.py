@@ -1,10 +1,8 @@
 """Read-only queries for operators and metrics.
 
-Files:
-
-    why               traces one subscription or publication
-    client_list       lists clients with their backlog and rates
-    user_usage        lists each user's usage and the limits that it has reached
-    session_totals    sums over all sessions, for the gauges
-    limit_watch       warns before a limit is reached
+why               traces one subscription or publication
+client_list       lists clients with their backlog and rates
+user_usage        lists each user's usage and the limits that it has reached
+session_totals    sums over all sessions, for the gauges
+limit_watch       warns before a limit is reached
 """

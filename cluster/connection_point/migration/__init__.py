@@ -9,11 +9,9 @@ The new connection point subscribes first, and the old one lets go after a view 
     rule_moves         transfers the rule state of non-durable sessions
     session_sender     the protocol for durable sessions, which include persistent MQTT sessions
     session_receiver   its receiving side
-    connection_sender  the protocol for clean MQTT sessions
-    overlap            removes the duplicates that arise while two connection points serve a clean session
+    connection_sender  the protocol for clean MQTT sessions, whose receiving side is `endpoints/arrivals.py`
     release            separates an MQTT connection from its session, so that its socket can move
     moved_login        the login that travels with that socket
-    arrivals           continues the MQTT connections that other connection points have released
 
 Some keys of a condition move by a protocol of their own (`rules/divisions.py`).
 """

@@ -1,6 +1,5 @@
-"""The MQTT clients of a connection point. The protocol itself is in `cluster/mqtt/`.
+"""What MQTT adds to a client's session. Its endpoint is in `endpoints/`, and the protocol in `cluster/mqtt/`.
 
-mqtt_clients          the endpoints of MQTT sockets
 mqtt_sessions         the packet identifiers and wills of persistent sessions
 wills                 publishes a will unless its device has returned
 held_wills            the wills that wait for their client after a move or a restart

@@ -1,12 +1,11 @@
 """The per-client notification queue, and the policies that apply when it overflows.
 
-Files:
-
-    interface     `SessionQueue`, which the in-memory and the durable queue implement
-    chunk         a batch of notifications in columnar form
-    flight        the client's credit: notifications sent and not yet consumed
-    drops         dropped notifications that are not yet counted or reported
-    conflation    finds superseded notifications for the policy latest_per_key
-    outbox        the in-memory queue and its overflow policies
-    recent        a bounded history of deliveries and drops, for `kittiwake why`
+interface   `SessionQueue`, which the in-memory and the durable queue implement
+chunk       a batch of notifications in columnar form
+flight      the client's credit: notifications sent and not yet consumed
+drops       dropped notifications that are not yet counted or reported
+conflation  finds superseded notifications for the policy latest_per_key
+outbox      the in-memory queue and its overflow policies
+recent      a bounded history of deliveries and drops, for `kittiwake why`
+guard       enforces a changed permission until the matchers have caught up
 """

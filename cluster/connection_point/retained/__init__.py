@@ -6,7 +6,6 @@ index             finds the candidates for a filter by topic, topic level or att
 search            produces one page of the matching publications
 in_flight         delays a page that could overtake an older live publication with the same key
 initial           merges and deduplicates all connection points' results for one new subscription
-initial_delivery  writes the merged results to the client or its durable queue
 replacing         keeps one retained message per replacing key across the cluster
 exclusive_keys    tracks the keys that can be replaced without asking the peers
 peers             numbers and sends the requests to other connection points

@@ -1,10 +1,20 @@
 """State that several parts of a connection point use. Each part receives only the objects that it needs.
 
-clock         the current time
-membership    this connection point's slot, and the current and next view
-table         the connections and sessions
-shared_rules  the subscribers of each shared rule
-output        the instructions that the current event has produced
-output_gate   holds back the effects of a change until it is on disk
-counters      the counters that become metrics
+clock                the current time
+membership           this connection point's slot, and the current and next view
+table                the connections and sessions
+shared_rules         the subscribers of each shared rule
+output               the instructions that the current event has produced
+output_gate          holds back the effects of a change until it is on disk
+counters             the counters that become metrics
+resident_sessions    the durable sessions of one connection point
+records              the data classes for connections and sessions, whose fields hold the classes below
+endpoint             the interface to every kind of client, in frames
+traces               records what one client sends and receives
+trace_buffer         the entries of one trace
+publish_permissions  a session's refused publications, and the check that refuses them
+rule_subscription    one subscription's rule state and backlog
+session_rules        per-session state for migrating the rules of non-durable sessions
+replay               the position, buffers and stored form of a subscription with `since`
+overlap              the duplicates to skip while two connection points serve a moving clean session
 """

@@ -2,12 +2,9 @@
 
 subscription_intake  opens and closes subscriptions
 subscription_checks  validates a request, and finds the warning for its reply
-changes              tracks changes until the matchers confirm them, and resends them in a recovery
 receive_permissions  applies each user's receive permission to their filters
-filter_task          tasks that parse and normalise filters
-filter_parsing       runs those tasks inline or in a worker process
+filter_parsing       runs the tasks of `filters/filter_task.py` inline or in a worker process
 filter_work          rate-limits the CPU time for filters
-filter_quota         limits the total size of a user's filters
 filter_checker       checks a filter against recently published attributes
 context/             filters with context variables (`$name`)
 """
