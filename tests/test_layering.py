@@ -41,6 +41,13 @@ LAYERS = (
 )
 """The components of each layer, lowest layer first. `cluster` stands for `cluster/__init__.py`, the public API."""
 
+UPWARD_IMPORTS = {
+    ("conditions.running", "endpoints.turns"): "a condition's built-in client is scheduled like any other",
+    ("migration.session_receiver", "durable_lifecycle.durable_sessions"): "it creates the session that arrives",
+    ("migration.session_receiver", "subscribing.receive_permissions"): "it applies the current permission to it",
+}
+"""The exceptions to the order in `cluster/connection_point/__init__.py`: a module, what it imports, and why."""
+
 EDGES = (
     "cluster.helpers.files",
     "cluster.helpers.resources",
@@ -230,16 +237,30 @@ def test_imports_point_one_way() -> None:
             assert order.index(top) <= order.index(name.split(".")[0]), f"{name} imports {target}"
 
 
+def upward_imports(package: str, order: list[str]) -> set[tuple[str, str]]:
+    """Return the imports within a package that break the order of its files and folders, which has the lowest first."""
+    inner = {name: name.removeprefix(f"{package}.") for name in MODULES if name.startswith(f"{package}.")}
+    entry = {name: inner[name].split(".")[0] for name in inner}
+    assert sorted(order) == sorted(set(entry.values()))
+    return {
+        (inner[name], inner[target])
+        for name in inner
+        for target in imports(name)
+        if target in inner and order.index(entry[target]) > order.index(entry[name])
+    }
+
+
 def test_actors_import_in_the_order_that_their_package_lists() -> None:
     order = re.findall(r"^    (\w+)(?:\.py|/)  ", MODULES["actors"].read_text(encoding="utf-8"), re.MULTILINE)
-    entry = {name: name.split(".")[1] for name in MODULES if name.startswith("actors.")}
-    assert sorted(order) == sorted(set(entry.values()))
-    upwards = {
-        (name, target)
-        for name, target in all_imports()
-        if name in entry and target in entry and order.index(entry[target]) > order.index(entry[name])
-    }
-    assert upwards == {("actors.supervision.active_coordinator", "actors.lifecycle.cluster_services")}
+    assert upward_imports("actors", order) == {("supervision.active_coordinator", "lifecycle.cluster_services")}
+
+
+def test_the_connection_point_imports_in_the_order_that_its_package_lists() -> None:
+    package = "cluster.connection_point"
+    listing, _hooks = MODULES[package].read_text(encoding="utf-8").split("to react to")
+    order = re.findall(r"^    (\w+)/?  ", listing, re.MULTILINE)
+    assert upward_imports(package, order[::-1]) == UPWARD_IMPORTS.keys()
+    assert len(UPWARD_IMPORTS) <= 5, "move a file instead of adding an exception"
 
 
 @pytest.mark.full
