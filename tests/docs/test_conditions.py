@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 import actors.clients.admin_client
 from actors.cli import main
-from actors.commands import condition
+from actors.commands import condition, scale
 from cluster.admin import Admin
 from cluster.config import Config, config_from
 from cluster.mqtt.packets import PublishPacket
@@ -51,7 +51,8 @@ async def test_the_command_line(monkeypatch):
         admin = Admin(lambda asked: asyncio.wrap_future(asyncio.run_coroutine_threadsafe(cluster._ask(asked), loop)))
         monkeypatch.setattr(actors.clients.admin_client, "open_admin", lambda _: admin)
         monkeypatch.setattr(condition, "chosen_config", lambda _: Config())
-        monkeypatch.setattr(condition, "run", lambda work: asyncio.run(work(None)))  # signals need the main thread
+        monkeypatch.setattr(scale, "chosen_config", lambda _: Config())
+        monkeypatch.setattr(scale, "run", lambda work: asyncio.run(work(None)))  # signals need the main thread
         assert await command("list") == (0, "no condition is defined")
         assert "high runs at connection point 0" in (await command("define", "high", HIGH))[1]
         await command("define", "few", "true then every 1s", "--of", "high")
