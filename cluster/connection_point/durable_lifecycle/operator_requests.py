@@ -82,7 +82,7 @@ def _queue_again(session: Session, letter: ResentLetter) -> str:
     if letter.successor:
         numbers = list(durable.subscriptions)[-1:]
     payload = msgspec.msgpack.encode(letter.attributes)
-    if durable.frozen_to is not None or RETIRING_VARIABLE in durable.context:
+    if durable.frozen_to is not None or RETIRING_VARIABLE in durable.context or PROVISIONAL_VARIABLE in durable.context:
         return "moving"
     if not numbers:
         return "unsubscribed"
