@@ -250,7 +250,7 @@ class MqttEndpoint(SocketEndpoint):
         assert durable.mqtt is not None, "not an MQTT session"
         durable.mqtt.sent |= sent
         durable.journal.changed(durable, can_wait=True)  # an early PUBACK saves storing the identifier
-        durable.journal.expects_pubacks |= len(positions) >= MANY_PUBACKS
+        durable.journal.expects_pubacks |= len(positions) >= MANY_PUBACKS and not durable.progress.is_half_free
         return self._send(data)
 
     def send_puback(self, sequence: int) -> bool:

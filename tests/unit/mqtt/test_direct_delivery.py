@@ -146,7 +146,9 @@ def test_a_saturated_process_collects_its_writes_while_a_commit_is_pending(is_sa
 
 
 @pytest.mark.parametrize("ends_wait", [acknowledge, tick_all])
-@pytest.mark.parametrize(("is_saturated", "window", "commits"), [(True, 10, 0), (True, 1, 1), (False, 10, 1)])
+@pytest.mark.parametrize(
+    ("is_saturated", "window", "commits"), [(True, 10, 0), (True, 1, 1), (True, 100, 1), (False, 10, 1)]
+)
 def test_a_saturated_process_commits_with_the_pubacks_of_a_large_window(is_saturated, window, commits, ends_wait):
     fleet, stores = with_persistent_subscriber(11, receive_maximum=window)
     fleet.assembly.is_saturated = is_saturated
@@ -154,7 +156,7 @@ def test_a_saturated_process_commits_with_the_pubacks_of_a_large_window(is_satur
     publish(fleet, range(1, 11), 1)
     stores.clear()
     publish(fleet, [11], 1)
-    assert (len(fleet.got(0)), len(stores), 11 in fleet.written) == (window, commits, commits > 0)
+    assert (len(fleet.got(0)), len(stores), 11 in fleet.written) == (min(window, 11), commits, commits > 0)
     if not commits:
         ends_wait(fleet)
         fleet.settle()
