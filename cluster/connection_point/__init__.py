@@ -36,7 +36,8 @@ Each entry imports only those below it. `tests/test_layering.py` checks that, an
     notes               stored records about unacknowledged publications
     journal             batches disk writes, and defers actions until they are durable
 
-Parts do not register themselves. A new part is constructed in `parts.py`, and called from each hook that it needs:
+Parts do not register themselves. A new part is constructed in `parts.py`, or in `machine.py` if it needs a dispatcher.
+It is called from each hook that it needs:
 
     to react to                          add a call to
     ----------------------------------   -------------------------------------------------------------------------

@@ -1,5 +1,7 @@
 """The endpoints, which turn each kind of client's input into frames for `client_requests.py`.
 
+Single MQTT readings and the PUBACKs of persistent sessions have fast paths without frames.
+
 sdk_endpoint       the endpoints of SDK sockets
 mqtt_clients       the endpoints of MQTT sockets
 forwarded_clients  relays a client to the connection point that stores its durable session
