@@ -32,6 +32,8 @@ class LocalLanes:
         """The inboxes that are not empty."""
         self.urgent: deque[Callable[[], None]] = deque()
         """Callbacks that `run` calls before the next inbox. Any thread may append one, and must then schedule `run`."""
+        self.pending_writes: set[Callable[[], None]] = set()
+        """Callbacks that write an exit point's buffered rows. Its deliveries must not be handed over before that."""
         self.worked_ns = 0
         """When any of the slices last finished its input or its turn, by `perf_counter_ns`."""
         self._is_running = self._is_scheduled = False
@@ -43,6 +45,8 @@ class LocalLanes:
             return
         self._is_running = True
         try:
+            while self.pending_writes:  # the caller may be another slice, before the exit point has ended its turn
+                self.pending_writes.pop()()
             until_ns = perf_counter_ns() + RUN_NS
             has_time = True
             while has_time and (due or urgent):

@@ -497,6 +497,7 @@ class Shell:
             ):
                 assert self.output is not None, "only exit points write an output"
                 self.output.perform(instruction)
+                self._handover.pending_writes.add(self._flush_if_running)
             case Persist():
                 self._persist(instruction)
             case Spawn(peer, incarnation, client_address, node, process):
@@ -603,8 +604,13 @@ class Shell:
             self.active.set()
         self._ticker = self._loop.call_later(tick_s, self._tick)
 
+    def _flush_if_running(self) -> None:
+        if not self.is_stopped:
+            self._flush()
+
     def _flush(self) -> None:
         if self.output is not None:
+            self._handover.pending_writes.discard(self._flush_if_running)
             try:
                 for refused in self.output.flush():  # now, because a reply to the deliveries must not overtake it
                     self.dispatch(refused)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 
 from actors.runtime import local_lanes
 from actors.runtime.local_lanes import LocalLanes
 from cluster.messages import (
     ACCESS_POINT,
     MATCHER,
+    AppendOutput,
     Broadcast,
     Connect,
     Delivered,
@@ -70,6 +72,18 @@ async def test_commits_are_served_in_order_and_before_the_queued_messages(monkey
         receiver.shell.stored(2)
         await receiver.script.until(message := Received(sender.peer, Delivered([1])))
         assert receiver.script.events[1:] == [Stored(1), Stored(2), message]
+
+
+@conversation
+async def test_rows_are_written_before_another_slice_hands_over_their_deliveries(monkeypatch):
+    async with actors(*PAIR, handover=(handover := LocalLanes())) as (sender, receiver):
+        await sender.connect(receiver)
+        counts, output = [], Mock(flush=lambda: counts.append(len(received(receiver))) or [])
+        with monkeypatch.context() as patch:
+            patch.setattr(sender.shell, "output", output)
+            sender.shell._execute([Mock(AppendOutput), Send(receiver.peer, Delivered([1]))])
+            handover.run()
+        assert (counts, len(received(receiver))) == ([0], 1)
 
 
 @conversation
