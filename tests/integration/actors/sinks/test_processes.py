@@ -9,6 +9,7 @@ import signal
 import time
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -29,6 +30,7 @@ from cluster.coordinator.sinks import SILENT_MS
 from cluster.errors import ConfigError
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, Peer
 from cluster.testing import LocalCluster
+from cluster.wire.dead_letters import ResentLetter
 from cluster.wire.sink_queues import SinkQueue
 from tests.integration.actors.sinks.postgres_support import batch, stored, write
 from tests.support.brokers.edge import edge_broker, edge_config
@@ -191,6 +193,8 @@ async def test_a_reading_that_was_in_flight_when_new_queues_subscribed_is_not_ta
             await until(lambda: len(subscribed()) == 2)
             await publisher.publish({"n": 1}, ack="none")
             await until(lambda: sum(one.unsettled for one in subscribed()) == 1)
+            letter = ResentLetter("old", 1, "refused", "q", 1, 0, successor=subscribed()[0].client_id)
+            assert await local.admin.resend([msgspec.json.encode(letter)]) == {"moving": 1}
             if restarts_with:
                 resizing.cancel()
             await publisher.close(timeout_s=0)
