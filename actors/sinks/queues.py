@@ -155,20 +155,25 @@ class _WaitingRunner(SinkRunner):
         return row | {"stalled_s": 0.0} if row["state"] == "running" else row
 
     async def _deliver(self, client: Client) -> None:
-        if client.held and PROVISIONAL_VARIABLE in client.context:
+        if not client.held:
+            await self._prepare(client)
+        elif PROVISIONAL_VARIABLE in client.context:
             await client.close(end_session=True)
             return
-        if not client.held:
-            await client.set_context({PROVISIONAL_VARIABLE: True})
-            admin = await self._source.admin()
-            for at in range(0, len(self.marks) or 1, MARKS_PER_REQUEST):  # without marks, everything is new to it
-                if not await admin._sink_marks(self.client_id, self.marks[at : at + MARKS_PER_REQUEST]):
-                    raise KittiwakeError(f"the queue {self.client_id} is moving or unreachable")
-        if self.inherits_past and not client.held:
-            await client.set_context({PAST_VARIABLE: self._past, OVERLAP_VARIABLE: 0})
-        elif not client.held:  # a new `since` clause asks again for what was written during earlier changes
-            await client.set_context({OVERLAP_VARIABLE: self.first_change})
         await super()._deliver(client)
+
+    async def _prepare(self, client: Client) -> None:
+        """Give the queue its marks and context variables, before it subscribes."""
+        await client.set_context({PROVISIONAL_VARIABLE: True})
+        admin = await self._source.admin()
+        # An empty list is sent too, because the queue would otherwise use its connection point's watermarks.
+        for at in range(0, len(self.marks) or 1, MARKS_PER_REQUEST):
+            if not await admin._sink_marks(self.client_id, self.marks[at : at + MARKS_PER_REQUEST]):
+                raise KittiwakeError(f"the queue {self.client_id} is moving or unreachable")
+        if self.inherits_past:
+            await client.set_context({PAST_VARIABLE: self._past, OVERLAP_VARIABLE: 0})
+        else:  # a new `since` clause asks again for what was written during earlier changes
+            await client.set_context({OVERLAP_VARIABLE: self.first_change})
 
     async def _covering_subscription(self, client: Client, earlier: list[Subscription]) -> Subscription:
         if earlier:
