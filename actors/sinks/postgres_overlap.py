@@ -29,7 +29,7 @@ from actors.sinks.postgres_ledger import Connection
 from cluster.client import Notification
 
 MARGIN_S = 120
-"""The least `margin_s`."""
+"""The minimum time before and after a batch that is searched for notifications that are already written."""
 
 _ADD = """
 INSERT INTO {} AS stored (sink, session, position, newest, rejected) VALUES (%s, %s, %s, %s, %s)

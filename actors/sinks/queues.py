@@ -3,9 +3,9 @@
 1. The new generation inherits the old one's *marks*: the last sequence of each publisher (`durable/marks.py`). Its
    connection points may be others, which cannot know whether the sink has received a retransmitted publication.
 2. The new generation subscribes, but writes nothing. Both generations now receive every publication.
-3. A barrier brings the old queues what was matched before that. A crash could lose such a publication while a new queue
-   has a later one, and would take the retransmission for a duplicate. A new queue is therefore *provisional* until the
-   barrier has passed without a recovery. Otherwise it is discarded, and created again.
+3. A barrier waits until the old queues have stored the publications that were matched before step 2. If a crash lost
+   one, a new queue with a later publication would drop the retransmission as a duplicate. A new queue is therefore
+   *provisional* until the barrier has passed without a recovery. After a recovery, the queue is created again.
 4. The old queues are marked as retiring. Each ends when the broker reports it as drained
    (`durable_lifecycle/retiring.py`).
 5. The new generation starts to write, one queue in this process and each other one in a child.
@@ -104,7 +104,7 @@ class SinkQueues:
             self._runners += waiting
             oldest = [one for one in retiring if one.queue.generation == generations[0]]
             await _until(lambda: all(one.has_past is not None or one.queue not in self._existing() for one in oldest))
-            # The old queues are now taken over, so whatever they write beyond these marks is listed as overlap.
+            # Read the marks only now: the retiring runners record every later row, so that the new queues skip it.
             marks = [mark for runner in retiring for mark in await self._marks_of(runner)]
             for successor in waiting:
                 successor.marks = await _marks_for(successor.queue, marks)

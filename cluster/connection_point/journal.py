@@ -290,7 +290,7 @@ class Journal:
         self.is_due = False
         """Whether the next `take` closes the current batch."""
         self.expects_pubacks = False
-        """Set when a subscriber is sent much of its window, until a tick or until PUBACKs need a batch at once."""
+        """Whether a saturated worker keeps the batch open for a busy subscriber's PUBACKs. The next tick clears it."""
         self.gate_batch = 0
         """The batch until which the output gate is closed, or 0 if it is open."""
         self.gated: dict[int, int] = {}

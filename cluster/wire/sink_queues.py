@@ -15,7 +15,7 @@ from cluster.wire.groups import PER_PUBLISHER, Partition, group_of
 RETIRING_VARIABLE: Final = "sink_retiring"
 """The context variable of a queue whose successors have all subscribed."""
 PROVISIONAL_VARIABLE: Final = "sink_provisional"
-"""The context variable of a new queue until it is known to follow the old ones without a gap. Nothing relies on it."""
+"""The context variable of a new queue that may have missed a publication, and can therefore still be discarded."""
 
 _SUFFIX = re.compile(r"/([0-9]{1,12})\.([0-9]{1,2})of([1-9][0-9]?)")
 _PARTITION = re.compile(rf"[^/]+/_sink/[^/]+{_SUFFIX.pattern}")

@@ -196,7 +196,7 @@ def reading_of(publication: Publishable) -> Mapping[str, Any]:
 
 
 def _is_empty(value: Any) -> bool:
-    """Return whether a part of a JSON document yields no attribute."""
+    """Return whether a value is a list or dict that contains nothing but empty lists and dicts."""
     return type(value) in (dict, list) and all(map(_is_empty, value.values() if type(value) is dict else value))
 
 

@@ -41,7 +41,7 @@ UNOPENED_S, STANDBY_S = 20.0, 60.0
 HANDLING_S = 300.0
 """How long the application may neither read nor finish a notification before it loses its partitions."""
 LEAVING_S = 3.0
-"""How long a refused deletion is repeated. It exceeds the coordinator's GONE_MS, in case a last heartbeat is lost."""
+"""How long `delete_group` retries a refusal: longer than GONE_MS, when the coordinator drops a silent member."""
 
 
 class Member:

@@ -109,7 +109,7 @@ def _sink_marks(arguments: bytes, resident: ResidentSessions, watermarks: Waterm
     elif PROVISIONAL_VARIABLE not in durable.context:
         in_use = watermarks if durable.marks is None else durable.marks
         listed = durable.publishers.digests
-        latest = in_use.latest(PUBLISHERS_MAX)  # a successor keeps no more, and all could take seconds
+        latest = in_use.latest(PUBLISHERS_MAX)  # a new queue's limit; listing all marks could take seconds
         marks = [(*key, upto) for key, upto in latest if listed is None or digest_of(key[0]) in listed]
     # A successor must not skip a publication that a crash can still remove from this queue.
     resident.journal.then(lambda: reply({"marks": marks}))
