@@ -5,9 +5,9 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: kittiwake-0-20-1
+  name: kittiwake-0-20-2
 spec:
   minAvailable: 3
   selector:
     matchLabels:
-      ray.io/cluster: kittiwake-0-20-1
+      ray.io/cluster: kittiwake-0-20-2
