@@ -26,7 +26,7 @@ from actors.monitoring.discovery import TargetsFile, targets_document
 from actors.monitoring.exporter import Exporter
 from actors.runtime.file_watch import FileWatch, NeededFiles, slice_files
 from actors.runtime.following import CoordinatorFollower
-from actors.runtime.idling import COORDINATOR_TICK_S, SLICE_TICK_S, Idling, may_idle
+from actors.runtime.idling import COORDINATOR_TICK_S, SLICE_TICK_S, Idling, is_routine, may_idle
 from actors.runtime.lane_sockets import certificate_gauges
 from actors.runtime.local_lanes import LocalLanes
 from actors.runtime.node import process_core_wait_ms
@@ -85,6 +85,8 @@ CLOSING_S = 3.0
 
 UNTIMED = frozenset({RoundEnded, SessionOpened, SessionClosed, FindHome, TakeoverBarrier})
 """Frequent input that needs no exact time. A Tick costs more than any of these."""
+ROUTINE_TICK_MS = 20
+"""Heartbeats and reports within this time share one Tick. It visits all slices, so one each would be quadratic work."""
 
 
 class Clocked:
@@ -128,7 +130,8 @@ class Clocked:
         if self.waiting.cause or type(event.message if isinstance(event, Received) else event) in UNTIMED:
             return self._machine.handle(event)
         now_ms = time.monotonic_ns() // 1_000_000 - self._behind_ms
-        if now_ms == self._now_ms or 0 < self._timer_ms < now_ms - STALL_MS:
+        precision_ms = ROUTINE_TICK_MS if is_routine(event) else 1
+        if now_ms - self._now_ms < precision_ms or 0 < self._timer_ms < now_ms - STALL_MS:
             return self._machine.handle(event)
         self._now_ms = now_ms
         return [*self._machine.handle(Tick(now_ms)), *self._machine.handle(event)]

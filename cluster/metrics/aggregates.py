@@ -43,12 +43,13 @@ def rate(pair: Pair, *keys: str) -> float | None:
 
 
 def backlogs(pairs: Mapping[Peer, Pair]) -> dict[Peer, tuple[int, int]]:
-    """Return the (messages, bytes) queued for each broker process, summed over its senders' metric reports."""
+    """Return the (messages, bytes) queued for each slice that has a backlog, summed over its senders' reports."""
     queued: dict[Peer, tuple[int, int]] = {}
     for _, report in pairs.values():
         for layer, slot, messages, size in report.lanes:
-            total_messages, total_size = queued.get(Peer(layer, slot), (0, 0))
-            queued[Peer(layer, slot)] = (total_messages + messages, total_size + size)
+            if messages or size:  # n workers have about n² lanes, and nearly all are empty
+                total_messages, total_size = queued.get(Peer(layer, slot), (0, 0))
+                queued[Peer(layer, slot)] = (total_messages + messages, total_size + size)
     return queued
 
 

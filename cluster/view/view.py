@@ -180,11 +180,11 @@ class View:
 
     def partition_of(self, matcher: int) -> int | None:
         """Return the number of a matcher's partition, from 0; None if it holds no key group."""
-        groups = self.groups_of(matcher)
-        if not groups:
+        held = self.held_by(matcher)
+        if not held.any():
             return None
         first = self.copies[self.serving[0]]
-        return first.matchers.index(int(columns.u16(first.owners)[groups[0]]))
+        return first.matchers.index(int(columns.u16(first.owners)[held.argmax()]))
 
     def is_filling(self, matcher: int) -> bool:
         """Return whether the matcher's copy is still loading subscriptions, and so receives no publications."""

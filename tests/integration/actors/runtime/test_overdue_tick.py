@@ -10,7 +10,7 @@ from actors.runtime.local_lanes import LocalLanes
 from actors.runtime.shell import STALL_NS, TICK_OVERDUE_NS, Shell
 from actors.runtime.start import Clocked
 from actors.runtime.transport import Identity
-from cluster.messages import CONNECTION_POINT, MATCHER, ClientBytes, Heartbeat, Peer, Received, RoundEnded, Tick
+from cluster.messages import CONNECTION_POINT, MATCHER, ClientBytes, Heartbeat, Left, Peer, Received, RoundEnded, Tick
 
 
 @pytest.mark.parametrize(
@@ -63,11 +63,26 @@ def test_a_stall_is_reported_once_and_before_the_input_that_waited(monkeypatch):
     assert [one.stalled_ms for one in events if type(one) is Tick] == [3000, 0]
 
 
-def test_a_flood_on_one_lane_does_not_advance_the_coordinators_timeouts(monkeypatch):
+def clocked_at_one_second(monkeypatch):
     clock, events = SimpleNamespace(now_ms=1000), []
     monkeypatch.setattr("actors.runtime.start.time", SimpleNamespace(monotonic_ns=lambda: clock.now_ms * 1_000_000))
     clocked = Clocked(SimpleNamespace(handle=lambda event: events.append(event) or []))
     clocked.handle(Tick(1000))
+    return clocked, clock, events
+
+
+def test_heartbeats_share_a_tick_but_other_events_get_the_exact_time(monkeypatch):
+    clocked, clock, events = clocked_at_one_second(monkeypatch)
+    for slot in range(32):
+        clock.now_ms += 1
+        clocked.handle(Received(Peer(MATCHER, slot), Heartbeat({})))
+    clocked.handle(Received(Peer(MATCHER, 0), Left()))
+    assert [one.now_ms for one in events if type(one) is Tick] == [1000, 1001, 1021, 1032]
+    assert sum(type(one) is Received for one in events) == 33
+
+
+def test_a_flood_on_one_lane_does_not_advance_the_coordinators_timeouts(monkeypatch):
+    clocked, clock, events = clocked_at_one_second(monkeypatch)
     for _ in range(30):
         clock.now_ms += 100
         clocked.handle(Received(Peer(MATCHER, 0), Heartbeat({})))
