@@ -6,6 +6,9 @@ The exit points commit at different moments, so one may include a device's row w
 If a device can have rows in several logs, a cut that will be read is therefore also bounded by a stamp. A first request
 makes the exit points append what was matched, a sync of their clocks yields the stamp, and a second request commits.
 All rows up to the stamp are then committed, and all later ones reach the backlog.
+
+A cut that nobody waits for is *staggered*: the exit points are asked in turns. Each seals a segment to answer, and
+counts its next segment's age from then, so they would otherwise always load their shared cores and disks together.
 """
 
 from __future__ import annotations
@@ -21,6 +24,8 @@ from cluster.view import View
 
 REPEAT_MS = 250
 """The interval at which a request is repeated. An exit point ignores requests during a view change."""
+TURNS = 8
+"""A staggered cut reaches all exit points in at most this many turns, which are REPEAT_MS apart."""
 
 
 class CutRequests:
@@ -34,6 +39,7 @@ class CutRequests:
         self._number = 0
         self._request: Cut | None = None
         self._unanswered: set[int] = set()  # the slots of the exit points that have yet to answer
+        self._later: list[list[int]] = []  # those that have not been asked yet, by turn
         self._offsets: Offsets = {}
         self.is_partial = False  # whether any answer had `CutDone.is_partial`
         self._is_read = False  # whether a subscription will read up to the cut
@@ -47,11 +53,13 @@ class CutRequests:
     def is_pending(self) -> bool:
         return self._request is not None
 
-    def begin(self, *, is_read: bool) -> None:
+    def begin(self, *, is_read: bool, is_staggered: bool = False) -> None:
         """Request a cut in the current cluster view. Without `is_read`, it only advances live subscriptions."""
         view = self._membership.view
         assert view is not None, "a cut before a view"
         self._is_read, self.is_partial, self.until, self.time_us = is_read, False, None, self._clock.time_us
+        slots = sorted(view.exit_points)
+        self._later = [slots[turn::TURNS] for turn in range(1, min(len(slots), TURNS))] if is_staggered else []
         self._ask(view, commits=not (is_read and spans_logs(view)))
 
     def _ask(self, view: View, *, commits: bool) -> None:
@@ -67,6 +75,12 @@ class CutRequests:
             self.until = first.epoch, time_us if epoch == first.epoch else 0
             self._ask(view, commits=True)
 
+    def hurry(self) -> None:
+        """Ask all remaining exit points now, because a subscription waits for the next cut."""
+        if self._request is not None and self._later:
+            self._later = []
+            self._send(self._request)
+
     def cancel(self) -> None:
         self._request = None
 
@@ -75,8 +89,9 @@ class CutRequests:
         request, view = self._request, self._membership.view
         if request is not None and view is not None and self._clock.now_ms - self.sent_ms >= REPEAT_MS:
             if request.epoch == view.epoch:
+                del self._later[:1]
                 self._send(request)
-            else:
+            else:  # not staggered, or frequent view changes would never let it finish
                 self.begin(is_read=self._is_read)
 
     def answered(self, slot: int, done: CutDone) -> Offsets | None:
@@ -103,4 +118,5 @@ class CutRequests:
 
     def _send(self, request: Cut) -> None:
         self.sent_ms = self._clock.now_ms
-        self._out += [Send(Peer(EXIT_POINT, slot), request) for slot in sorted(self._unanswered)]
+        due = self._unanswered.difference(*self._later)
+        self._out += [Send(Peer(EXIT_POINT, slot), request) for slot in sorted(due)]

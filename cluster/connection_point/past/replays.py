@@ -324,17 +324,16 @@ class Replays:
 
     def _request_cut(self) -> None:
         membership, now_ms = self._membership, self._clock.now_ms
-        if self._cuts.is_pending or membership.recovering or membership.view is None:
+        if membership.recovering or membership.view is None:
             return
         eligible = [one for one, session in self._sessions.items() if self._can_cut(session, one)]
         # A cut is needed to catch up, for a periodic checkpoint, or to end at `before`. The others then join it.
-        due = [
-            one
-            for one in eligible
-            if not one.is_live
-            or now_ms - one.cut_ms >= self._checkpoint_ms
-            or self._clock.time_us >= one.cursor.before_us
-        ]
+        waiting = [one for one in eligible if not one.is_live or self._clock.time_us >= one.cursor.before_us]
+        if self._cuts.is_pending:
+            if waiting:
+                self._cuts.hurry()
+            return
+        due = waiting + [one for one in eligible if now_ms - one.cut_ms >= self._checkpoint_ms]
         interval_ms = CUT_MS if all(one.is_accepted for one in due) else FIRST_CUT_MS
         if not due or now_ms - self._cuts.sent_ms < interval_ms:
             return
@@ -342,7 +341,7 @@ class Replays:
             replay.is_cutting, replay.cut_ms = True, now_ms
             if not replay.is_live:
                 replay.backlog = Buffer()
-        self._cuts.begin(is_read=not all(one.is_live for one in eligible))
+        self._cuts.begin(is_read=not all(one.is_live for one in eligible), is_staggered=not waiting)
 
     def _can_cut(self, session: Session, replay: Replay) -> bool:
         if replay.is_reading or not self._is_running(session, replay):
