@@ -143,7 +143,7 @@ class _Closed(Destination):
 
 
 class _WaitingRunner(SinkRunner):
-    """Opens a new queue. It stays connected, so that the policy `block` applies and drops are counted."""
+    """Opens a new queue. While it is connected, the policy `block` applies and drops are counted."""
 
     inherits_past = False
     first_change = 0
