@@ -35,8 +35,7 @@ def let_go_by_the_first(replace: Replace) -> None:
     original = ClientDeparture.epoch_end
 
     def epoch_end(self: ClientDeparture, exit_point: int, epoch: int) -> None:
-        view = self._membership.view
-        for slot in () if view is None else view.exit_points:
+        for slot in self._old_exit_points:
             original(self, slot, epoch)
 
     replace(ClientDeparture, "epoch_end", epoch_end)

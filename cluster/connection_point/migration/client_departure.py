@@ -70,6 +70,7 @@ class ClientDeparture:
         self._moving_now: dict[int, tuple[int, int]] = {}
         """(deadline in ms, amount counted towards MOVING_AT_ONCE) of each moving client, by session number."""
         self._ending_epoch = 0
+        self._old_exit_points: tuple[int, ...] = ()  # from before the view change, including those that it removes
         self._ended_exit_points: set[int] = set()  # those that have sent their last notification of that epoch
         self._moved_before_barrier: set[int] = set()  # session numbers
         self._waiting: dict[int, Session] = {}
@@ -221,6 +222,8 @@ class ClientDeparture:
 
     def begin_barrier(self) -> None:
         """Record what the view change that now starts will complete. Anything later needs another barrier."""
+        view = self._membership.view
+        self._old_exit_points = () if view is None else view.exit_points
         self._moved_before_barrier = {number for number, session in self._table.sessions.items() if session.moved}
         self._callbacks_due = len(self._callbacks)
         self.session_sender.begin_barrier()
@@ -238,7 +241,7 @@ class ClientDeparture:
             self._ending_epoch, self._ended_exit_points = epoch, set()
         ended = self._ended_exit_points
         ended.add(exit_point)
-        if self._membership.view is not None and ended.issuperset(self._membership.view.exit_points):
+        if self._old_exit_points and ended.issuperset(self._old_exit_points):
             self._complete_barrier()
 
     def _complete_barrier(self) -> None:

@@ -13,6 +13,7 @@ from cluster.messages import (
     ACCESS_POINT,
     COORDINATOR_PEER,
     EXIT_POINT,
+    Commit,
     EpochEnd,
     LaneUp,
     MoveClients,
@@ -65,6 +66,17 @@ def test_a_client_that_has_moved_stays_until_the_last_exit_point_has_sent_everyt
         if place < len(order):
             ends(edge, slot, 2)  # a duplicate counts once
             assert edge.heard(client) == []
+    assert edge.bye(client).code == "moved"
+
+
+@pytest.mark.parametrize("after", [(0,), (0, 2), (0, 1, 2)])
+def test_a_barrier_waits_for_the_exit_points_of_the_old_view(after) -> None:
+    edge, client = moved((0, 1))
+    edge.feed(Received(COORDINATOR, prepare(view(2, exit_points=after))))
+    edge.feed(Received(COORDINATOR, Commit(2)))
+    ends(edge, 0, 2)
+    assert edge.heard(client) == []
+    ends(edge, 1, 2)
     assert edge.bye(client).code == "moved"
 
 
