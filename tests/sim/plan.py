@@ -171,6 +171,7 @@ SCENARIOS: dict[str, dict[str, Any]] = {
     "keys": {"validity": 1.0, "keys": 0.7},
     "keys_crash": {"validity": 1.0, "keys": 0.7, "deaths": 4.0, "trouble": 1.0, "scaling": 0.3},
     "keys_moves": VALID_MOVES | {"keys": 0.7},
+    "keys_moves_long": VALID_MOVES | {"keys": 1.0, "actions": 200, "act_weight": 0.1, "trouble": 1.0},
     "moves": MOVES | {"scaled": ("connection_points",), "crashes": 0.0, "deaths": 0.0},
     "moves_crash": MOVES | {"deaths": 3.0, "trouble": 1.0},
     "folds": FOLDS | {"crashes": 0.0, "deaths": 0.0},

@@ -40,7 +40,7 @@ def acknowledged_before_replaced(replace: Replace) -> None:
 @mutant(
     "what a connection point hands over is taken without asking whether it was replaced",
     seeds=200,
-    scenario="keys_moves",
+    scenario="keys_moves_long",
 )
 def taken_without_asking(replace: Replace) -> None:
     def take(self: RetainedStore, key: Any, valid: RetainedEntry) -> bool:

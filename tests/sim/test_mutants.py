@@ -104,7 +104,7 @@ KNOWN = {
     "switch-overtakes-batch": 18,
     "switch-with-the-first-connection-point": 36,
     "taken-by-both": 10,
-    "taken-without-asking": 21,
+    "taken-without-asking": 15,
     "timers-not-made-from-rows": 2,
     "valid-in-context-given-again": 7,
     "valid-not-restored": 23,
