@@ -295,6 +295,8 @@ def run(rounds, seed=0):
         stack.enter_context(patch("time.time", now_s))
         stack.enter_context(patch("time.time_ns", lambda: int(now_s() * 1e9)))
         stack.enter_context(patch.object(logging.getLogger("kittiwake"), "disabled", True))
+        # A run is too short for the real limits, and must still show that old logins are forgotten.
+        stack.enter_context(patch("cluster.connection_point.clients.login_order.GENERATION_MS", 5000))
         garbage = stack.enter_context(cyclic_garbage())
         churn, (first, second, third) = runner.run(play())
     churn.assembly.roles.clear()  # each matcher's index reserves much address space
