@@ -56,7 +56,10 @@ def programs():
 
 @pytest.mark.parametrize("part", TESTS)
 def test_the_lowest_versions_pass(programs, part):
-    command = [programs / "python", "-m", "pytest", "-n0", "-p", "no:cacheprovider", *TESTS[part]]
+    # These tests do not use Hypothesis, but its oldest plugin imports it for the summary. After `gc.freeze`, that
+    # import warns that nothing refers to trio's random generator.
+    plugins = ["-p", "no:cacheprovider", "-p", "no:hypothesispytest"]
+    command = [programs / "python", "-m", "pytest", "-n0", *plugins, *TESTS[part]]
     environment = os.environ | {"PATH": f"{programs}{os.pathsep}{os.environ['PATH']}"}
     environment = {name: value for name, value in environment.items() if not name.startswith(("PYTEST_", "SPARK_"))}
     assert subprocess.run(command, cwd=ROOT, env=environment, check=False).returncode == 0
