@@ -204,7 +204,7 @@ class RunningRule:
 
         Returns the keys of the quiet readings, and the first other reading, which the caller must pass to `take`.
         """
-        rows, take, buckets = self.rows, self._rule.take_quiet, self.buckets
+        rows, take, is_empty, buckets = self.rows, self._rule.take_quiet, self._rule.is_empty, self.buckets
         key_of = self._key_of if self._per is None else self._per.key
         skew_us, has_stepped = self._skew_us, self._stall_us is not None or self._former_skew_us != self._skew_us
         since_us, now_us = self._outages.end_us, now_us - skew_us
@@ -221,8 +221,8 @@ class RunningRule:
                 row = rows.get(key)
                 if row is None:  # only a key without a row can belong to another part
                     is_ready = buckets is None or bool(buckets & bucket_bit(key))
-                else:
-                    is_ready = row.time_us <= at_us < row.due_us  # it is in order, and no timer precedes it
+                else:  # it must be in order and before any timer; only `take` removes the empty row that an edit leaves
+                    is_ready = row.time_us <= at_us < row.due_us and not is_empty(row)
                 growth = take(row, arrival, attributes, at_us) if is_ready else None
             if key is None or growth is None:
                 other = arrival, attributes

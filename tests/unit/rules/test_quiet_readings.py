@@ -7,6 +7,7 @@ import pytest
 
 from cluster.helpers import fast_paths
 from cluster.mqtt.packets import PublishPacket, SubscribePacket, TopicRequest, UnsubscribePacket
+from cluster.rules.carrying import CarriedState
 from cluster.rules.parser import parse_rule
 from cluster.rules.records import RuleRecorder
 from cluster.rules.rows import RuleBudget, RuleInput, RuleLimits
@@ -32,6 +33,14 @@ class Recorded:
     def __init__(self, text, size):
         self.rule = RunningRule(parse_rule(text), 0, RuleLimits(forget_us=20 * SECOND), RuleBudget(100, size))
         self.recorder, self.records = RuleRecorder(self.rule), {}
+
+    def edit(self, text, now_us):
+        """Carry the state over to another rule, and return the ends and the starts of alarms."""
+        former, parsed = self.rule, parse_rule(text)
+        state = CarriedState(former, parsed, now_us, None, keeps_history=True)
+        self.rule = RunningRule(parsed, now_us, former.limits, RuleBudget(100, 1 << 30))
+        self.recorder, self.records = RuleRecorder(self.rule), {}
+        return state.load(self.rule, note="edited", restates="")
 
     def restored(self):
         removed, records = self.recorder.take()
@@ -103,6 +112,25 @@ def test_with_many_seeds(text):
     for seed in range(8, 200):
         compare(text, seed, calm=1)
         compare(text, seed)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_quiet_readings_change_an_edited_rule_as_any_reading_does(seed):
+    rng, quiet = random.Random(seed), 0
+    texts = [one.replace("> 5", f"> {limit}") for one in RULES if "a" in one.split() for limit in (2, 5, 8)]
+    batch, general = Recorded(texts[0], 1 << 30), Recorded(texts[0], 1 << 30)
+    for step in range(10, 200):
+        now_us = step * SECOND // 2
+        if rng.random() < 0.2:
+            text = rng.choice(texts)
+            assert batch.edit(text, now_us) == general.edit(text, now_us)
+        readings = [random_reading(rng, 10 * step + at, now_us, calm=3) for at in range(3)]
+        results, count = take_batch(batch.rule, readings, now_us)
+        assert results == [one for reading in readings for one in general.rule.take(*reading, now_us)]
+        assert batch.rule.advance(now_us) == general.rule.advance(now_us)
+        assert (batch.rule.rows, batch.rule.size) == (general.rule.rows, general.rule.size), step
+        quiet += count
+    assert quiet > 50
 
 
 def test_an_active_alarm_with_logged_readings_is_restored_as_active_after_an_outage():
