@@ -129,6 +129,7 @@ def test_quiet_readings_change_an_edited_rule_as_any_reading_does(seed):
         assert results == [one for reading in readings for one in general.rule.take(*reading, now_us)]
         assert batch.rule.advance(now_us) == general.rule.advance(now_us)
         assert (batch.rule.rows, batch.rule.size) == (general.rule.rows, general.rule.size), step
+        assert batch.restored() == batch.rule.rows
         quiet += count
     assert quiet > 50
 
