@@ -61,7 +61,6 @@ from cluster.messages import (
 )
 from cluster.view.routing import access_point_of
 from cluster.wire.mqtt_state import GuestLogin
-from cluster.wire.results import PUBLISHER_PREFIX
 
 NOTIFY_AGAIN_MS = 1_000
 
@@ -178,10 +177,9 @@ class SessionReceiver:
             return
         arrival = self._arrivals.get(client_id)
         has_copy = arrival is not None and arrival.source == sender
-        if message.frozen and not has_copy and not client_id.startswith(PUBLISHER_PREFIX):
+        if message.frozen and not has_copy:
             # A session is frozen only once its copy is stored here. So it has arrived, and has since ended or moved on,
-            # while a crash undid its deletion at the source. It would return with a hole. Only the coordinator decides
-            # whether a condition has ended.
+            # while a crash undid its deletion at the source. It would return with a hole, or as a second copy.
             self._answer(sender, message.handover, client_id, "taken")
             return
         if arrival is not None and arrival.handover != message.handover:

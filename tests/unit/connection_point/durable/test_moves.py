@@ -33,6 +33,7 @@ from tests.support.cluster.faults import (
     session_disks,
 )
 from tests.support.conversation import simulated
+from tests.support.rules.conditions import HIGH, rest
 from tests.support.waiting import until
 
 
@@ -309,3 +310,25 @@ async def test_a_move_ends_if_its_receiver_has_passed_the_session_on_and_left_wi
         await asyncio.sleep(5)
         assert not source.client_moves.is_busy
         assert stored_sessions(local) == 1
+
+
+@simulated
+async def test_a_condition_that_has_moved_on_is_not_duplicated_by_its_restarted_source() -> None:
+    async with LocalCluster(connection_points=3) as local:
+        async with local.connect() as client:
+            await client.define("high", HIGH)
+            await client.publish({"station": 1, "x": 9})
+        source, between, home = (machine_of(local, OTHER._replace(slot=slot)).parts for slot in range(3))
+        await asyncio.sleep(1)
+        source.session_sender._end = (undeleted := []).append
+        source.client_moves.move(list(source.table.sessions.values()), 1, "")
+        await until(lambda: undeleted)
+        between.client_moves.move(list(between.table.sessions.values()), 2, "")
+        await until(lambda: len(home.resident_sessions) and not len(between.resident_sessions))
+        crash(local, OTHER)
+        await asyncio.sleep(5)
+        assert stored_sessions(local) == 1
+        async with local.connect() as client:
+            alarms = await client.subscribe("condition == 'high'")
+            await client.publish({"station": 1, "x": 0})
+            assert [one.what for one in await rest(alarms)] == ["left"]
