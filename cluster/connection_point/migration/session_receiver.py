@@ -183,7 +183,7 @@ class SessionReceiver:
             self._answer(sender, message.handover, client_id, "taken")
             return
         if arrival is not None and arrival.handover != message.handover:
-            if message.frozen and has_copy:
+            if message.frozen:
                 # The source restarted after freezing the session. Keep this copy: only it has the newer notifications.
                 durable = arrival.session.as_durable
                 arrival.handover = message.handover
@@ -193,7 +193,7 @@ class SessionReceiver:
                 self._discard(client_id, arrival)
                 arrival = None
         if arrival is None:
-            if self._client_departure.is_closed and not message.frozen:
+            if self._client_departure.is_closed:
                 self._answer(sender, message.handover, client_id, "refused")
                 return
             arrival = self._open(sender, message)
