@@ -228,7 +228,9 @@ class RuleLogs:
 
         def noted_take(running_rule, arrival, attributes, now_us, waited_us=0):
             log = self.of(running_rule)
-            log.waited_us.setdefault((attributes.get("station"), arrival.time_us), waited_us)
+            # A wait cannot excuse a deadline that the rule's clock has already reached: that timer has fired.
+            excused_us = min(waited_us, max(arrival.time_us - running_rule.clock_us - 1, 0))
+            log.waited_us.setdefault((attributes.get("station"), arrival.time_us), excused_us)
             log.taken.append((arrival, attributes))
             log.late = log.late or arrival.time_us < running_rule.clock_us
             return take(running_rule, arrival, attributes, now_us, waited_us)
@@ -271,9 +273,11 @@ class RuleLogs:
                     )
 
         def checked_tick(rule_runner):
-            before = rule_runner._counters["told"]
+            before, clock_us = rule_runner._counters["told"], rule_runner.clock_us
             tick(rule_runner)
             membership, now_us = rule_runner._membership, rule_runner._clock.time_us
+            held_us = max(clock_us, now_us - rule_runner.allowance.length_us)
+            require(rule_runner.clock_us <= held_us, "the rules' clock has passed readings that wait")
             if membership.view is not None and not membership.recovering:
                 self.rejoining_us += now_us - self._restarted_us.pop(rule_runner, now_us)
             require(
