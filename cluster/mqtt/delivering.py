@@ -202,11 +202,7 @@ class Delivering:
         flags: int,
         position: int,
     ) -> dict[str, PublishPacket]:
-        find = self._subscribing.find
-        # The initial messages may include some published after subscribing. Only earlier ones get the retain flag.
-        retained = flags & GIVEN > 0 and any(
-            not one.since_us or time_us <= one.since_us for one in map(find, numbers) if one is not None
-        )
+        retained = flags & GIVEN > 0  # even if it is newer than the subscription, because it can overtake live ones
         expires_s = content.expires_s
         if expires_s is not None:
             waited_s = max(self._link.now_us - time_us, 0) // 1_000_000

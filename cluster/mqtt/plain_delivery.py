@@ -123,9 +123,6 @@ def retained_packets(frame: NotifyValid, subscribing: Subscribing, link: MqttLin
     subscription = subscribing.by_number.get(frame.number)
     if subscription is None or not frame.runs:
         return []
-    for _, _, time_us in frame.runs:
-        if time_us > subscription.since_us > 0:
-            return []  # published after subscribing, so the message does not get the retain flag
     numbers = frame.number.to_bytes(4, "little") * (len(frame.lengths) // 4)
     plain = _packets(frame.payload, numbers, link.limit, _form(frame.number, subscribing, link))
     packets = cast("list[bytes]", plain.packets) if plain.joined else []

@@ -84,8 +84,8 @@ class MqttSubscription(msgspec.Struct, eq=False):
     """The MQTT 5 Subscription Identifier; 0 for none."""
     former: MqttSubscription | None = None
     """The subscription with the same text that this one replaces, until the connection point replies."""
-    since_us: int = 0
-    """When it was opened, in microseconds since 1970; 0 before that, or if an earlier connection opened it."""
+    is_resumed: bool = False
+    """Whether an earlier connection opened it."""
     is_open: bool | None = None
     """None until the connection point replies; False if it was refused."""
     metrics: Mapping[str, int | str] | None = None
@@ -340,9 +340,9 @@ class Subscribing:
         self._closing = self._closing or {}
         self._closing[request] = number
         subscription = self.by_number.get(number)
-        if subscription is not None and subscription.is_open and not subscription.since_us:
+        if subscription is not None and subscription.is_resumed:
             self.closed = self.closed or {}
-            self.closed[number] = subscription  # an earlier connection opened it, so retransmissions may still be due
+            self.closed[number] = subscription  # retransmissions may still be due
         if ack is not None:
             ack.awaited += 1
             self._pending = self._pending or {}
@@ -359,7 +359,7 @@ class Subscribing:
         ack, _, subscription = self._pending.pop(request, (None, 0, None))
         self._pending, self._closing = self._pending or NO_DICT, self._closing or NO_DICT
         if subscription is not None:
-            subscription.since_us, subscription.is_open, subscription.former = self._link.now_us, True, None
+            subscription.is_open, subscription.former = True, None
             self._open_wanted_flag(subscription)
         if ack is not None:
             ack.explanation = ack.explanation or warning
@@ -416,7 +416,9 @@ class Subscribing:
         with suppress(FilterError, ViolationError, ValueError):
             properties = Properties(user_property=carried.where)
             parsed = self._parse(carried.options.topic_filter, properties, WIDEST_LIMITS)
-            subscription = MqttSubscription(number, parsed, carried.options, carried.identifier, is_open=True)
+            subscription = MqttSubscription(
+                number, parsed, carried.options, carried.identifier, is_resumed=True, is_open=True
+            )
             if number in self.closed:
                 self.closed[number] = subscription
                 return

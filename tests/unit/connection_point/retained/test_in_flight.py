@@ -38,6 +38,27 @@ def test_a_retained_message_does_not_overtake_an_earlier_one(steps, is_first_ret
     assert [one.payload for one in fleet.got(1)] in ([b"1", b"2"], [b"2"])
 
 
+@pytest.mark.parametrize("qos", [0, 1])
+@pytest.mark.parametrize("leaves", [False, True])
+@pytest.mark.parametrize("is_live_copy_lost", [False, True])
+def test_a_message_published_during_the_search_is_flagged_only_if_it_comes_from_the_store(
+    monkeypatch, qos, leaves, is_live_copy_lost
+):
+    """Without the flag, it would pass for a live message that has overtaken the publisher's earlier ones."""
+    fleet, searches = Fleet(2), []
+    with monkeypatch.context() as patch:
+        patch.setattr(Searches, "ask_more", lambda self, *_: searches.append(self))
+        fleet.send({1: SubscribePacket(1, (TopicRequest("t", qos),))})
+        fleet.wait(200)
+    if is_live_copy_lost:
+        monkeypatch.setattr(Forwarder, "publish", lambda *_: None)
+    published = encode(PublishPacket("t", b"1", qos, True, packet_id=qos), 5)
+    searches[0].restart()
+    fleet.send({2: published + encode(DisconnectPacket(), 5) * leaves})
+    fleet.wait(WAIT_MS + 200)
+    assert [(one.payload, one.retain) for one in fleet.got(1)] == [(b"1", is_live_copy_lost)]
+
+
 def test_the_message_of_a_publisher_that_has_left_at_once_is_not_delayed():
     fleet = Fleet(2)
     fleet.send({2: PublishPacket("t", b"1", 0, True)})
