@@ -202,7 +202,8 @@ class Delivering:
         flags: int,
         position: int,
     ) -> dict[str, PublishPacket]:
-        retained = flags & GIVEN > 0  # even if it is newer than the subscription, because it can overtake live ones
+        # A stored message can overtake live ones, so it gets the retain flag even if it was published after the SUBACK.
+        retained = flags & GIVEN > 0
         expires_s = content.expires_s
         if expires_s is not None:
             waited_s = max(self._link.now_us - time_us, 0) // 1_000_000

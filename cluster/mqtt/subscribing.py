@@ -85,7 +85,7 @@ class MqttSubscription(msgspec.Struct, eq=False):
     former: MqttSubscription | None = None
     """The subscription with the same text that this one replaces, until the connection point replies."""
     is_resumed: bool = False
-    """Whether an earlier connection opened it."""
+    """Whether the subscription was restored from a persistent session, instead of opened by this connection."""
     is_open: bool | None = None
     """None until the connection point replies; False if it was refused."""
     metrics: Mapping[str, int | str] | None = None

@@ -178,8 +178,9 @@ class SessionReceiver:
         arrival = self._arrivals.get(client_id)
         has_copy = arrival is not None and arrival.source == sender
         if message.frozen and not has_copy:
-            # A session is frozen only once its copy is stored here. So it has arrived, and has since ended or moved on,
-            # while a crash undid its deletion at the source. It would return with a hole, or as a second copy.
+            # The source freezes a session only after a copy is stored here. So this session has already arrived, and
+            # has since ended or moved on, while a crash restored the source's old copy. Accepting that copy would
+            # duplicate the session, or bring the session back without its newer notifications.
             self._answer(sender, message.handover, client_id, "taken")
             return
         if arrival is not None and arrival.handover != message.handover:

@@ -44,7 +44,7 @@ def test_a_retained_message_does_not_overtake_an_earlier_one(steps, is_first_ret
 def test_a_message_published_during_the_search_is_flagged_only_if_it_comes_from_the_store(
     monkeypatch, qos, leaves, is_live_copy_lost
 ):
-    """Without the flag, it would pass for a live message that has overtaken the publisher's earlier ones."""
+    """Without the retain flag, a stored message would look like a live message that is out of order."""
     fleet, searches = Fleet(2), []
     with monkeypatch.context() as patch:
         patch.setattr(Searches, "ask_more", lambda self, *_: searches.append(self))
