@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import threading
 import time
 from contextlib import closing
 from pathlib import Path
@@ -185,7 +186,14 @@ def test_rows_are_stamped_above_a_synced_clock_and_keep_their_stamp_while_they_w
 
 
 @pytest.mark.full
-def test_no_row_is_confirmed_after_a_copy_has_replaced_the_data_directory(tmp_path):
+def test_no_row_is_confirmed_after_a_copy_has_replaced_the_data_directory(tmp_path, monkeypatch):
+    sealing, seal_step = threading.Lock(), OutputWriter._seal_step
+
+    def locked_step(*arguments):
+        with sealing:
+            seal_step(*arguments)
+
+    monkeypatch.setattr(OutputWriter, "_seal_step", locked_step)
     events, data = [], tmp_path / "data"
     data.mkdir()
     config = replace(settings(data), data_directory=str(data))
@@ -193,9 +201,10 @@ def test_no_row_is_confirmed_after_a_copy_has_replaced_the_data_directory(tmp_pa
         writer.perform(AppendOutput(1, matched(1), True))
         writer.flush()
         asyncio.run(until(lambda: Stored(1) in events))
-        shutil.copytree(data, tmp_path / "copy")
-        data.rename(tmp_path / "former")
-        (tmp_path / "copy").rename(data)
+        with sealing:  # the sealing thread renames files, which would make the copy fail
+            shutil.copytree(data, tmp_path / "copy")
+            data.rename(tmp_path / "former")
+            (tmp_path / "copy").rename(data)
         writer.perform(AppendOutput(2, matched(4), True))
         writer.flush()
         asyncio.run(until(lambda: any(isinstance(one, OutputError) for one in events)))
