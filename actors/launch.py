@@ -29,7 +29,7 @@ from actors.clients.admin_client import admin_of, read_status
 from actors.process.release import RELEASE
 from actors.startup import interrupting
 from actors.startup.addresses import client_addresses, member_addresses
-from actors.startup.local_ray import LOOPBACK, LocalRay, UnsuitableRay
+from actors.startup.local_ray import LOOPBACK, LocalRay, UnsuitableRay, init_interruptibly
 from actors.startup.obstacles import check_start, metrics_port_taken
 from actors.startup.progress import StepProgress
 from actors.startup.ray_facts import coordinator_actors
@@ -299,7 +299,7 @@ async def init_ray(ray: Any, config: Config) -> None:
         if config.ray.address is None:
             _start_local_ray(ray, options)
         else:
-            interrupting.call(lambda: ray.init(address=config.ray.address, **options))
+            init_interruptibly(lambda: ray.init(address=config.ray.address, **options))
     except interrupting.BrokenOff as signal:
         signal.pass_on()
         await asyncio.sleep(HEARD_S)  # the signal's handler is expected to cancel this task

@@ -26,6 +26,8 @@ class BrokenOff(Exception):
 
     def pass_on(self) -> None:
         """Raise the signal again, so that the caller's own handlers receive it."""
+        if (handler := signal.getsignal(self.number)) is not None:
+            signal.signal(self.number, handler)  # Ray's shutdown removes it in native code, which Python does not see
         signal.raise_signal(self.number)
 
 

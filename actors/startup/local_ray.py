@@ -11,6 +11,7 @@ Ray at the tested version. If a name is missing, the start fails instead of cont
     start_ray_process      the raylet would start two agents of 50 MB each, which Kittiwake does not use; and workers
                            start through `ray_worker.py`
     services.get_node      if the raylet dies during startup, Ray would wait 30 s for it and ignore signals
+    set_sigterm_handler    Ray's handler would exit immediately
 """
 
 from __future__ import annotations
@@ -23,7 +24,6 @@ import re
 import secrets
 import signal
 import subprocess
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -105,7 +105,7 @@ class LocalRay:
         _have_token()
         earlier_listeners = set(listeners([os.getpid()]))
         try:
-            interrupting.call(lambda: self._patched_init(options))
+            init_interruptibly(lambda: self._patched_init(options))
             self._check_loopback(earlier_listeners)
         except BaseException:
             self._end_processes()
@@ -118,15 +118,10 @@ class LocalRay:
         ray_create = kind.__init__
         ray_get_node: Any = services.get_node
         ray_start_process: Any = services.start_ray_process
-        on_sigterm = signal.getsignal(signal.SIGTERM)
 
         def create(this: Any, *arguments: Any, **keywords: Any) -> None:
             self._nodes.append(this)
-            if threading.current_thread() is threading.main_thread():
-                signal.signal(signal.SIGTERM, on_sigterm)  # undo Ray's handler, which exits immediately
             ray_create(this, *arguments, **keywords)
-            # Ray connects next. Interrupting that step makes the process crash at exit.
-            connecting.enter_context(interrupting.held())
 
         def get_node(address: str, *arguments: Any, **keywords: Any) -> Any:
             _wait_for_node(address, self._ended)
@@ -146,7 +141,6 @@ class LocalRay:
             _replaced(kind, "__init__", create),
             _replaced(services, "get_node", get_node),
             _environment(SETTINGS),
-            contextlib.ExitStack() as connecting,
         ):
             self._init(options)
 
@@ -196,6 +190,25 @@ class LocalRay:
             self._ray.shutdown()
         for pid in self._pids():
             end_tree(pid)
+
+
+def init_interruptibly(init: Callable[[], object]) -> None:
+    """Run a call of `ray.init`, for a private or an external Ray. Raises BrokenOff if a signal arrives meanwhile."""
+    from ray._private import services, utils
+
+    ray_get_node: Any = services.get_node
+
+    def get_node(*arguments: Any, **keywords: Any) -> Any:
+        # From here on, Ray starts native threads. An exception before it has connected aborts or hangs the process.
+        connecting.enter_context(interrupting.held())
+        return ray_get_node(*arguments, **keywords)
+
+    with (
+        _replaced(services, "get_node", get_node),
+        _replaced(utils, "set_sigterm_handler", _nothing),
+        contextlib.ExitStack() as connecting,
+    ):
+        interrupting.call(init)
 
 
 def _with_own_worker(option: str) -> str:

@@ -84,6 +84,7 @@ def fake_ray(monkeypatch):
             self.start_monitor()
             private.services.start_ray_process(["raylet", "--dashboard_agent_command=python agent.py"], "raylet")
             ray.while_starting(self)
+            private.services.get_node(ray.address)
 
         def start_api_server(self):
             ray.events.append("dashboard")
@@ -95,7 +96,7 @@ def fake_ray(monkeypatch):
         ray.events += ["agent" for word in command if "agent.py" in word]
 
     def init(**options):
-        signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(number))
+        private.utils.set_sigterm_handler(lambda number, frame: sys.exit(number))
         private.node.Node()
         ray.while_connecting()
         ray.events.append("connected")
@@ -104,7 +105,8 @@ def fake_ray(monkeypatch):
     private = space(
         node=space(Node=Node),
         ray_constants=space(ENABLE_RAY_CLUSTER=True),
-        services=space(get_node=None, start_ray_process=start_process),
+        services=space(get_node=lambda _: None, start_ray_process=start_process),
+        utils=space(set_sigterm_handler=lambda handler: signal.signal(signal.SIGTERM, handler)),
     )
     ray = space(__version__="9.9", init=init, events=[], private=private, address="127.0.0.1")
     ray.nodes = lambda: [{"NodeManagerAddress": ray.address}]
@@ -112,6 +114,7 @@ def fake_ray(monkeypatch):
     ray.while_starting = ray.while_connecting = lambda *_: None
     monkeypatch.setitem(sys.modules, "ray", ray)
     monkeypatch.setitem(sys.modules, "ray._private", private)
+    monkeypatch.setattr(module, "_wait_for_node", lambda *_: None)
     monkeypatch.delenv("RAY_AUTH_MODE", raising=False)
     return ray
 
