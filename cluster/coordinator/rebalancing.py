@@ -111,6 +111,21 @@ def plan_between(
     return plan_shares(mean_loads, mean_busy, *limits)
 
 
+def plan_filling(measured: Mapping[int, LoadMeasured]) -> dict[int, list[Share]]:
+    """Return the shares with which the other clients of the hot slots fill the empty slots.
+
+    These moves hardly change the load. But the layer may have grown for its number of clients, and the autoscaler adds
+    no connection point while one is empty.
+    """
+    hot, empty = hot_slots(measured), [slot for slot, one in measured.items() if not one.sessions]
+    movable = {slot: measured[slot].load - max(measured[slot].hottest, measured[slot].fixed) for slot in hot}
+    return {
+        donor: [Share(taker, load / len(hot + empty), CLIENT_GAP_MAX * measured[donor].load) for taker in empty]
+        for donor, load in movable.items()
+        if empty and load > 0
+    }
+
+
 def hot_slots(measured: Mapping[int, LoadMeasured]) -> list[int]:
     """Return the slots that one client or the fixed ones overload, and that would gain little from any move."""
     mean = fmean(one.load for one in measured.values())
@@ -336,6 +351,8 @@ class Rebalancing:
             self._abandon_round()
             return
         shares = self._shares(busy, EVEN if self._rounds else UNEVEN)
+        for slots in self._machines() if self._shared.now_ms < self._no_crossing_until_ms else [self._slots]:
+            shares = plan_filling({slot: self._measured[slot] for slot in slots}) | shares
         self._is_lopsided = bool(self._shares(busy, LOPSIDED))
         is_confirmed |= max(busy.values()) > BACKLOGGED and min(busy.values()) < BUSY_MIN
         if not self._is_result_awaited():  # between runs, only a lasting overload starts one

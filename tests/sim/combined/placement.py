@@ -21,8 +21,9 @@ from cluster.wire.results import publisher_of
 from tests.sim.client import require
 from tests.sim.combined.fleet import Fleet, Member
 
+NO_PLANS = dict.fromkeys(("plan_shares", "plan_filling"), lambda *_: {})
 SETTINGS = {
-    rebalancing: {"CLIENTS_MIN": 0, "WATCH_INTERVAL_MS": 200, "RUN_INTERVAL_MS": 200, "plan_shares": lambda *_: {}},
+    rebalancing: {"CLIENTS_MIN": 0, "WATCH_INTERVAL_MS": 200, "RUN_INTERVAL_MS": 200, **NO_PLANS},
     key_affinity: {"FLOOR": -1000, "CEILING": 1000, "WORTHWHILE": 1e-9, "FIRST_PAUSE_MS": 200},
     key_hints: {"CLEAN_MESSAGES": 1},
     shedding: {"STRAY_SHARE": 1},

@@ -276,6 +276,27 @@ def test_nothing_moves_because_of_one_hot_client_but_the_others_are_evened_out()
     assert model.counts() == [11, 20, 20]
 
 
+@pytest.mark.usefixtures("_watched")
+@pytest.mark.parametrize(("size", "after"), [(1, [31, 30]), (1, [21, 20, 20]), (2, [41, 41, 40])])
+def test_the_clients_beside_a_hot_one_fill_a_new_connection_point(size, after):
+    model = Model(size)
+    for slot in range(size):
+        model.add(1, 50, slot)
+        model.add(60, slot=slot)
+    model.command("scale", connection_points=len(after))
+    model.run(60)
+    assert model.counts() == after
+    assert [model.rates[key] for key in model.moved] == sum(after[size:]) * [0]
+    assert "one client" in model.rebalance()["reason"]
+
+
+def test_the_clients_beside_a_hot_one_stop_trying_a_machine_that_they_cannot_reach():
+    model = Model(hosts="ab")
+    model.add(1, 50)
+    model.add(60)
+    assert (model.rebalance()["state"], len(model.moved)) == ("uneven", 30)
+
+
 @pytest.mark.parametrize(("before", "after"), [([2, 1], [2, 1]), ([3, 1, 1], [2, 2, 1]), ([3, 0, 0], [1, 1, 1])])
 def test_a_large_client_moves_only_if_that_lowers_the_peak(before, after):
     model = Model(len(before))
