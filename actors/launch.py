@@ -301,6 +301,8 @@ async def init_ray(ray: Any, config: Config) -> None:
         else:
             init_interruptibly(lambda: ray.init(address=config.ray.address, **options))
     except interrupting.BrokenOff as signal:
+        with contextlib.suppress(Exception):
+            ray.shutdown()  # the signal may have been deferred until Ray had connected
         signal.pass_on()
         await asyncio.sleep(HEARD_S)  # the signal's handler is expected to cancel this task
         raise KittiwakeError(f"Ray did not start: {signal}") from signal

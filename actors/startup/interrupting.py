@@ -78,6 +78,9 @@ def call(work: Callable[[], T]) -> T:
         raise BrokenOff(got[0]) from None
     except SystemExit as error:  # raised by a SIGTERM handler that `work` installed
         raise BrokenOff(signal.SIGTERM) from error
+    except Exception:
+        if not got:  # otherwise the signal takes precedence, or the caller might try again
+            raise
     if got:
         raise BrokenOff(got[0])
     return result

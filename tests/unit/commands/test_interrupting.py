@@ -84,6 +84,16 @@ def test_what_cannot_be_left_half_done_is_finished_first() -> None:
     assert done == ["whole"]
 
 
+def test_a_deferred_signal_is_not_lost_if_the_call_fails() -> None:
+    def work() -> None:
+        with held():
+            signal.raise_signal(signal.SIGINT)
+            raise TimeoutError
+
+    with pytest.raises(BrokenOff, match="SIGINT"):
+        call(work)
+
+
 def test_on_another_thread_signals_are_left_alone() -> None:
     former = signal.getsignal(signal.SIGINT)
     seen: list[object] = []
