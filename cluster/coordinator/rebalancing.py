@@ -425,7 +425,8 @@ class Rebalancing:
         for donor, chosen in self._chosen.items():
             changes.update({donor: -sum(chosen.waiting.values()), **chosen.waiting})
         if not any(changes.values()):
-            self._end_run("uneven", refusal or "the remaining clients must not move, or would overload another slice")
+            reason = refusal or self._obstacle()
+            self._end_run("uneven", reason or "the remaining clients must not move, or would overload another slice")
             return
         self._reconnects = sum(one.reconnects for one in self._chosen.values())
         for request, result in self._requests.items():

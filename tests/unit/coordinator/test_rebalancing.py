@@ -290,6 +290,14 @@ def test_the_clients_beside_a_hot_one_fill_a_new_connection_point(size, after):
     assert "one client" in model.rebalance()["reason"]
 
 
+def test_a_hot_client_is_named_if_the_clients_beside_it_must_not_move():
+    model = Model()
+    model.add(1, 50)
+    model.add(60, disruption=None)
+    assert "one client" in model.rebalance()["reason"]
+    assert not model.moved
+
+
 def test_the_clients_beside_a_hot_one_stop_trying_a_machine_that_they_cannot_reach():
     model = Model(hosts="ab")
     model.add(1, 50)
