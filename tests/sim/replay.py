@@ -219,7 +219,7 @@ class World:
         self.now_ms, self.connections, self.wires, self.slow_work, self.slow_lanes = 1000, 0, {}, [], set()
         self.records = defaultdict(list)
         self.hit, self.reads = None, 0
-        self.assembly = Assembly(config, self._output, lambda: START_US + 1000 * self.now_ms)
+        self.assembly = Assembly(config, self._output, self._time_us)
         self.assembly.stopper, self.assembly.instruct = self._stop, self._instruct
         self.publishers = [Publisher(self, name) for name in "pqrs"]
         self.early = Subscriber(self, "early", FILTER, durable=True)
@@ -233,6 +233,9 @@ class World:
         self.clients = [*self.publishers, self.early, *self.late]
 
     # The processes and their surroundings
+
+    def _time_us(self):
+        return START_US + 1000 * self.now_ms + self.reads
 
     def _output(self, peer, connection, data):
         if connection in self.wires:
@@ -300,9 +303,7 @@ class World:
 
     def _up(self, wire):
         self.reads += 1  # no two reads have the same time
-        self.assembly.feed(
-            wire.peer, ClientBytes(wire.number, wire.up.pop(0), START_US + 1000 * self.now_ms + self.reads)
-        )
+        self.assembly.feed(wire.peer, ClientBytes(wire.number, wire.up.pop(0), self._time_us()))
 
     def step(self):
         """Run one event that can happen next, and return whether there was any."""

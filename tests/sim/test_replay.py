@@ -12,6 +12,11 @@ def test_a_late_subscriber_gets_what_an_early_one_got(seed):
     run(seed)
 
 
+@pytest.mark.full
+def test_before_now_misses_nothing_after_a_crash_while_the_subscription_opens():
+    run(449436971)
+
+
 @pytest.mark.full(after=2)
 @pytest.mark.parametrize("seed", seeds(1, 4))
 @pytest.mark.parametrize("schedule", [*SCHEDULES.values(), interrupted_at_the_start])
