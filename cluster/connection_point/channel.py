@@ -148,8 +148,7 @@ class PeerChannel:
                 callback(slot)
 
     def _is_open(self, stream: _Stream) -> bool:
-        membership = self._membership
-        return membership.view is not None and not membership.recovering and stream.slot in self._incarnations
+        return self._membership.can_route and stream.slot in self._incarnations
 
     def _deliver(self, stream: _Stream) -> Iterator[tuple[int, Relayed]]:
         while stream.received in stream.early and self._is_open(stream):

@@ -323,8 +323,8 @@ class Replays:
     # Cuts -------------------------------------------------------------------------------------------------------------
 
     def _request_cut(self) -> None:
-        membership, now_ms = self._membership, self._clock.now_ms
-        if membership.recovering or membership.view is None:
+        now_ms = self._clock.now_ms
+        if not self._membership.can_route:
             return
         eligible = [one for one, session in self._sessions.items() if self._can_cut(session, one)]
         # A cut is needed to catch up, for a periodic checkpoint, or to end at `before`. The others then join it.

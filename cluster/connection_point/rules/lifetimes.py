@@ -69,6 +69,10 @@ class Lifetimes:
             return ""
         return text if read_lifetime(text)[1] else with_start(text, lifetime.start_us)
 
+    def has_expired(self, session: Session, number: int) -> bool:
+        lifetime = self._get(session, number)
+        return lifetime is not None and lifetime.is_over
+
     def close(self, session: Session, number: int) -> None:
         if self._get(session, number) is not None:
             del self._by_session[session.key][number]

@@ -342,7 +342,7 @@ class RuleRunner:
 
         Each subscription receives its last results, followed by an "ended" result.
         """
-        due = [] if self._membership.recovering else self.lifetimes.take_due(self._clock.time_us)
+        due = self.lifetimes.take_due(self._clock.time_us) if self._membership.can_route else []
         for lifetime in due:
             self.end(lifetime.session, lifetime.number, EXPIRED, lifetime.end_us)
         return due
@@ -617,7 +617,7 @@ class RuleRunner:
         self.notices.tick()
         self.allowance.tick()
         self._follow_wall_clock()
-        if self._membership.recovering or self._membership.view is None:
+        if not self._membership.can_route:
             self._stopped_until_us = self._clock.time_us + self.grace_us
         elif self.away_since_us:
             self._end_outage()

@@ -25,6 +25,11 @@ class Membership:
     """`Welcome.lineage`, which arrives with the id."""
 
     @property
+    def can_route(self) -> bool:
+        """Whether other slices can be reached. Ticks and the list of users can arrive before the first view."""
+        return self.view is not None and not self.recovering
+
+    @property
     def others(self) -> list[int]:
         """The slots of the other connection points."""
         return [] if self.view is None else [slot for slot in self.view.connection_points if slot != self.slot]

@@ -179,7 +179,7 @@ class ReceivePermissions:
 
     def step(self) -> None:
         """Update the next batch of subscriptions with outdated permissions, within the limit on unconfirmed changes."""
-        if not self._waiting or self._membership.recovering:
+        if not self._waiting or not self._membership.can_route:
             return
         count = size = 0
         while self._waiting and not self._changes.full:
@@ -208,7 +208,9 @@ class ReceivePermissions:
             return 0
         spelling = session.spelling(number)
         context_filter = session.context_filter(number)
-        if context_filter is None:
+        if self._rule_runner.lifetimes.has_expired(session, number):
+            form = encode_normal(NOTHING)
+        elif context_filter is None:
             form = self._renewed_form(session, spelling, held.normal_form)
         else:
             form = context_filter.filed_form(session.permission, self.limits)
