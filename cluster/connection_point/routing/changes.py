@@ -275,7 +275,7 @@ class PendingChanges:
 
     def send_removals(self) -> None:
         """Send the next removals for ended sessions, within the limit on unconfirmed removals."""
-        if not self._membership.can_route or not self._ended_sessions:
+        if not self._ended_sessions or not self._membership.can_route:
             return
         assert self._membership.view is not None, "a session before a view"
         size = sum(self._removals.values())

@@ -342,7 +342,9 @@ class RuleRunner:
 
         Each subscription receives its last results, followed by an "ended" result.
         """
-        due = self.lifetimes.take_due(self._clock.time_us) if self._membership.can_route else []
+        if not self.lifetimes.may_expire(self._clock.time_us) or not self._membership.can_route:
+            return []
+        due = self.lifetimes.take_due(self._clock.time_us)
         for lifetime in due:
             self.end(lifetime.session, lifetime.number, EXPIRED, lifetime.end_us)
         return due
@@ -617,7 +619,7 @@ class RuleRunner:
         self.notices.tick()
         self.allowance.tick()
         self._follow_wall_clock()
-        if not self._membership.can_route:
+        if self._membership.recovering or self._membership.view is None:
             self._stopped_until_us = self._clock.time_us + self.grace_us
         elif self.away_since_us:
             self._end_outage()
