@@ -97,7 +97,7 @@ class Delivery:
         self._inboxes: dict[int, Inbox] = {}
         self._closing_numbers: set[int] = set()
         """Numbers of subscriptions whose stream is closed, but for which the broker may still send notifications."""
-        self._detached: list[Inbox] = []
+        self.detached: list[Inbox] = []
         """The queues of ended streams that still hold unread notifications."""
         self._routes_stale = True
         """Whether `_reset_routes` must rebuild the three caches below. It is lazy, as subscriptions open in bulk."""
@@ -148,7 +148,7 @@ class Delivery:
         inbox.numbers.clear()
         if self.wide is inbox:
             self.wide = None
-        self._detached.append(inbox)
+        self.detached.append(inbox)
         self._routes_stale = True
 
     def close(self, inbox: Inbox) -> None:
@@ -165,7 +165,7 @@ class Delivery:
                     notification._positions.pass_over(notification.position)
         inbox.queue.clear()
         inbox.returned = None
-        self._detached = [other for other in self._detached if other.queue]
+        self.detached = [other for other in self.detached if other.queue]
 
     def inbox_of(self, number: int) -> Inbox | None:
         return self._inboxes.get(number)
@@ -332,10 +332,10 @@ class Delivery:
 
     def _restart_credit(self) -> int:
         """Exempt the queued notifications from flow control, and return a window that allows for their memory."""
-        inboxes = {*self._inboxes.values(), *self._detached}
+        inboxes = {*self._inboxes.values(), *self.detached}
         if self.wide is not None:
             inboxes.add(self.wide)
-        self._detached.clear()
+        self.detached.clear()
         queued: set[int] = set()
         for inbox in inboxes:
             for notification in inbox.queue:

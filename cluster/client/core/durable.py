@@ -122,7 +122,7 @@ class DurableInboxes:
         A resumed session's backlog arrives right after the login, often before the application opens that stream.
         """
         unread: dict[int, Notification] = {}
-        for inbox in self._delivery.inboxes:
+        for inbox in (*self._delivery.inboxes, *self._delivery.detached):
             for notification in inbox.queue:
                 notification._holders -= id(notification) in unread  # several inboxes become one holder
                 unread[id(notification)] = notification

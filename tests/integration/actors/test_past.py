@@ -23,6 +23,7 @@ from cluster.messages import CONNECTION_POINT, EXIT_POINT, Peer
 from tests.support.brokers.edge import edge_broker, edge_config, write_users
 from tests.support.brokers.shells import PATIENT, Sockets
 from tests.support.conversation import conversation
+from tests.support.waiting import until
 
 STORED = {"path": "output", "all": True}
 
@@ -201,3 +202,18 @@ async def test_the_budget_shortens_the_past_and_is_logged(tmp_path, caplog):
         )
         found = [one.attributes["n"] async for one in rest]
         assert found == list(range(found[0], 6000))
+
+
+@conversation
+async def test_the_combined_stream_starts_with_the_unread_notifications_of_an_ended_subscription(tmp_path):
+    stored = edge_broker(tmp_path, output=STORED)
+    async with stored as broker, connect(broker.url, client_id="reader", durable=True) as client:
+        await client.subscribe("n = 2")
+        await client.publish_many([{"n": 0}, {"n": 1}])
+        ended = await client.subscribe("n < 2", since="1h", before="now", partial=True)
+        await until(lambda: ended.closed)
+        await client.publish({"n": 2})
+        async with client.notifications() as stream:
+            for n in range(3):
+                assert (await anext(stream)).attributes["n"] == n
+        assert [one async for one in ended] == []
