@@ -99,6 +99,8 @@ class Delivery:
         """Numbers of subscriptions whose stream is closed, but for which the broker may still send notifications."""
         self.detached: list[Inbox] = []
         """The queues of ended streams that still hold unread notifications."""
+        self.collected: dict[Inbox, set[int]] = {}
+        """For each ended stream, the positions of the notifications that the client-wide stream has taken over."""
         self._routes_stale = True
         """Whether `_reset_routes` must rebuild the three caches below. It is lazy, as subscriptions open in bulk."""
         self._sole_inbox: Inbox | None = None  # the inbox that receives everything, if there is one
@@ -165,6 +167,7 @@ class Delivery:
                     notification._positions.pass_over(notification.position)
         inbox.queue.clear()
         inbox.returned = None
+        self.collected.pop(inbox, None)
         self.detached = [other for other in self.detached if other.queue]
 
     def inbox_of(self, number: int) -> Inbox | None:
@@ -336,6 +339,7 @@ class Delivery:
         if self.wide is not None:
             inboxes.add(self.wide)
         self.detached.clear()
+        self.collected.clear()
         queued: set[int] = set()
         for inbox in inboxes:
             for notification in inbox.queue:

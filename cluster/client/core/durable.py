@@ -121,6 +121,7 @@ class DurableInboxes:
 
         A resumed session's backlog arrives right after the login, often before the application opens that stream.
         """
+        self._delivery.collected = {inbox: {one.position for one in inbox.queue} for inbox in self._delivery.detached}
         unread: dict[int, Notification] = {}
         for inbox in (*self._delivery.inboxes, *self._delivery.detached):
             for notification in inbox.queue:
@@ -134,8 +135,11 @@ class DurableInboxes:
 
     def scatter(self, wide: Inbox) -> None:
         """Undo `collect` for the client-wide stream, which is about to be closed."""
+        delivery = self._delivery
+        delivery.detached = list(dict.fromkeys((*delivery.detached, *delivery.collected)))
         for notification in reversed(wide.queue):
-            for inbox in filter(None, set(map(self._delivery.inbox_of, notification.subscription_ids))):
+            ended = (inbox for inbox, positions in delivery.collected.items() if notification.position in positions)
+            for inbox in filter(None, {*map(delivery.inbox_of, notification.subscription_ids), *ended}):
                 notification._holders += 1
                 inbox.queue.appendleft(notification)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
 import re
@@ -204,8 +205,9 @@ async def test_the_budget_shortens_the_past_and_is_logged(tmp_path, caplog):
         assert found == list(range(found[0], 6000))
 
 
+@pytest.mark.parametrize("failures", [0, 2])
 @conversation
-async def test_the_combined_stream_starts_with_the_unread_notifications_of_an_ended_subscription(tmp_path):
+async def test_the_combined_stream_starts_with_the_unread_notifications_of_an_ended_subscription(tmp_path, failures):
     stored = edge_broker(tmp_path, output=STORED)
     async with stored as broker, connect(broker.url, client_id="reader", durable=True) as client:
         await client.subscribe("n = 2")
@@ -213,6 +215,11 @@ async def test_the_combined_stream_starts_with_the_unread_notifications_of_an_en
         ended = await client.subscribe("n < 2", since="1h", before="now", partial=True)
         await until(lambda: ended.closed)
         await client.publish({"n": 2})
+        for _ in range(failures):
+            with contextlib.suppress(ValueError):
+                async with client.notifications() as stream:
+                    assert await numbers(stream, 1) == [0]
+                    raise ValueError("the handler has failed")
         async with client.notifications() as stream:
             for n in range(3):
                 assert (await anext(stream)).attributes["n"] == n
