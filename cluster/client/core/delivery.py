@@ -100,7 +100,8 @@ class Delivery:
         self.detached: list[Inbox] = []
         """The queues of ended streams that still hold unread notifications."""
         self.collected: dict[Inbox, set[int]] = {}
-        """For each ended stream, the positions of the notifications that the client-wide stream has taken over."""
+        """The positions of the notifications that `Client.notifications` has moved out of each ended stream's inbox.
+        `DurableInboxes.scatter` uses them to move the unread ones back after an exception."""
         self._routes_stale = True
         """Whether `_reset_routes` must rebuild the three caches below. It is lazy, as subscriptions open in bulk."""
         self._sole_inbox: Inbox | None = None  # the inbox that receives everything, if there is one
