@@ -97,11 +97,8 @@ class Delivery:
         self._inboxes: dict[int, Inbox] = {}
         self._closing_numbers: set[int] = set()
         """Numbers of subscriptions whose stream is closed, but for which the broker may still send notifications."""
-        self.detached: list[Inbox] = []
-        """The queues of ended streams that still hold unread notifications."""
-        self.collected: dict[Inbox, set[int]] = {}
-        """The positions of the notifications that `Client.notifications` has moved out of each ended stream's inbox.
-        `DurableInboxes.scatter` uses them to move the unread ones back after an exception."""
+        self.detached: dict[Inbox, tuple[int, ...]] = {}
+        """The inboxes of ended streams that may have unread notifications, with their former subscription numbers."""
         self._routes_stale = True
         """Whether `_reset_routes` must rebuild the three caches below. It is lazy, as subscriptions open in bulk."""
         self._sole_inbox: Inbox | None = None  # the inbox that receives everything, if there is one
@@ -145,13 +142,13 @@ class Delivery:
     def detach(self, inbox: Inbox) -> None:
         """Stop routing notifications to the inbox. Those already queued can still be read."""
         inbox.closed = True
+        self.detached.setdefault(inbox, tuple(inbox.numbers))
         for number in inbox.numbers:
             if self._inboxes.pop(number, None) is not None:
                 self._closing_numbers.add(number)
         inbox.numbers.clear()
         if self.wide is inbox:
             self.wide = None
-        self.detached.append(inbox)
         self._routes_stale = True
 
     def close(self, inbox: Inbox) -> None:
@@ -168,8 +165,12 @@ class Delivery:
                     notification._positions.pass_over(notification.position)
         inbox.queue.clear()
         inbox.returned = None
-        self.collected.pop(inbox, None)
-        self.detached = [other for other in self.detached if other.queue]
+        del self.detached[inbox]
+        self._prune_detached()
+
+    def _prune_detached(self) -> None:
+        if self.wide is None or self.positions is None:  # otherwise `DurableInboxes.scatter` may refill the empty ones
+            self.detached = {other: numbers for other, numbers in self.detached.items() if other.queue}
 
     def inbox_of(self, number: int) -> Inbox | None:
         return self._inboxes.get(number)
@@ -188,6 +189,7 @@ class Delivery:
     def open_wide(self, inbox: Inbox) -> None:
         """Route all notifications to this inbox instead of the others, until it is closed."""
         assert self.wide is None, "a client-wide stream is open"
+        self._prune_detached()
         self.wide = inbox
         self._routes_stale = True
 
@@ -339,8 +341,8 @@ class Delivery:
         inboxes = {*self._inboxes.values(), *self.detached}
         if self.wide is not None:
             inboxes.add(self.wide)
-        self.detached.clear()
-        self.collected.clear()
+        if self.positions is None:  # a durable session needs them for `DurableInboxes.collect`
+            self.detached.clear()
         queued: set[int] = set()
         for inbox in inboxes:
             for notification in inbox.queue:

@@ -121,7 +121,6 @@ class DurableInboxes:
 
         A resumed session's backlog arrives right after the login, often before the application opens that stream.
         """
-        self._delivery.collected = {inbox: {one.position for one in inbox.queue} for inbox in self._delivery.detached}
         unread: dict[int, Notification] = {}
         for inbox in (*self._delivery.inboxes, *self._delivery.detached):
             for notification in inbox.queue:
@@ -136,10 +135,10 @@ class DurableInboxes:
     def scatter(self, wide: Inbox) -> None:
         """Undo `collect` for the client-wide stream, which is about to be closed."""
         delivery = self._delivery
-        delivery.detached = list(dict.fromkeys((*delivery.detached, *delivery.collected)))
+        ended = {number: inbox for inbox, numbers in delivery.detached.items() for number in numbers}
         for notification in reversed(wide.queue):
-            ended = (inbox for inbox, positions in delivery.collected.items() if notification.position in positions)
-            for inbox in filter(None, {*map(delivery.inbox_of, notification.subscription_ids), *ended}):
+            inboxes = {delivery.inbox_of(number) or ended.get(number) for number in notification.subscription_ids}
+            for inbox in filter(None, inboxes):
                 notification._holders += 1
                 inbox.queue.appendleft(notification)
 
