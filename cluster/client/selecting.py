@@ -146,9 +146,8 @@ class SelectingSubscription(Subscription):
         except ConnectionLostError:
             return  # the client ends the stream
         except KittiwakeError as error:
-            self._streams.pop(self._inbox, None)
-            self._lose(error)
-            self._channel.flush_soon()
+            if not self.closed:
+                self._lose(error)
 
     def _warn(self, problem: str, detail: str) -> None:
         if problem not in self._warned:

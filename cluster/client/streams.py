@@ -57,6 +57,10 @@ Initial = Literal["none", "valid"]
 """Whether a new subscription first receives the retained ("valid") publications that match it."""
 
 
+def _end_of(error: KittiwakeError) -> KittiwakeError | Literal["closed"]:
+    return "closed" if error.code == "expired" else error
+
+
 class Stream(abc.ABC):
     """An asynchronous iterator over notifications, in the broker's order.
 
@@ -113,8 +117,11 @@ class Stream(abc.ABC):
 
     @property
     def closed(self) -> bool:
-        """Whether the stream has ended. An ended stream may still have queued notifications."""
-        return self._end is not None
+        """Whether the stream has ended. An ended stream may still have queued notifications.
+
+        If a durable stream is paused as unread, this is False again until the broker has redelivered them.
+        """
+        return self._end is not None or self._inbox.end is not None
 
     @property
     def pending(self) -> int:
@@ -402,15 +409,36 @@ class _Subscribed(Stream):
         else:
             self._channel.flush_soon()
 
+    async def _arrival(self) -> None:
+        if self.closed and self._handed and not self._channel.stopped:
+            self._acknowledge_previous()  # another task has taken the last notification
+        self._end_if_due()
+        await super()._arrival()
+
+    def _end_if_due(self) -> None:
+        """End the stream if the broker has ended one of its subscriptions.
+
+        That deletes a durable queue at the broker, so it waits until the application has processed the rest. A group
+        cannot wait, because its other subscriptions may keep its queue from ever becoming empty.
+        """
+        delivery, inbox = self._delivery, self._inbox
+        if inbox.failure is None or self._end is not None:
+            return
+        is_reading = (self.pending or self._handed) and delivery.wide is None and len(self._numbers) == 1
+        if not (delivery.can_defer_ends and (is_reading or inbox.returned is not None)):
+            self._lose(inbox.failure)
+
     def _lose(self, error: KittiwakeError) -> None:
         """End the stream with this error after its queued notifications, and close its remaining subscriptions."""
         self._has_expired = error.code == "expired" and has_past(self._filters[0])
-        self._finish("closed" if error.code == "expired" else error)
+        self._finish(_end_of(error))
+        self._streams.pop(self._inbox, None)
         self._delivery.detach(self._inbox)
         requests = self._channel.protocol.requests
         for number in self._numbers:
             if requests.closable(number):
                 requests.close(number)
+        self._channel.flush_soon()
 
     def _watch_lifetime(self) -> None:
         """Start a timer for the lifetime in an ordinary session, where a reconnect restarts the broker's timer."""
@@ -423,9 +451,7 @@ class _Subscribed(Stream):
             if protocol.state == "open" and protocol.welcome is welcome:  # same connection, so the broker will end it
                 self._lifetime_handle = loop.call_later(LIFETIME_CHECK_S, check)
             else:
-                self._streams.pop(self._inbox, None)
                 self._lose(RefusedError("the lifetime is over", code="expired"))
-                self._channel.flush_soon()
 
         if lifetimes and self._delivery.positions is None and self._end is None:
             self._lifetime_handle = loop.call_later(min(lifetimes), check)
@@ -436,7 +462,7 @@ class _Subscribed(Stream):
 
     def _finish(self, end: KittiwakeError | Literal["closed"]) -> None:
         self._stop_watching()
-        super()._finish(end)
+        super()._finish(end if self._inbox.end is None else _end_of(self._inbox.end))
 
     def _closed_one(self, request: Request) -> None:
         self._unanswered -= 1
@@ -485,7 +511,7 @@ class Subscription(_Subscribed):
         text = with_past(text, past or split_past(self.filter)[1])
         self._channel.check_open()
         requests = self._channel.protocol.requests
-        if self._end is not None or not requests.closable(self.id):
+        if self.closed or not requests.closable(self.id):
             raise RefusedError(f"subscription {self.id} is closed", code="closed")
 
         def settled(request: Request) -> None:
@@ -550,7 +576,7 @@ class Subscription(_Subscribed):
         self._channel.check_open()
         protocol = self._channel.protocol
         seconds = min(max(0, seconds_of(timeout, "timeout")), 1.5 * LEASE_MS_MAX / 1000)
-        if self._end is not None or not protocol.requests.closable(self.id):
+        if self.closed or not protocol.requests.closable(self.id):
             raise RefusedError(f"subscription {self.id} is closed", code="closed")
         if protocol.welcome is not None and not protocol.welcome.interest:
             return  # no source sleeps in an older cluster
@@ -570,7 +596,7 @@ class Subscription(_Subscribed):
         """
         self._channel.check_open()
         requests = self._channel.protocol.requests
-        if self._end is not None or not requests.closable(self.id):
+        if self.closed or not requests.closable(self.id):
             raise RefusedError(f"subscription {self.id} is closed", code="closed")
         await self._channel.call(requests.emit_state(self.id))
 

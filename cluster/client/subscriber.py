@@ -316,6 +316,7 @@ class SubscribingClient:
             raise RuntimeError("the client-wide stream is open already")
         stream = Notifications(self._channel, self._streams)
         self._protocol.open_wide(stream._inbox)
+        self._arrived(list(self._streams))  # ends those that only waited to be read
         self._streams[stream._inbox] = stream
         self._channel.flush_soon()
         return stream
@@ -429,9 +430,9 @@ class SubscribingClient:
     ) -> None:
         """Close the subscriptions that a failed or cancelled call has opened, so that none of its group stays open.
 
-        Resumed durable subscriptions return to the session with their backlog, unless the broker has ended one.
+        Resumed durable subscriptions return to the session with their backlog, unless the stream has ended.
         """
-        kept = taken_up if stream._inbox.failure is None and not stream._inbox.closed else {}
+        kept = taken_up if not stream._inbox.closed else {}
         if kept:
             self._protocol.put_back(kept, stream._inbox)
             self._schedule_held_check()
@@ -450,14 +451,17 @@ class SubscribingClient:
                 self._notices.unread(inbox)
         if self._protocol.left_behind:
             self._schedule_held_check()
+        for inbox in list(inboxes):
+            if inbox.failure is not None and not welcome.resumed:  # in a new session, it would start again
+                self._not_restored(min(inbox.numbers), inbox.failure)
 
     def _arrived(self, inboxes: Iterable[Inbox]) -> None:
         for inbox in inboxes:
             stream = self._streams.get(inbox)
             if stream is not None:
                 stream._wake()
-                if inbox.failure is not None:
-                    self._not_restored(min(inbox.numbers), inbox.failure)
+                if inbox.failure is not None and isinstance(stream, Subscription | SubscriptionGroup):
+                    stream._end_if_due()
         self._report_later()
 
     def _answered(self, request: Request) -> None:
@@ -471,7 +475,7 @@ class SubscribingClient:
     def _not_restored(self, number: int, error: KittiwakeError) -> None:
         """End the stream of a subscription that the broker refused to restore or has ended."""
         inbox = self._protocol.delivery.inbox_of(number)
-        stream = self._streams.pop(inbox, None) if inbox is not None else None
+        stream = self._streams.get(inbox) if inbox is not None else None
         if isinstance(stream, Subscription | SubscriptionGroup):
             stream._lose(error)
 

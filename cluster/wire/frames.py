@@ -660,6 +660,8 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """Whether the broker supports worker groups."""
     receives_exactly: str = ""
     """The role's whole filter, if it has expressions. `receives` is then wider, because older links must parse it."""
+    repeats_ends: bool = False
+    """Whether an ended subscription that SetAside resumes receives its `ended` result again, after its backlog."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):

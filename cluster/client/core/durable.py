@@ -62,6 +62,11 @@ class DurableInboxes:
             notification._holders -= 1
             if notification._holders == 0 and notification._positions is not None:
                 notification._positions.pass_over(notification.position)
+        if self._delivery.can_defer_ends:
+            # Ending the stream now would delete this backlog. The broker reports the end again after redelivering it.
+            inbox.failure = None
+            if inbox is self._delivery.left_behind:
+                self._delivery.failures.clear()
         if inbox is self._delivery.left_behind:
             resumed, self._resumed = self._resumed, []
             for new_inbox, _ in resumed:
@@ -108,6 +113,8 @@ class DurableInboxes:
         """Undo `take_up` for an inbox that is about to be closed."""
         left_behind = self._delivery.left_behind
         assert left_behind is not None, "nothing was left behind"
+        if inbox.failure is not None:
+            self._delivery.failures |= dict.fromkeys(numbers, inbox.failure)
         inbox.numbers.difference_update(numbers)
         self.leave_behind(numbers)
         self._resumed = [(new_inbox, its_numbers) for new_inbox, its_numbers in self._resumed if new_inbox is not inbox]

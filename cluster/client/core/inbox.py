@@ -64,6 +64,11 @@ class Inbox:
             return self.queue[0] if self.queue else None
 
     @property
+    def end(self) -> KittiwakeError | None:
+        """The `failure`, unless the notifications before it are being given back; see `DurableInboxes.given_back`."""
+        return self.failure if self.returned is None else None
+
+    @property
     def lossy(self) -> bool:
         return self.policy not in (BLOCK, DISCONNECT)
 

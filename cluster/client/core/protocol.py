@@ -439,6 +439,7 @@ class ClientProtocol:
         else:
             self.requests.resumed()
         positions.can_reject = welcome.rejects
+        self.delivery.can_defer_ends = welcome.repeats_ends
         for number, filter, policy in self._stored_filters:
             if not self.requests.knows(number):
                 self.requests.adopt(number, filter, policy)

@@ -122,6 +122,7 @@ class SessionFactory:
                 listed=len(listed),
                 stores=self._stores,
                 sets_aside=session.durable is not None,
+                repeats_ends=True,
                 judges=True,
                 flight_bytes=self._flow.flight_bytes,
                 client_id=session.client_id if is_renamed else "",

@@ -175,7 +175,7 @@ class DurableSessions:
             max_deliver=hello.max_deliver,
             reports_handed=hello.reports_handed,
         )
-        self._rule_runner.send_failures(session)
+        self._rule_runner.send_failures(session, session.rule_subscriptions)
         session.greeting = (resumed, listed)
         self._journal.then(partial(self.greet, session))
         return session
@@ -288,7 +288,9 @@ class DurableSessions:
             reason = "one of the subscriptions is still being given what is valid"
             self._out.write(session, frames.Refused(frame.request, "serving", reason, None, None))
             return 0
+        resumed = sorted(durable.paused.numbers - set(numbers))
         moved = durable.set_aside(numbers, frozenset(columns.unpack(columns.UINT64, frame.kept)))
+        self._rule_runner.send_failures(session, resumed)
         self._out.write_when_stored(session, frames.Done(frame.request))
         self._table.touched[durable.number] = session
         return moved

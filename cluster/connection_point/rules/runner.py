@@ -240,10 +240,11 @@ class RuleRunner:
         self._counters["fold_restarts"] += 1
         self.push(subscription.session, subscription.number, [RuleResult("restarted", self._clock.time_us, number=1)])
 
-    def send_failures(self, session: Session) -> None:
-        """Send an "ended" result for each failed rule to a resuming client, which may have missed it."""
-        for number, subscription in session.rule_subscriptions.items():
-            if subscription.failure is not None:
+    def send_failures(self, session: Session, numbers: Iterable[int]) -> None:
+        """Repeat the "ended" results of these resumed subscriptions, which the client may have missed or discarded."""
+        for number in numbers:
+            subscription = session.rule_subscriptions.get(number)
+            if subscription is not None and subscription.failure is not None:
                 self.push(session, number, [RuleResult("ended", self._clock.time_us, values=subscription.failure)])
 
     def emit_state(self, session: Session, frame: EmitState) -> int:
