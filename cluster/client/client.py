@@ -289,6 +289,7 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
         protocol = ClientProtocol(
             client_id, instance, receive_window, first_sequence, session, renews_password=credentials.renews
         )
+        protocol.inherits_drops = not is_new
         protocol.is_last_connection = is_new
         super().__init__(Channel(protocol), Notices(protocol), closes_held=held == "close")
         self._publishing = protocol.publishing

@@ -662,6 +662,9 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """The role's whole filter, if it has expressions. `receives` is then wider, because older links must parse it."""
     repeats_ends: bool = False
     """Whether an ended subscription that SetAside resumes receives its `ended` result again, after its backlog."""
+    dropped: dict[str, tuple[int, dict[int, int]]] = {}
+    """The totals of the Dropped frames that a durable queue has sent to this instance, which may have missed some.
+    For each reason: the notifications, and their counts by subscription number. A restart or a move resets them."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):

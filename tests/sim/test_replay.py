@@ -17,6 +17,11 @@ def test_before_now_misses_nothing_after_a_crash_while_the_subscription_opens():
     run(449436971)
 
 
+@pytest.mark.full
+def test_no_notification_overtakes_the_report_of_a_drop_before_a_crash():
+    run(574744320)
+
+
 @pytest.mark.full(after=2)
 @pytest.mark.parametrize("seed", seeds(1, 4))
 @pytest.mark.parametrize("schedule", [*SCHEDULES.values(), interrupted_at_the_start])

@@ -366,6 +366,8 @@ class Delivery:
     def drop(self, frame: Dropped) -> None:
         if self.positions is not None:
             self.positions.gone(struct.unpack(f"<{len(frame.positions) // 8}Q", frame.positions))
+            for key, count in ((None, frame.notifications), *frame.counts):
+                self.positions.drops[frame.reason, key] += count
         if not frame.notifications:
             return
         self.dropped[frame.reason] += frame.notifications

@@ -20,7 +20,7 @@ deliveries count towards `max_deliver`. These entries are not repeated, since un
 from __future__ import annotations
 
 import struct
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterable
 from copy import copy
 from typing import Literal
@@ -47,6 +47,8 @@ class Positions:
         self.can_reject = False
         """Whether the broker supports rejections."""
         self.manual = manual
+        self.drops: Counter[tuple[str, int | None]] = Counter()
+        """The totals of the Dropped frames, by reason and subscription number. None counts the notifications."""
         self.changed = changed
         self.acknowledge_earlier: Callable[[int], None] | None = None
         """Replaces the cumulative acknowledgement, if the application's stream merges several sessions."""

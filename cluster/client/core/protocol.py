@@ -148,6 +148,7 @@ class ClientProtocol:
         self.durable = durable
         self.sessions = 0
         """The number of distinct durable sessions that this client has used. More than one means that one was lost."""
+        self.inherits_drops = False  # whether an earlier program has counted the next `Welcome.dropped`
         self.left_behind: dict[int, tuple[str, str]] = {}
         """The (filter, policy), by number, of an earlier program's subscriptions that this one has not resumed yet."""
         self.interrupted: dict[int, Inbox] = {}  # the last inbox of each subscription that `keep` has left behind
@@ -445,7 +446,18 @@ class ClientProtocol:
                 self.requests.adopt(number, filter, policy)
                 self.left_behind[number] = (filter, policy)
         self.durable_inboxes.leave_behind(self.left_behind)
+        self._count_missed_drops(welcome, positions)
         return set(struct.unpack(f"<{len(welcome.held) // 4}I", welcome.held))
+
+    def _count_missed_drops(self, welcome: Welcome, positions: Positions) -> None:
+        known, totals = positions.drops.copy(), Counter[tuple[str, int | None]]()
+        for reason, (total, counts) in welcome.dropped.items():
+            totals[reason, None] = total
+            totals.update({(reason, number): count for number, count in counts.items()})
+            if not self.inherits_drops:
+                missed = totals - known
+                self.delivery.drop(Dropped(reason, missed[reason, None], [(n, missed[reason, n]) for n in counts]))
+        positions.drops, self.inherits_drops = totals, False  # the broker may have reset its totals
 
     def check_subscription_limit(self, count: int) -> None:
         """Raise RefusedError if `count` more subscriptions would exceed the connected broker's limit.

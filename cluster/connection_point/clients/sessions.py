@@ -123,6 +123,7 @@ class SessionFactory:
                 stores=self._stores,
                 sets_aside=session.durable is not None,
                 repeats_ends=True,
+                dropped={} if session.durable is None else session.durable.losses.reported,
                 judges=True,
                 flight_bytes=self._flow.flight_bytes,
                 client_id=session.client_id if is_renamed else "",

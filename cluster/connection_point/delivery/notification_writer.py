@@ -172,7 +172,11 @@ class NotificationWriter:
         connection = None if session.connection is None else self._table.connections[session.connection]
         is_welcomed = session.greeting is None
         if connection is not None and is_welcomed and connection.full_ms is None and connection.suspended_ms is None:
-            for batch in durable.take(session.guard):
+            batches = durable.take(session.guard)
+            # Drops go first: acknowledging a later position also settles a drop that a crash has undone.
+            for drops in durable.take_drops():
+                self._out.write(session, drops)
+            for batch in batches:
                 count = len(batch.entries)
                 self._counters["notifications"] += count
                 self._counters["mqtt_messages"] += count * connection.is_mqtt
@@ -180,8 +184,6 @@ class NotificationWriter:
                 if not (connection.is_mqtt and batch.is_ordinary and connection.endpoint.send_batch(*batch.columns())):
                     self._counters["redelivered"] += sum(batch.again)
                     self._out.write(session, batch.frame())
-            for drops in durable.take_drops():
-                self._out.write(session, drops)
         dropped, dead = durable.losses.take_counts()
         if dropped or dead:
             session.traffic.durable_dropped += dropped + dead

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Container
+
 import msgspec
 
 from cluster.connection_point.durable.entries import OwedNotification
@@ -22,11 +25,13 @@ Unreported = dict[str, tuple[int, dict[int, int]]]
 
 
 class Losses:
-    __slots__ = ("_dead", "_dropped", "_positions", "unreported")
+    __slots__ = ("_dead", "_dropped", "_positions", "reported", "unreported")
 
     def __init__(self) -> None:
         self._dropped = self._dead = 0  # quota drops and dead letters, until `take_counts`
         self.unreported: Unreported = NO_DICT
+        self.reported: Unreported = NO_DICT
+        """The totals sent to this instance of the client, for `Welcome.dropped`. They are not stored."""
         self._positions: dict[str, list[int]] = NO_DICT
         """For each reason, the unreported positions that the client may already have received."""
 
@@ -64,7 +69,7 @@ class Losses:
         self.unreported.setdefault(CLOSED, (0, {}))
         self._positions.setdefault(CLOSED, []).append(position)
 
-    def take(self) -> list[Dropped]:
+    def take(self, subscriptions: Container[int]) -> list[Dropped]:
         """Return the Dropped frames for all unreported removals, and mark those as reported."""
         frames = [
             Dropped(
@@ -75,6 +80,10 @@ class Losses:
             )
             for reason, (notifications, counts) in self.unreported.items()
         ]
+        for reason, (notifications, counts) in self.unreported.items():
+            total, earlier = self.reported.get(reason, (0, {}))
+            sums = {number: n for number, n in (Counter(earlier) + Counter(counts)).items() if number in subscriptions}
+            self.reported = {**self.reported, reason: (total + notifications, sums)}
         self.unreported = self._positions = NO_DICT
         return frames
 

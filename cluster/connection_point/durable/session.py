@@ -36,7 +36,7 @@ from cluster.connection_point.journal import (
 from cluster.connection_point.queue.guard import Guard, fingerprint
 from cluster.connection_point.queue.interface import HeldSubscription, SessionQueue
 from cluster.connection_point.queue.outbox import Chunk, Position
-from cluster.helpers.empty import NO_SET
+from cluster.helpers.empty import NO_DICT, NO_SET
 from cluster.language.tree import Scalar
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
@@ -273,7 +273,7 @@ class DurableSession(SessionQueue):
         if not self.losses.unreported:
             return []
         self.save()
-        return self.losses.take()
+        return self.losses.take(self.subscriptions)
 
     # Subscriptions -----------------------------------------------------------------------------------------------
 
@@ -386,6 +386,7 @@ class DurableSession(SessionQueue):
         assert not self.is_connected, f"{self.client_id} is connected"
         assert window > 0, "a window of nothing"
         if instance != self.instance:
+            self.losses.reported = NO_DICT
             self.resume_all()  # a new client instance sets subscriptions aside itself, if it supports that
         self.instance = instance
         self.expires_s = expires_s or self.expires_s
