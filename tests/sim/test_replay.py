@@ -22,6 +22,11 @@ def test_no_notification_overtakes_the_report_of_a_drop_before_a_crash():
     run(574744320)
 
 
+@pytest.mark.full
+def test_a_view_change_ends_if_the_last_write_was_synced_by_a_recovery():
+    run(443382539)
+
+
 @pytest.mark.full(after=2)
 @pytest.mark.parametrize("seed", seeds(1, 4))
 @pytest.mark.parametrize("schedule", [*SCHEDULES.values(), interrupted_at_the_start])
