@@ -103,6 +103,11 @@ def test_logins_do_not_wait_for_a_socket_that_could_not_be_passed():
 
 
 @pytest.mark.full
+def test_a_source_with_a_broken_connection_outlives_all_connection_points():
+    assert play(443382571, forced="+sources").failure is None
+
+
+@pytest.mark.full
 def test_a_will_does_not_wait_for_a_socket_that_could_not_be_passed():
     assert play(90300019, forced="+fleet,+plain,+move,+aim,+crash,+slow-disks").failure is None
 

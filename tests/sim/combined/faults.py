@@ -126,7 +126,8 @@ class Faults:
     async def _cut(self):
         """Break a connection. The last replies may be lost, and the broker may notice only later."""
         if socket := self.run.socket():
-            socket.latency_s, socket.was_lost, self.run.has_outages, self.run.has_cuts = None, True, True, True
+            socket.silence()
+            socket.was_lost = self.run.has_outages = self.run.has_cuts = True
             await asyncio.sleep(self.rng.choice((0, 0.3, 1.5)))
             self.run.note(f"connection {socket.number} {socket.name} breaks")
             if self.rng.random() < 0.3 and self.network.sockets.pop(socket.number, None):

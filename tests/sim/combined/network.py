@@ -72,6 +72,11 @@ class Socket(asyncio.Transport):
     def set_write_buffer_limits(self, high=None, low=None):
         pass
 
+    def silence(self):
+        """Deliver nothing more to the client, and record which connection points are alive."""
+        self.latency_s = None
+        self._network.silenced.append((self, list(self._network.parts().values())))
+
     def cut(self):
         """Break the connection, discarding the bytes in flight."""
         self.was_lost = True
@@ -134,6 +139,7 @@ class Network:
     def __init__(self, config, rng, kind=CheckedAssembly):
         self.rng, self.loop = rng, asyncio.get_running_loop()
         self.sockets, self._count, self._is_due = {}, 0, False
+        self.silenced = []
         self.relocated = set()
         self.stalled = defaultdict(float)
         """Until when a lane (sender, receiver) or the disk of a slice stands still."""

@@ -35,7 +35,6 @@ FILTERS = (
 class Sources:
     def __init__(self, run):
         self.run, self.wishes, self.ids = run, [], count()
-        self._silenced = []
         self._sources = [*(Sensor(self, station) for station in range(3)), Device(self)]
         self.faults = {"slow-sensor": self._slow, "silent-sensor": self._silence}
         run.patch(source, "_clock", run.network.loop.time)
@@ -55,8 +54,8 @@ class Sources:
 
     def is_forgotten(self, name):
         """Return whether an unreachable sensor has outlived all connection points that knew it. See the manual."""
-        alive = set(self.run.network.parts().values())
-        unreachable = (knew for socket, knew in self._silenced if name in socket.name and not socket.is_closing())
+        alive, silenced = set(self.run.network.parts().values()), self.run.network.silenced
+        unreachable = (knew for socket, knew in silenced if name in socket.name and not socket.is_closing())
         return self.run.crashes and any(map(alive.isdisjoint, unreachable))
 
     def _unsettled(self):
@@ -73,8 +72,7 @@ class Sources:
     async def _silence(self):
         """The client gets nothing more, and the broker may end the connection without the client noticing."""
         if socket := self.run.socket("sensor"):
-            socket.latency_s = None
-            self._silenced.append((socket, list(self.run.network.parts().values())))
+            socket.silence()
             if self.run.rng.random() < 0.5:
                 socket._release()
             await asyncio.sleep(2)
