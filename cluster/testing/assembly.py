@@ -320,7 +320,7 @@ class Assembly:
                 for key in publishers:
                     self.matched_disk.slot(peer.slot).marks.remove(key)
             case ReadOutput(_, active):
-                self.matched_disk.slot(peer.slot).sync()
+                self.sync(peer)
                 for slot, log in self.matched_disk.slots.items():
                     if slot not in active:
                         log.durable = len(log.rows)

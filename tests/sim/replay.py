@@ -46,7 +46,6 @@ from cluster.messages import (
     Died,
     OperatorRequest,
     Peer,
-    ReadOutput,
     ReadPast,
     Received,
     SealOutput,
@@ -253,8 +252,6 @@ class World:
         for one in instructions:
             if isinstance(one, AppendOutput):
                 self.records[peer.slot].append(one.matched)
-            elif isinstance(one, ReadOutput) and self.has_store:
-                self.assembly.sync(peer)  # the real writer confirms the pending writes, which a handover waits for
             elif isinstance(one, SealOutput):
                 self.assembly.matched_disk.slot(peer.slot).sync()
             elif isinstance(one, CutOutput | ReadPast):
