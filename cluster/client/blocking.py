@@ -585,6 +585,7 @@ class BlockingStream(Generic[StreamT]):
             self._taken.extend(await self._stream._take_out(limit))
 
     def __enter__(self) -> Self:
+        self._stream._is_in_block = True
         return self
 
     def __exit__(self, *exception: object) -> None:

@@ -45,6 +45,8 @@ else:
 
 LIFETIME_CHECK_S = 0.5
 """How often a subscription whose lifetime is over checks whether a lost connection has kept it from ending."""
+ENDED_IDLE_S = 5.0
+"""How long an ended durable subscription stays open at the broker while nobody reads it, outside `async with`."""
 TURN_NS = 5_000_000
 """How long a reader may work through a backlog before other tasks run."""
 MAX_DELIVER = 20  # the broker's default
@@ -78,6 +80,7 @@ class Stream(abc.ABC):
     """
 
     _may_prefetch = True  # whether a blocking stream may fetch more than its reader has asked for
+    _is_in_block = False  # whether a `with` block will close the stream
 
     def __init__(self, channel: Channel, streams: dict[Inbox, Stream], policy: Policy = "block") -> None:
         self._channel = channel
@@ -220,6 +223,8 @@ class Stream(abc.ABC):
         if redelivered:
             # Report now: a redelivered notification may crash the program again, and must count towards max_deliver.
             self._channel.report_consumed()
+        if self._inbox.failure is not None and not self._is_in_block and isinstance(self, _Subscribed):
+            self._end_if_due()
 
     def _acknowledge_previous(self) -> None:
         """Acknowledge the previously returned durable notifications, because the application has requested more."""
@@ -235,6 +240,7 @@ class Stream(abc.ABC):
         """Close the stream and discard its queued notifications. A second call does nothing."""
 
     async def __aenter__(self) -> Self:
+        self._is_in_block = True
         return self
 
     async def __aexit__(self, *exception: object) -> None:
@@ -415,17 +421,22 @@ class _Subscribed(Stream):
         self._end_if_due()
         await super()._arrival()
 
-    def _end_if_due(self) -> None:
+    def _end_if_due(self, *, is_idle: bool = False) -> None:
         """End the stream if the broker has ended one of its subscriptions.
 
-        That deletes a durable queue at the broker, so it waits until the application has processed the rest. A group
-        cannot wait, because its other subscriptions may keep its queue from ever becoming empty.
+        That deletes a durable queue at the broker, so it waits for the application to read the rest. Outside a `with`
+        block, the application may never return. A group cannot wait, as its other subscriptions keep its queue filled.
         """
         delivery, inbox = self._delivery, self._inbox
-        if inbox.failure is None or self._end is not None:
+        if inbox.failure is None or self._end is not None or (is_idle and (self._is_in_block or self._channel.stopped)):
             return
-        is_reading = (self.pending or self._handed) and delivery.wide is None and len(self._numbers) == 1
-        if not (delivery.can_defer_ends and (is_reading or inbox.returned is not None)):
+        self._stop_watching()
+        is_reading = (self.pending or self._handed) if self._is_in_block else (self.pending and not is_idle)
+        waits = inbox.returned is not None or (is_reading and delivery.wide is None and len(self._numbers) == 1)
+        if waits and delivery.can_defer_ends:
+            loop = self._channel.running_loop
+            self._lifetime_handle = loop.call_later(ENDED_IDLE_S, lambda: self._end_if_due(is_idle=True))
+        else:
             self._lose(inbox.failure)
 
     def _lose(self, error: KittiwakeError) -> None:

@@ -6,12 +6,18 @@ import contextlib
 import pytest
 
 from cluster import connect
+from cluster.client import streams
 from tests.support.brokers.edge import edge_broker
 from tests.support.conversation import conversation
 from tests.support.waiting import until
 
 SESSION = {"client_id": "reader", "durable": True, "receive_window": 8}
 STORED = {"path": "output", "all": True}
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch):
+    monkeypatch.setattr(streams, "ENDED_IDLE_S", 3600)
 
 
 async def subscribe(client):
@@ -81,3 +87,25 @@ async def test_with_an_earlier_broker_the_subscription_is_closed_at_once(tmp_pat
         subscription = await ended_subscription(client)
         await until(lambda: not client._protocol.requests.count)
         assert await rest_of(subscription) == [0, 1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize(("count", "idle_s"), [(1, 0.05), (6, 3600)])
+@conversation
+async def test_a_stream_that_is_left_without_closing_frees_its_subscription(tmp_path, monkeypatch, count, idle_s):
+    monkeypatch.setattr(streams, "ENDED_IDLE_S", idle_s)
+    async with edge_broker(tmp_path, output=STORED) as broker, connect(broker.url, **SESSION) as client:
+        subscription = await ended_subscription(client)
+        await subscription.take(count)
+        await until(lambda: not client._protocol.requests.count)
+        assert await rest_of(subscription) == list(range(count, 6))
+
+
+@conversation
+async def test_an_exception_keeps_the_last_batch_with_manual_acknowledgements(tmp_path):
+    stored = edge_broker(tmp_path, output=STORED)
+    async with stored as broker, connect(broker.url, manual_ack=True, **SESSION) as client:
+        with contextlib.suppress(ValueError):
+            async with await ended_subscription(client) as subscription:
+                await (await subscription.take())[0].ack()
+                raise ValueError("the handler has failed")
+        assert await rest_of(await subscribe(client)) == [1, 2, 3, 4, 5]
