@@ -15,7 +15,7 @@ KNOWN = {
 
 
 @pytest.mark.full(after=3)
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [*range(12), 459892238])  # in the last, a removed exit point commits late
 def test_a_lost_machine_loses_nothing(seed):
     outcome = play(seed)
     assert outcome.failure is None, f"python -m tests.sim.machines --replay {seed}"

@@ -138,7 +138,8 @@ class Slice(Process):
             case m.AppendOutput(number, matched):
                 store.output.slot(self.peer.slot).keep(matched)
                 self.feed(m.Stored(number))
-            case m.ReadOutput():
+            case m.ReadOutput(_, slots):
+                store.fence_removed(slots)
                 self.feed(m.OutputMarks(store.output.marks()))
             case m.SealOutput():
                 self.feed(m.OutputSealed())

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from cluster.coordinator.lease import Lease
+from cluster.messages import EXIT_POINT
 from cluster.testing.assembly import CoordinatorDisk
 from cluster.testing.matched_disk import MatchedDisk
 from cluster.testing.session_disk import SessionDisk
@@ -17,7 +18,7 @@ class Store:
         self.coordinator = CoordinatorDisk()
         self.sessions = defaultdict(SessionDisk)
         self.output = MatchedDisk()
-        self._owners = {}
+        self._owners, self._fenced = {}, set()
 
     def acquire(self, peer, incarnation):
         """Make a process the owner of its slot's rows; return False if a later one owns them."""
@@ -25,7 +26,13 @@ class Store:
         return self.owns(peer, incarnation)
 
     def owns(self, peer, incarnation):
-        return self._owners[peer] == incarnation
+        return self._owners[peer] == incarnation and incarnation not in self._fenced
+
+    def fence_removed(self, slots):
+        """Refuse further writes of the exit points outside `slots`, as a recovery does before it reads the marks."""
+        self._fenced |= {
+            owner for peer, owner in self._owners.items() if peer.layer == EXIT_POINT and peer.slot not in slots
+        }
 
     def leads(self, term):
         return self.lease.term == term
