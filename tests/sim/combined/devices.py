@@ -92,6 +92,7 @@ class MqttClient:
             connection = Connection(self)
             try:
                 socket = self.run.network.open(connection, "mqtt")
+                socket.device = self.name
             except ConnectionRefusedError:
                 await asyncio.sleep(0.2)
                 continue

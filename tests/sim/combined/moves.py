@@ -12,6 +12,7 @@ from itertools import permutations
 from cluster import messages as m
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.endpoints.mqtt_clients import MqttEndpoint
+from cluster.connection_point.migration.session_sender import SessionSender
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, Peer
 
 STEPS = 28
@@ -24,6 +25,8 @@ class Moves:
         self._pair, self._steps, self._target, self._began = (), set(), 0, -1
         relocate = MqttEndpoint._relocate
         run.patch(MqttEndpoint, "_relocate", lambda *given: (self._relocating(given[0]), relocate(*given)))
+        move = SessionSender.move
+        run.patch(SessionSender, "move", lambda *given: (self._following(*given), move(*given)))
         if run.features & {"moves", "placement"}:
             send = PeerChannel.send
             run.patch(PeerChannel, "send", lambda *given: (self._relayed(*given), send(*given)))
@@ -72,6 +75,13 @@ class Moves:
     def _relocating(self, endpoint):
         """Record a connection whose socket is passed to its session, or whose session comes to its socket."""
         self.network.relocated.add(self.network.sockets.get(endpoint.connection.number))
+
+    def _following(self, sender, session, slot):
+        """Record a forwarded connection as soon as its session sets out, because the session may never arrive."""
+        connection = sender._table.connections.get(session.connection)
+        if connection is not None and connection.forwarded_by == slot:
+            there = (one for one in self.network.sockets.values() if one.peer.slot == slot)
+            self.network.relocated.update(one for one in there if one.device == session.client_id)
 
     def aim(self, *pair):
         self._pair, self._steps, self._target, self._began = pair, set(), self.rng.randint(1, STEPS), self.run.now
