@@ -92,7 +92,6 @@ class MqttClient:
             connection = Connection(self)
             try:
                 socket = self.run.network.open(connection, "mqtt")
-                socket.device = self.name
             except ConnectionRefusedError:
                 await asyncio.sleep(0.2)
                 continue
@@ -256,7 +255,7 @@ class Device(MqttClient):
             owed = [*connection.unanswered] if is_calm and not run.crashes else []
             if connection.said_goodbye:
                 unwanted += [connection.will] if is_calm and not run.crashes else []
-            elif run.crashes and connection.socket in run.network.relocated:
+            elif run.crashes and (connection.socket in run.network.relocated or run.moves.has_held(connection.will)):
                 pass  # a crash can leave its will held, and its return then drops the will
             elif connection.will and (is_calm or self.is_persistent):
                 owed.append(connection.will)

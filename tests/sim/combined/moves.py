@@ -25,8 +25,8 @@ class Moves:
         self._pair, self._steps, self._target, self._began = (), set(), 0, -1
         relocate = MqttEndpoint._relocate
         run.patch(MqttEndpoint, "_relocate", lambda *given: (self._relocating(given[0]), relocate(*given)))
-        move = SessionSender.move
-        run.patch(SessionSender, "move", lambda *given: (self._following(*given), move(*given)))
+        self._held_wills, restore = [], SessionSender.restore
+        run.patch(SessionSender, "restore", lambda sender: (self._restoring(sender), restore(sender)))
         if run.features & {"moves", "placement"}:
             send = PeerChannel.send
             run.patch(PeerChannel, "send", lambda *given: (self._relayed(*given), send(*given)))
@@ -76,12 +76,14 @@ class Moves:
         """Record a connection whose socket is passed to its session, or whose session comes to its socket."""
         self.network.relocated.add(self.network.sockets.get(endpoint.connection.number))
 
-    def _following(self, sender, session, slot):
-        """Record a forwarded connection as soon as its session sets out, because the session may never arrive."""
-        connection = sender._table.connections.get(session.connection)
-        if connection is not None and connection.forwarded_by == slot:
-            there = (one for one in self.network.sockets.values() if one.peer.slot == slot)
-            self.network.relocated.update(one for one in there if one.device == session.client_id)
+    def _restoring(self, sender):
+        for one in map(sender._resident_sessions.find, sender._resident_sessions.client_ids):
+            if one.frozen_to is not None and one.mqtt is not None and one.mqtt.will is not None:
+                self._held_wills.append(one.mqtt.will.payload)
+
+    def has_held(self, will):
+        """Return whether a restarted connection point has found this will in a session that it was handing over."""
+        return will is not None and any(f"m{will.number}m".encode() in payload for payload in self._held_wills)
 
     def aim(self, *pair):
         self._pair, self._steps, self._target, self._began = pair, set(), self.rng.randint(1, STEPS), self.run.now

@@ -34,10 +34,9 @@ class Socket(asyncio.Transport):
     was_expelled: the broker closed it while it took it for open, even if the client had left by then.
     latency_s: the delay towards the client. If it is None, the client gets nothing more, not even the close.
     is_unread: the broker has read nothing from it yet.
-    device: the client id, if it is an MQTT connection.
     """
 
-    name, device, latency_s, arrival, was_expelled, is_unread = "", "", 0, 0, False, True
+    name, latency_s, arrival, was_expelled, is_unread = "", 0, 0, False, True
 
     def __init__(self, network, peer, number, protocol):
         super().__init__()
