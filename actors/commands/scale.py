@@ -200,14 +200,10 @@ def abort(config_path: str | None, as_json: bool) -> None:
 
 
 def ask(config_path: str | None, work: Callable[[Admin], Coroutine[Any, Any, T]]) -> T:
+    from actors.clients.admin_client import open_admin
+
     config = chosen_config(config_path)
-
-    async def asked() -> T:
-        from actors.clients.admin_client import open_admin
-
-        return await work(open_admin(config))
-
-    return run(lambda _: asked())
+    return run(lambda _: work(open_admin(config)))
 
 
 def _show(document: Any, describe: Callable[[Any], str], as_json: bool) -> None:

@@ -62,17 +62,18 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
     kittiwake status
     kittiwake status --config mine.yaml --json
     """
+    from actors.clients.admin_client import open_admin, read_status
     from actors.links.health import with_link_faults
 
     config = chosen_config(config_path)
     path = file_of(config, config_path)
     if as_json:
-        document = with_link_faults(run(lambda _: _read(config)))
+        document = with_link_faults(run(lambda _: read_status(config)))
         risks = loss_risks(config, document)
         added = {"file_differences": _differences(config, path), "machine_loss": {"is_safe": not risks, "risks": risks}}
         click.echo(json.dumps({**document, **added}, indent=2))
     else:
-        view = run(lambda _: _snapshot(config))
+        view = run(lambda _: snapshot(open_admin(config)))
         document = with_link_faults(view.status)
         click.echo(overview(view, config, shutil.get_terminal_size().columns, color=sys.stdout.isatty()))
         for line in _differences(config, path):
@@ -91,18 +92,6 @@ def _differences(config: Config, path: str | None) -> list[str]:
     from actors.lifecycle.reloading import difference_lines
 
     return run(lambda _: difference_lines(config, path))
-
-
-async def _read(config: Config) -> ClusterStatus:
-    from actors.clients.admin_client import read_status
-
-    return await read_status(config)
-
-
-async def _snapshot(config: Config) -> TopView:
-    from actors.clients.admin_client import open_admin
-
-    return await snapshot(open_admin(config))
 
 
 def overview(view: TopView, config: Config, width: int, *, color: bool = False) -> str:
