@@ -369,7 +369,7 @@ class _Subscribed(Stream):
         """The number of pending unsubscribe requests."""
         self._gone: asyncio.Future[None] | None = None
         """Resolved when the broker has closed all the subscriptions; None before `close`."""
-        self._lifetime_handle: asyncio.TimerHandle | None = None
+        self._end_timer: asyncio.TimerHandle | None = None
         self._has_expired = False
         """Whether a subscription with `since` has ended regularly, as it does at `before`."""
 
@@ -430,12 +430,12 @@ class _Subscribed(Stream):
         delivery, inbox = self._delivery, self._inbox
         if inbox.failure is None or self._end is not None or (is_idle and (self._is_in_block or self._channel.stopped)):
             return
-        self._stop_watching()
+        self._cancel_end_timer()
         is_reading = (self.pending or self._handed) if self._is_in_block else (self.pending and not is_idle)
         waits = inbox.returned is not None or (is_reading and delivery.wide is None and len(self._numbers) == 1)
         if waits and delivery.can_defer_ends:
             loop = self._channel.running_loop
-            self._lifetime_handle = loop.call_later(ENDED_IDLE_S, lambda: self._end_if_due(is_idle=True))
+            self._end_timer = loop.call_later(ENDED_IDLE_S, lambda: self._end_if_due(is_idle=True))
         else:
             self._lose(inbox.failure)
 
@@ -453,26 +453,26 @@ class _Subscribed(Stream):
 
     def _watch_lifetime(self) -> None:
         """Start a timer for the lifetime in an ordinary session, where a reconnect restarts the broker's timer."""
-        self._stop_watching()
+        self._cancel_end_timer()
         lifetimes = [one for one in map(lifetime_s, self._filters) if one is not None]
         protocol, loop = self._channel.protocol, asyncio.get_running_loop()
         welcome = protocol.welcome
 
         def check() -> None:
             if protocol.state == "open" and protocol.welcome is welcome:  # same connection, so the broker will end it
-                self._lifetime_handle = loop.call_later(LIFETIME_CHECK_S, check)
+                self._end_timer = loop.call_later(LIFETIME_CHECK_S, check)
             else:
                 self._lose(RefusedError("the lifetime is over", code="expired"))
 
         if lifetimes and self._delivery.positions is None and self._end is None:
-            self._lifetime_handle = loop.call_later(min(lifetimes), check)
+            self._end_timer = loop.call_later(min(lifetimes), check)
 
-    def _stop_watching(self) -> None:
-        if self._lifetime_handle is not None:
-            self._lifetime_handle.cancel()
+    def _cancel_end_timer(self) -> None:
+        if self._end_timer is not None:
+            self._end_timer.cancel()
 
     def _finish(self, end: KittiwakeError | Literal["closed"]) -> None:
-        self._stop_watching()
+        self._cancel_end_timer()
         super()._finish(end if self._inbox.end is None else _end_of(self._inbox.end))
 
     def _closed_one(self, request: Request) -> None:
