@@ -106,8 +106,9 @@ class MemoryQueue(SessionQueue):
     def __init__(
         self, *, window: int, flight_bytes: int, queue_messages: int, queue_bytes: int, frame_bytes: int
     ) -> None:
-        self._queue_messages = queue_messages
-        self._queue_bytes = queue_bytes
+        self.message_limit = queue_messages
+        """The maximum number of queued notifications, including the allowances for bursts."""
+        self._byte_limit = queue_bytes
         self._limits = queue_messages, queue_bytes  # without the allowances for bursts
         self._bursts: dict[int, tuple[int, int]] | None = None  # the allowances (messages, bytes) by subscription
         # Reserve half of each frame for the names of its runs, which is enough for the worst case.
@@ -202,33 +203,28 @@ class MemoryQueue(SessionQueue):
         if not self._only_block and (self._bursts or {}).get(_PUBLISHED, (0, 0))[0] < most:
             self._raise_limits(_PUBLISHED, len(chunk), chunk.size)
 
-    @property
-    def message_limit(self) -> int:
-        """The maximum number of queued notifications, including the allowances for bursts."""
-        return self._queue_messages
-
     def grow(self, queue_messages: int, queue_bytes: int) -> None:
         """Raise the limits to at least these values. They never fall, because admitted notifications stay admitted."""
         messages, size = self._limits
         self._limits = max(messages, queue_messages), max(size, queue_bytes)
-        self._queue_messages += self._limits[0] - messages
-        self._queue_bytes += self._limits[1] - size
+        self.message_limit += self._limits[0] - messages
+        self._byte_limit += self._limits[1] - size
 
     def _raise_limits(self, number: int, messages: int, size: int) -> None:
-        available = BURST_TIMES * self._limits[1] - self._queue_bytes
+        available = BURST_TIMES * self._limits[1] - self._byte_limit
         if available > 0:
             size = min(size, available)
             bursts = self._bursts = self._bursts or {}
             former_messages, former_size = bursts.get(number, (0, 0))
             bursts[number] = former_messages + messages, former_size + size
-            self._queue_messages += messages
-            self._queue_bytes += size
+            self.message_limit += messages
+            self._byte_limit += size
 
     def _fits(self) -> bool:
         """Return whether the whole queue, including newly pushed notifications, is within the limits."""
         return (
-            self._messages + self._fresh_messages <= self._queue_messages
-            and self._bytes + self._fresh_bytes <= self._queue_bytes
+            self._messages + self._fresh_messages <= self.message_limit
+            and self._bytes + self._fresh_bytes <= self._byte_limit
         )
 
     @property
@@ -253,7 +249,7 @@ class MemoryQueue(SessionQueue):
         elif self._beyond:
             self._advance()
         if self._bursts and not self._messages:
-            self._queue_messages, self._queue_bytes = self._limits
+            self.message_limit, self._byte_limit = self._limits
             self._bursts = None
         return self.drops.take_counts()
 
@@ -273,7 +269,7 @@ class MemoryQueue(SessionQueue):
             self._advance()
 
     def _over(self) -> bool:
-        return self._messages > self._queue_messages or self._bytes > self._queue_bytes
+        return self._messages > self.message_limit or self._bytes > self._byte_limit
 
     def _alike(self, chunk: Chunk) -> Iterable[tuple[int, Chunk, bool]]:
         """Split a batch of notifications by overflow policy.
@@ -336,7 +332,7 @@ class MemoryQueue(SessionQueue):
 
     def _fitting_in(self, chunk: Chunk) -> Chunk | None:
         """Drop the notifications that do not fit into the queue, and return the others, or None if none fits."""
-        messages, size = self._queue_messages - self._messages, self._queue_bytes - self._bytes
+        messages, size = self.message_limit - self._messages, self._byte_limit - self._bytes
         if len(chunk) <= messages and chunk.size <= size:
             return chunk
         if len(chunk) == 1:
@@ -358,10 +354,10 @@ class MemoryQueue(SessionQueue):
         entry = next(iter(self._droppable.values()))
         chunk = entry.chunk
         count = len(chunk)
-        excess = self._messages - self._queue_messages
-        if self._bytes > self._queue_bytes and count > 1:
+        excess = self._messages - self.message_limit
+        if self._bytes > self._byte_limit and count > 1:
             gained = np.cumsum(chunk.costs())
-            excess = max(excess, int(np.searchsorted(gained, self._bytes - self._queue_bytes)) + 1)
+            excess = max(excess, int(np.searchsorted(gained, self._bytes - self._byte_limit)) + 1)
         if excess >= count or count == 1:
             self._remove(entry)
             self.drops.add(chunk, DROP_OLDEST)
@@ -448,7 +444,7 @@ class MemoryQueue(SessionQueue):
             first = self._beyond[0].chunk
             messages = self._messages - self._beyond_messages + len(first)
             size = self._bytes - self._beyond_bytes + first.size
-            if messages > self._queue_messages or size > self._queue_bytes:
+            if messages > self.message_limit or size > self._byte_limit:
                 return
             self._set_admitted()
 
