@@ -80,7 +80,6 @@ class Losses:
             )
             for reason, (notifications, counts) in self.unreported.items()
         ]
-        # The totals are replaced, not updated, because a Welcome that waits for the disk may still refer to them.
         for reason, (notifications, counts) in self.unreported.items():
             total, earlier = self.reported.get(reason, (0, {}))
             sums = {number: n for number, n in (Counter(earlier) + Counter(counts)).items() if number in subscriptions}
