@@ -26,6 +26,7 @@ from actors.supervision.draining import count_actors, follow_drains
 from actors.supervision.node_watch import NodeWatch
 from actors.supervision.processes import leave, list_nodes
 from actors.supervision.spare_pools import SparePools
+from actors.supervision.spares import in_own_thread, until_answered
 from actors.supervision.succession import StandbyActors, Succession, wait_for_port
 from actors.supervision.supervisor import RaySupervisor
 from cluster.config import Config
@@ -168,7 +169,7 @@ class ActiveCoordinator:
             self._run(announce(self._shell, members, address))
             for peer, number in self._machine.processes():
                 self._supervisor.watch(peer, number, self._machine.process_of(peer))
-            self._run(self._adopt_spares())
+            self._run(self._take_over_actors())
         else:
             self._spares.begin()
         self._run(self._succession.keep_standby(self._standby_actors()))
@@ -190,8 +191,13 @@ class ActiveCoordinator:
     def _run(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.append(asyncio.create_task(work))
 
-    async def _adopt_spares(self) -> None:
+    async def _take_over_actors(self) -> None:
         self._spares.begin(await self._supervisor.spares(self._machine.processes()))
+        actors = await until_answered(lambda: in_own_thread(ray.util.list_named_actors))
+        # Unknown slices may still rejoin. Without a confirmed lease, the list may have a successor's slices.
+        while self._machine.state is State.RESUMING or not self._succession.is_confirmed:
+            await asyncio.sleep(0.1)
+        self._supervisor.stop_orphans(actors, self._machine.processes())
 
     def _kill(self, actor: Any) -> None:
         """Kill a spare or a standby, but not while a successor may have taken over and be using it. Blocking."""

@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 import logging
 import os
+import re
 import signal
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
@@ -25,7 +26,7 @@ from actors.storage.database import StoreError
 from actors.storage.full_disk import is_disk_full
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.spares import PREFIX, call, in_own_thread, until_answered
-from cluster.messages import Died, Loads, Peer, Spawn, SpawnFailed
+from cluster.messages import DATA_LAYERS, Died, Loads, Peer, Spawn, SpawnFailed
 
 if TYPE_CHECKING:
     from actors.runtime.shell import Shell
@@ -175,6 +176,13 @@ class RaySupervisor:
         """Return the unused spares that the previous coordinator left: those that run none of `processes`."""
         used = {self._store.actor_of(actor_name(peer, incarnation)) for peer, incarnation in processes}
         return await until_answered(lambda: in_own_thread(_unused, used))
+
+    def stop_orphans(self, actors: Iterable[str], slices: Iterable[tuple[Peer, int]]) -> None:
+        """Stop the slice actors that run none of `slices`: the previous coordinator ended before it could kill them."""
+        used = {self._store.actor_of(actor_name(*one)) or actor_name(*one) for one in slices}
+        for name in set(actors) - used - self._processes.keys():
+            if (parts := re.fullmatch(r"(\w+)-(\d+)-(\d+)", name)) and parts[1] in DATA_LAYERS:
+                self._stop(Peer(parts[1], int(parts[2])), int(parts[3]))
 
     def persist(self, memory: bytes, entry: tuple[int, bytes] | None) -> asyncio.Future[None] | None:
         """Durably save the coordinator's state and one entry of the scaling history."""

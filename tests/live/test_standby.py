@@ -40,10 +40,20 @@ def test_who_stands_by_takes_over_and_is_made_up_for(tmp_path: Path) -> None:
 
     async def story() -> None:
         async with launch(config) as broker, traffic(broker) as made:
+            # Ray reads its settings on import, so `launch` must import it first.
+            from ray.exceptions import RayActorError
+
+            from actors.slice_actor import SliceActor
+            from actors.supervision.processes import actor_class, actor_options
+
             first = await seen(broker, stands_by)
             waiting = first["coordinator"]["standby_pid"]
             assert is_actor(waiting)
             run = read_run_file(config)
+
+            # An actor whose slice has stopped, and which the coordinator has not killed yet.
+            orphan = actor_class(SliceActor).options(**actor_options("matcher-7-99", config, True)).remote(False)
+            await orphan.free.remote()
 
             # Kill the coordinator: the standby takes over at the same address, and the slices keep running.
             os.kill(first["coordinator"]["pid"], signal.SIGKILL)
@@ -53,6 +63,8 @@ def test_who_stands_by_takes_over_and_is_made_up_for(tmp_path: Path) -> None:
             assert read_run_file(config) == run
             assert pids(second) == pids(first)
             assert second["metrics_address"] == first["metrics_address"]
+            with pytest.raises(RayActorError):
+                await asyncio.wait_for(orphan.last.remote(), WAIT_LIMIT_S)
 
             # The restarted process becomes the standby. A suspended coordinator is not replaced; traffic continues.
             second = await seen(broker, stands_by)

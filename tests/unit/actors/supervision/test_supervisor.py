@@ -356,6 +356,19 @@ async def test_a_new_coordinator_stops_and_adds_slices_in_the_shared_process(ben
     assert sorted(actor.calls) == ["last", "stop"]
 
 
+@going
+async def test_a_new_coordinator_stops_only_the_slice_actors_that_nothing_uses(bench: Bench) -> None:
+    orphan, rejoined, shared = "connection_point-0-1", "matcher-3-9", "matcher-0-2"
+    for name in (orphan, rejoined, shared, "coordinator-1-2", "spare-1-2"):
+        bench.actors[name] = Actor()
+        bench.actors[name].stop.result.set_result(None)
+    bench.store.record_actor("exit_point-0-10", shared)
+    bench.supervisor.stop_orphans([*bench.actors, "matcher-5-5"], [(PEER, 9), (OTHER, 10)])
+    await bench.settle()
+    assert {name: actor.calls for name, actor in bench.actors.items() if actor.calls} == {orphan: ["stop"]}
+    assert (bench.killed, bench.told) == ([bench.actors[orphan]], [])
+
+
 def test_a_pid_belongs_to_a_role_only_if_its_process_confirms_it() -> None:
     assert not module._is_slice_actor(os.getpid())
     assert not module._is_slice_actor(1 << 30)
