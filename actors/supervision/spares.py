@@ -74,6 +74,7 @@ class Spares:
         self._first = list(first)
         self._next = 1
         self._spares: dict[str, _Spare] = {}  # oldest first
+        self._unreported: dict[str, Any] = {}  # the actors that a thread has created, until `_start` resumes
         self._expected = 0  # spares that are being created or adopted
         self._tasks = Tasks()
         self._timers: set[asyncio.TimerHandle] = set()
@@ -130,7 +131,7 @@ class Spares:
         await asyncio.gather(*tasks, return_exceptions=True)
         actors = [*(actor for _, actor in self._first), *(spare.actor for spare in self._spares.values())]
         self._first, self._spares = [], {}
-        await asyncio.gather(*map(self._end, actors))
+        await asyncio.gather(*map(self._end, [*actors, *self._unreported.values()]))
 
     async def _end(self, actor: Any) -> None:
         with contextlib.suppress(Exception):  # it may already be dead
@@ -165,20 +166,19 @@ class Spares:
             self._tasks.start(self._start(name))
 
     async def _start(self, name: str) -> None:
-        def make() -> Any:
-            actor = self._make(name)
-            if self._closed:  # this task was cancelled, so nobody else knows the actor
+        def make() -> None:
+            actor = self._unreported[name] = self._make(name)
+            if self._closed:  # `close` may have come too early to see the actor
                 self._kill(actor)
-            return actor
 
         try:
-            actor = await in_own_thread(make)
+            await in_own_thread(make)
         except Exception as error:
             self._failed(error)
             return
         finally:
             self._expected -= 1
-        await self._keep(name, actor)
+        await self._keep(name, self._unreported.pop(name))
 
     async def _adopt(self, name: str, actor: Any) -> None:
         try:

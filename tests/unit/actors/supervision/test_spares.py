@@ -175,3 +175,21 @@ async def test_one_that_cannot_be_reached_is_ended_as_another_takes_its_place() 
     await _until(lambda: ray.made == ["spare-1-1", "spare-1-2"] and len(spares) == 1 and bool(ray.killed))
     assert ray.killed == [away]
     await spares.close()
+
+
+@conversation
+async def test_closing_kills_a_spare_whose_thread_has_finished_but_not_yet_reported() -> None:
+    actor, killed, is_made = Actor(), [], asyncio.Event()
+
+    async def in_thread(work, *arguments):
+        work(*arguments)
+        if not killed:
+            is_made.set()
+            await asyncio.Future()
+
+    with patch.object(module, "in_own_thread", in_thread):
+        spares = module.Spares(1, 1, lambda _: actor, killed.append, lambda: True)
+        spares.begin()
+        await is_made.wait()
+        await spares.close()
+    assert killed == [actor]
