@@ -427,7 +427,7 @@ async def _stop(ray: Any, actors: list[Any], *, patient: bool) -> None:
     if not actors:
         return
     coordinators = await asyncio.to_thread(_coordinators, actors) if patient else []
-    ending = [_as_future(one.end.remote()) for one in coordinators]
+    ending = [asyncio.ensure_future(_wait(one.end.remote())) for one in coordinators]
     deadline = time.monotonic() + 3 * STOP_S
     waiting = set(ending)
     # The active coordinator returns True. The standby returns False, possibly late if Ray is restarting it.
@@ -457,10 +457,6 @@ def _coordinators(actors: list[Any]) -> list[Any]:
 def _ended(ending: asyncio.Future[Any]) -> bool:
     """Return whether a coordinator's `end` call has stopped the cluster. On a standby, the call returns False."""
     return ending.done() and not ending.cancelled() and ending.exception() is None and ending.result() is True
-
-
-def _as_future(reference: Any) -> asyncio.Future[Any]:
-    return asyncio.ensure_future(_wait(reference))
 
 
 async def _wait(reference: Any) -> Any:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from cluster.errors import FilterError
 from cluster.language import tree
-from cluster.language.combine import Atoms, combine
+from cluster.language.combine import combine
 from cluster.language.covering import attribute_of, by_attribute, implies, names_of
 from cluster.language.holds import holds
 from cluster.language.inputs import has_inputs, without_terms
@@ -97,7 +97,7 @@ class Announcement:
             combined = combine(name, draft.get(name, ()) + atoms) if is_possible else None
             if combined is None:
                 # No announced value passes these tests, so only a reading that omits the attribute can match.
-                if (is_possible and name not in self.optional) or not _accepts_absence(atoms):
+                if (is_possible and name not in self.optional) or not all(holds(atom, {}) for atom in atoms):
                     return None
                 combined = (Kinds(name, ABSENT),)
             for atom in atoms:  # an area tests two attributes, so it is compared with the whole alternative
@@ -105,10 +105,6 @@ class Announcement:
                     return None
             both[name] = combined
         return both
-
-
-def _accepts_absence(atoms: Atoms) -> bool:
-    return all(holds(atom, {}) for atom in atoms)
 
 
 def without(conjunction: Conjunction, names: Iterable[str]) -> Conjunction:

@@ -145,7 +145,7 @@ def _written(
     if excluded:
         atoms.append(OneOf(attribute, excluded, negated=True))
     if patterns:
-        ordered: list[Pattern] = sorted(patterns, key=_pattern_order)
+        ordered: list[Pattern] = sorted(patterns, key=lambda one: (one.operator, one.text, one.negated))
         atoms.extend(ordered)
     if not atoms and not shapes and mask != ANY_KIND:
         atoms.append(Kinds(attribute, mask))
@@ -201,7 +201,3 @@ def _distinct(values: object) -> tuple[_Value, ...]:
 def _identity(value: _Value) -> tuple[int, _Value]:
     """Return a sort key that distinguishes True from 1, which Python considers equal."""
     return _RANK[type(value)], value
-
-
-def _pattern_order(pattern: Pattern) -> tuple[str, str, bool]:
-    return pattern.operator, pattern.text, pattern.negated

@@ -288,10 +288,6 @@ def halves(decimals: Any) -> npt.NDArray[np.uint64]:
     return pairs.reshape(-1, 2)[decimals.offset :]
 
 
-def _is_number(value: Scalar) -> bool:
-    return type(value) is int or type(value) is float
-
-
 def _numeric_comparisons(predicate: Comparison | Range | Membership) -> list[tuple[str, int | float]] | None:
     """Split a predicate into comparisons with numbers, as (operator, number). Return None if there are none."""
     if isinstance(predicate, Comparison):
@@ -300,7 +296,7 @@ def _numeric_comparisons(predicate: Comparison | Range | Membership) -> list[tup
         pairs = [(">=", predicate.low), ("<=", predicate.high)]
     else:
         pairs = [("==", value) for value in predicate.values]
-    numeric = [(operator, value) for operator, value in pairs if isinstance(value, int | float) and _is_number(value)]
+    numeric = [(operator, value) for operator, value in pairs if type(value) is int or type(value) is float]
     return numeric or None
 
 

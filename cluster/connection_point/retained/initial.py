@@ -29,7 +29,7 @@ import numpy as np
 from cluster.conditions.asking import is_unasked_change
 from cluster.config import ClientLimits
 from cluster.connection_point.queue.chunk import Chunk
-from cluster.connection_point.retained.store import OVERHEAD_BYTES, EntryId
+from cluster.connection_point.retained.store import OVERHEAD_BYTES, EntryId, id_of
 from cluster.language import decode_normal, normal_matches
 from cluster.messages import RetainedPublication
 from cluster.wire import columns
@@ -160,8 +160,8 @@ class Initial:
             # A connection point whose next page is missing may hold a smaller id than all of these.
             if not heads or (len(heads) < len(parts) and self.needs_page):
                 break
-            first = heads[0] if len(heads) == 1 else min(heads, key=_id_of)
-            entry_id = _id_of(first)
+            first = heads[0] if len(heads) == 1 else min(heads, key=id_of)
+            entry_id = id_of(first)
             readings = 1
             if is_split(first.payload):
                 if takes_original is None or not takes_original(first.payload):
@@ -200,7 +200,7 @@ class Initial:
         """
         is_contested = False
         for slot, part in self.parts.items():
-            if part.buffer and _id_of(part.buffer[0]) == entry_id:
+            if part.buffer and id_of(part.buffer[0]) == entry_id:
                 copy = part.buffer.popleft()
                 is_contested = is_contested or copy.version >= self._floors.get(slot, 0)
                 if copy.settled and not head.settled:
@@ -210,12 +210,12 @@ class Initial:
     def _separate(self, entry_id: EntryId, string_bytes: int) -> None:
         """Replace the split message at the head of the buffers by those of its matching readings that are still due."""
         form = decode_normal(self.normal_form)
-        buffers = [part.buffer for part in self.parts.values() if part.buffer and _id_of(part.buffer[0]) == entry_id]
+        buffers = [part.buffer for part in self.parts.values() if part.buffer and id_of(part.buffer[0]) == entry_id]
         for buffer in buffers:
             message = buffer.popleft()
             for before, payload in enumerate(reversed(publications_of(message.payload, string_bytes))):
                 reading = msgspec.structs.replace(message, sequence=message.sequence - before, payload=payload)
-                is_due = self.upto is None or _id_of(reading) > self.upto  # a restarted search finds the message again
+                is_due = self.upto is None or id_of(reading) > self.upto  # a restarted search finds the message again
                 if is_due and normal_matches(form, msgspec.msgpack.decode(payload)):
                     buffer.appendleft(reading)
 
@@ -272,10 +272,6 @@ class Initial:
             else:
                 del self._given[origin]
         return bool(self._given)
-
-
-def _id_of(publication: RetainedPublication) -> EntryId:
-    return publication.publisher, publication.instance, publication.sequence
 
 
 def admitted(chunk: Chunk, initials: dict[int, Initial]) -> Chunk:

@@ -48,7 +48,7 @@ from functools import partial
 import msgspec
 
 from cluster.connection_point.retained.exclusive_keys import ExclusiveKeys
-from cluster.connection_point.retained.store import EntryId, RetainedStore, precedes
+from cluster.connection_point.retained.store import EntryId, RetainedStore, id_of, precedes
 from cluster.messages import AboutRetained, FindKeys, FoundKeys, KeyHolder, ReplacedRetained, ReplaceRetained
 
 SLOT_BITS = 11
@@ -313,7 +313,7 @@ class Replacing:
         """Return whether the same publisher is known to have retained a newer publication under this key."""
         entry_id = claim.keys[key]
         found = claim.peer_holders.get(key, ())
-        return entry_id in self._store.superseded or any(precedes(entry_id, _id_of(one)) for _, one in found)
+        return entry_id in self._store.superseded or any(precedes(entry_id, id_of(one)) for _, one in found)
 
     def _grant_version(self, claim: KeyClaim, key: str, entry_id: EntryId) -> int:
         """Return a publication's version, or 0 if it must be dropped. `deny` and `fits` report a refusal."""
@@ -327,7 +327,7 @@ class Replacing:
             is_at_source = any(slot == claim.source and one.version == version for slot, one in holders)
             is_current = is_at_source or claim.source not in self._others
             return version if is_current and all(one.version <= version for _, one in holders) else 0
-        if any(precedes(entry_id, _id_of(one)) for _, one in holders):
+        if any(precedes(entry_id, id_of(one)) for _, one in holders):
             return 0
         if claim.permits is not None and not all(claim.permits(one) for _, one in holders):
             if claim.deny is not None:
@@ -459,10 +459,10 @@ class Replacing:
     def _resolve_conflict(self, key: str, version: int, entry_id: EntryId) -> KeyHolder | None:
         """Delete the key's local publication if a peer's supersedes it. Return the local one if it is newer."""
         holder = self._store.holder(key)
-        if holder is not None and holder.version < version and precedes(entry_id, _id_of(holder)):
+        if holder is not None and holder.version < version and precedes(entry_id, id_of(holder)):
             # The same publisher sent the local publication later, so the local one needs the higher version.
             for claim in self._claims.values():
-                if claim.keys.get(key) == _id_of(holder) and key in claim.versions:
+                if claim.keys.get(key) == id_of(holder) and key in claim.versions:
                     self._raise_version(claim, key)
         self._store.remove_replaced(key, version, entry_id)
         holder = self._store.holder(key)
@@ -478,7 +478,7 @@ class Replacing:
         entry_id, version = claim.keys[key], claim.versions[key]
         if version > holder.version or self._store.version(entry_id) != version:
             return
-        if precedes(_id_of(holder), entry_id):
+        if precedes(id_of(holder), entry_id):
             self._raise_version(claim, key)
         else:
             self._store.remove(entry_id)
@@ -499,7 +499,3 @@ def _origins(claim: KeyClaim) -> list[tuple[str, str, int]]:
 
 def _last_sequence(ids: Iterable[EntryId]) -> int:
     return max(sequence for _, _, sequence in ids)
-
-
-def _id_of(holder: KeyHolder) -> EntryId:
-    return holder.publisher, holder.instance, holder.sequence

@@ -508,6 +508,10 @@ class RetainedStore:
         assert {entry_id for ids in self._undecided.values() for entry_id in ids} == undecided
 
 
+def id_of(publication: RetainedPublication | KeyHolder) -> EntryId:
+    return publication.publisher, publication.instance, publication.sequence
+
+
 def precedes(one: EntryId, other: EntryId) -> bool:
     """Return whether both have the same publisher and instance, and `one` has the lower sequence."""
     return one[:2] == other[:2] and one[2] < other[2]
