@@ -211,8 +211,8 @@ class Durable(Settings, frozen=True):
     session_bytes: Memory limit for the sessions without their queues, counting each as 8 KiB. A login that would
     exceed it is refused. Users who have few sessions share a reserve of another quarter.
     sessions: Maximum durable sessions. If set, it replaces `session_bytes`.
-    queue_messages: Maximum notifications stored per session. One more evicts the oldest that is not in flight, which is
-    counted as dropped with the reason `quota`.
+    queue_messages: Maximum notifications stored per session. One more evicts the oldest that is not in flight or about
+    to be sent, which is counted as dropped with the reason `quota`.
     queue_bytes: Maximum bytes of notifications stored per session.
     total_bytes: Maximum bytes of notifications for all sessions, which are both in memory and on disk. Above it, a
     session that receives a notification drops its oldest. Users who have few bytes share a reserve of another quarter.

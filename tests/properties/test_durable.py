@@ -11,13 +11,16 @@ import random
 import struct
 from functools import partial
 from itertools import accumulate
+from types import SimpleNamespace
 
+import msgpack
 import numpy as np
 import pytest
 
 from cluster.config import Durable, Flow
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import EndSession
+from cluster.connection_point.queue.guard import Guard
 from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.stored_policy import parse_policy
 from cluster.wire import columns
@@ -101,6 +104,77 @@ def test_after_a_crash_a_window_is_flagged(synced: bool) -> None:
     home.attach(10)
     expected = [(2, True), (3, True), (4, False), (5, False)]
     assert home.take() == (expected if synced else [(1, True), (2, True), (3, False), (4, False), (5, False)])
+
+
+@pytest.mark.parametrize("cause", ["role", "quota", "closed", "set aside"])
+@pytest.mark.parametrize("seed", range(10))
+def test_a_repeat_is_flagged_although_earlier_notifications_were_skipped(cause: str, seed: int) -> None:
+    rng = random.Random(seed)
+    home = Home(Durable(queue_messages=20), policy="drop_oldest")
+    home.session.save_subscription(1, HeldSubscription("b", parse_policy("drop_oldest"), b""))
+    unwanted, guard = rng.sample(range(1, 21), 10), None
+    for n in range(1, 21):
+        home.session.push(chunk(n, 1, (int(n in unwanted),)))
+    home.attach(rng.choice([1, 2, 5]))
+    if cause == "role":
+        guard = Guard(SimpleNamespace(admits=lambda payload: msgpack.unpackb(payload)["n"] not in unwanted))
+    elif cause == "quota":
+        home.session.push(chunk(21, rng.randint(1, 8)))
+    elif cause == "closed":
+        home.session.close(1)
+        home.session.keep(np.array([True, False]))
+    else:
+        home.session.set_aside([1])
+    if not (sent := home.take(guard)):
+        home.sync()
+        sent = home.take(guard)
+    assert sent
+    home.crash()
+    home.attach(100)
+    assert {(position, True) for position, _ in sent} <= set(home.take())
+
+
+@pytest.mark.parametrize("window", [1, 5])
+def test_a_client_is_served_while_every_write_drops_more_than_its_window(window: int) -> None:
+    home = Home(Durable(queue_messages=100), policy="drop_oldest")
+    home.session.push(chunk(1, 100))
+    home.attach(window)
+    received = []
+    for first in range(101, 501, 20):
+        home.session.push(chunk(first, 20))
+        assert home.session.unsettled == 100
+        sent = [position for position, _ in home.take()]
+        home.session.acknowledge(sent)
+        home.sync()
+        home.session.check()
+        received += sent
+    assert received == sorted(received)
+    assert len(received) >= 10 * window
+
+
+def test_a_drop_during_a_write_waits_for_the_next_write() -> None:
+    home = Home(Durable(queue_messages=4), policy="drop_oldest")
+    home.session.push(chunk(1, 4))
+    home.attach(1)
+    home.session.push(chunk(5, 1))
+    home.round()
+    home.session.push(chunk(6, 1))
+    home.stored()
+    assert home.take() == []
+    home.sync()
+    assert home.take() == [(3, False)]
+
+
+def test_the_quota_spares_no_more_bytes_than_may_be_in_flight() -> None:
+    size = 64 + 4 + 4
+    home = Home(Durable(queue_bytes=6 * size), Flow(flight_bytes=2 * size), policy="drop_oldest")
+    home.attach(5)
+    home.session.push(chunk(1, 12))
+    assert home.take() == []
+    for n in range(13, 31):
+        home.session.push(chunk(n, 1))
+        home.sync()
+    assert list(home.session.queue.entries) == [7, 8, 27, 28, 29, 30]
 
 
 def test_after_a_crash_without_a_connection_nothing_new_is_flagged() -> None:

@@ -86,7 +86,7 @@ RARE = (
 
 
 @pytest.mark.full(after=7)
-@pytest.mark.parametrize("seed", [*range(120), 46125127, 87201021, 87201422, 88100494, 90100439, 459892483])
+@pytest.mark.parametrize("seed", [*range(120), 46125127, 87201021, 87201422, 88100494, 90100439, 459892483, 662865326])
 def test_safety_and_liveness_hold(seed):
     assert play(seed).failure is None, f"python -m tests.sim.combined --replay {seed}"
 

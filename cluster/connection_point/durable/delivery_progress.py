@@ -3,14 +3,19 @@
 Notifications are sent in position order, except that refused ones go first. A settled or refused notification frees its
 slot in the client's window only once that change is on disk; `Freed` carries the change until then.
 
+A crash brings back a notification that was removed while not in flight (*skipped*), and flags only the first window of
+the stored queue as redelivered. So until its removal is on disk, it takes a slot from the notifications behind it.
+
 A notification that is refused repeatedly is retried with exponential backoff. It keeps its window slot meanwhile, so a
 client that refuses everything applies the same backpressure as one that does not read.
 """
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections import deque
 from collections.abc import Iterable
+from itertools import filterfalse, islice
 
 import msgspec
 from msgspec.structs import replace
@@ -26,6 +31,8 @@ RETRY_MS, RETRY_MS_MAX = 100, 60_000
 
 The backoff starts with the second refusal. 20 deliveries take 10 minutes.
 """
+SPARED_MAX = 1024
+"""The most notifications that the quota spares. Each drop behind them takes time in proportion."""
 
 
 class Freed(msgspec.Struct, frozen=True):
@@ -38,15 +45,16 @@ class Freed(msgspec.Struct, frozen=True):
     """The queue positions of refused notifications that may now be sent again."""
     opens: bool
     """Whether these disk writes record the client's new connection. Sending starts only after that."""
+    skipped: list[int]  # the skipped positions that these writes remove
 
 
 class DeliveryProgress:
     """The delivery state of one durable session. `frame_bytes` is the maximum size of a Notify frame."""
 
     __slots__ = (
-        "_config", "_connection", "_frame_bytes", "_freed", "_freed_bytes", "_opens", "_queue", "_refused", "_used",
-        "_used_bytes", "delayed", "deliveries", "flight", "flow", "has_unsaved_counts", "inherited_upto", "is_open",
-        "ready", "sent", "window",
+        "_config", "_connection", "_frame_bytes", "_freed", "_freed_bytes", "_newly_skipped", "_opens", "_queue",
+        "_refused", "_skipped", "_spared_upto", "_used", "_used_bytes", "delayed", "deliveries", "flight", "flow",
+        "has_unsaved_counts", "inherited_upto", "is_open", "ready", "sent", "window",
     )  # fmt: skip
 
     def __init__(self, queue: UnsettledQueue, config: Durable, flow: Flow, frame_bytes: int) -> None:
@@ -63,7 +71,7 @@ class DeliveryProgress:
         self.inherited_upto = 0
         """The last position that an earlier process or connection point may have sent."""
         self.ready: deque[int] = NO_DEQUE
-        """The queue positions to send, in order. Those acknowledged or removed meanwhile are skipped."""
+        """The queue positions to send, in order. Those acknowledged or removed meanwhile are ignored."""
         self.flight: dict[int, int] = NO_DICT
         """The size in bytes of each notification in flight, by position."""
         self.delayed: dict[int, int] = NO_DICT
@@ -82,6 +90,9 @@ class DeliveryProgress:
         self._freed = self._freed_bytes = 0  # `slots` and `size` of the next `Freed`
         self._refused: list[int] = NO_LIST  # `refused` of the next `Freed`
         self._opens = False  # `opens` of the next `Freed`
+        self._newly_skipped: list[int] = NO_LIST  # `skipped` of the next `Freed`
+        self._skipped: list[int] = NO_LIST  # the skipped positions whose removal is not on disk
+        self._spared_upto = 0  # the last position that `spared` counts
 
     @property
     def is_connected(self) -> bool:
@@ -106,8 +117,8 @@ class DeliveryProgress:
         self.is_open = self._opens = False
         in_flight = sorted(self.flight)
         self.flight = self.delayed = NO_DICT
-        self._refused = NO_LIST
-        self._used = self._used_bytes = self._freed = self._freed_bytes = 0
+        self._refused = self._skipped = self._newly_skipped = NO_LIST
+        self._used = self._used_bytes = self._freed = self._freed_bytes = self._spared_upto = 0
         self.ready = NO_DEQUE
         return in_flight
 
@@ -120,7 +131,7 @@ class DeliveryProgress:
     @property
     def is_half_free(self) -> bool:
         """Whether at least half of the client's window is free, both in notifications and in bytes."""
-        return 2 * self._used <= self.window and 2 * self._used_bytes <= self.flow.flight_bytes
+        return 2 * (self._used + len(self._skipped)) <= self.window and 2 * self._used_bytes <= self.flow.flight_bytes
 
     def next_to_send(self) -> OwedNotification | None:
         while self.ready and self.ready[0] not in self._queue.entries:
@@ -153,6 +164,7 @@ class DeliveryProgress:
         # Every gap in the acknowledgements is stored. At the limit only redeliveries go out, since they close gaps.
         if len(queue.settled) and queue.settled.below(self.sent) >= self._config.unsettled_ranges:
             end = min(end, self.sent)
+        self._skipped.sort()
         while ready and self._used < self.window:
             position = ready[0]
             entry = queue.entries.get(position)
@@ -162,13 +174,16 @@ class DeliveryProgress:
             # Only what is on disk is sent. Stop instead of skipping, to keep the order.
             if position > end or position in queue.unstored or (flight and self._used_bytes >= self.flow.flight_bytes):
                 break
-            ready.popleft()
             # The role may have changed since this was queued. Of a split message, some readings may still be allowed.
             if guard is not None and not _admits(guard, entry):
                 if not (part := guard.permitted_part(entry.payload)):
                     withheld.append(entry)
+                    ready.popleft()
                     continue
                 entry = replace(entry, payload=part)
+            if (self._skipped or withheld) and self._slots_for(position) <= len(withheld):
+                break
+            ready.popleft()
             flight[position] = cost = entry.size
             self._used += 1
             self._used_bytes += cost
@@ -183,7 +198,30 @@ class DeliveryProgress:
         if entries:
             out.append(self._batch(entries))
         self.ready, self.flight = ready or NO_DEQUE, flight or NO_DICT
+        self._spared_upto = 0
+        if self._skipped and (head := self.next_to_send()) and self._slots_for(head.position) <= 0:
+            self._spare_next()
         return out
+
+    def _slots_for(self, position: int) -> int:
+        """Return the free slots of the window, less those that skipped notifications before this position take."""
+        return self.window - self._used - bisect(self._skipped, position)
+
+    def _spare_next(self) -> None:
+        slots = min(self.window - len(self.flight), SPARED_MAX)
+        space = self.flow.flight_bytes
+        for entry in filter(None, map(self._queue.entries.get, islice(self.ready, slots))):
+            self._spared_upto = entry.position
+            if (space := space - entry.size) <= 0:
+                break
+
+    @property
+    def spared(self) -> int:
+        """How many positions at the front of `ready` the quota must not drop, because they wait only for the disk.
+
+        Dropping them would make the next ones wait for another write, so a lasting overload would starve the client.
+        """
+        return self._spared_upto and bisect(self.ready, self._spared_upto, hi=min(len(self.ready), SPARED_MAX))
 
     def _batch(self, entries: list[OwedNotification]) -> NotifyBatch:
         return NotifyBatch(entries, [entry.position in self.deliveries for entry in entries])
@@ -227,12 +265,14 @@ class DeliveryProgress:
     def release(self, positions: list[int]) -> None:
         """Stop tracking acknowledged or removed notifications. Their window slots are freed once that is on disk."""
         for position in positions if self.deliveries else ():
-            if self.deliveries.pop(position, None) is not None and position not in self.flight and self.is_connected:
-                # It was sent on an earlier connection. It takes a slot until its removal is on disk, because after a
-                # crash only the first window of the stored queue is flagged as redelivered.
-                self._used += 1
-                self._freed += 1
-        self._free(list(filter(self.flight.__contains__, positions)))
+            self.deliveries.pop(position, None)
+        in_flight = list(filter(self.flight.__contains__, positions))
+        if len(in_flight) < len(positions) and self.is_connected:
+            self._skipped, self._newly_skipped = self._skipped or [], self._newly_skipped or []
+            for position in filterfalse(self.flight.__contains__, positions):
+                self._skipped.append(position)
+                self._newly_skipped.append(position)
+        self._free(in_flight)
 
     def _free(self, positions: list[int]) -> None:
         for position in positions if self.delayed else ():
@@ -248,9 +288,9 @@ class DeliveryProgress:
 
         The caller passes them to `on_disk` once the current journal batch is written.
         """
-        freed = Freed(self._connection, self._freed, self._freed_bytes, self._refused, self._opens)
+        freed = Freed(self._connection, self._freed, self._freed_bytes, self._refused, self._opens, self._newly_skipped)
         self._freed = self._freed_bytes = 0
-        self._refused = NO_LIST
+        self._refused = self._newly_skipped = NO_LIST
         self._opens = False
         return freed
 
@@ -261,6 +301,8 @@ class DeliveryProgress:
         self._used -= freed.slots
         self._used_bytes -= freed.size
         self.is_open = self.is_open or freed.opens
+        if freed.skipped:
+            self._skipped = list(filterfalse(set(freed.skipped).__contains__, self._skipped)) or NO_LIST
         if freed.refused:
             self.writable_ready().extendleft(sorted(freed.refused, reverse=True))
 

@@ -75,7 +75,7 @@ def _restore_progress(session: DurableSession, saved: SavedSession, state: Saved
     progress.sent = max((session.state(session.upto).sent, *progress.deliveries))
     reservation = session.reservations.earliest  # nothing behind it was sent
     last_sendable = queue.stored if reservation is None else reservation.last
-    # Drops at the quota do not wait for the disk, so the client may be further than one window into this queue.
+    # Under an older release, the client may have been further than one window into this queue.
     progress.inherited_upto = last_sendable
     if state.window:  # the client was connected, so one window of notifications may have been in flight
         maybe_sent = [position for position in queue.entries if position <= last_sendable]

@@ -12,7 +12,7 @@ stopped. A crash of the connection point counts no delivery.
 While the client is connected, notifications of `block` subscriptions are kept and their publishers wait, as in any
 session (`queue/outbox.py`). The session's quota limits the notifications that match only `drop_oldest`
 subscriptions, and all notifications while the client is offline. Beyond the quota, the oldest notification that is not
-in flight is dropped, counted, and reported to the client.
+in flight or about to be sent is dropped, counted, and reported to the client.
 
 A notification lists the subscriptions that it matches. To *narrow* it is to take some of them off that list, and to
 remove the notification if none is left. That does not count as a loss.
@@ -186,13 +186,14 @@ class Settlement:
                 self._drop(next(iter(queue.entries.values())), QUOTA)
             return
         ready = self._progress.ready  # excludes what is in flight
-        while ready and queue.is_over_quota:
-            entry = queue.entries.get(ready[0])
+        spared = self._progress.spared
+        while len(ready) > spared and queue.is_over_quota:
+            entry = queue.entries.get(ready[spared])
             if entry is not None:
                 if entry.blocks:  # its publisher waits instead
                     return
                 self._drop(entry, QUOTA)
-            ready.popleft()
+            del ready[spared]
 
     def _drop(self, entry: OwedNotification, reason: str, error: str = "") -> None:
         """Remove a notification and record the loss. It becomes a dead letter, unless the quota is the reason."""

@@ -78,11 +78,11 @@ class Home:
         self.session.attach(window, 1)
         self.sync()
 
-    def take(self) -> list[tuple[int, bool]]:
+    def take(self, guard=None) -> list[tuple[int, bool]]:
         """Return (position, redelivery flag) for each notification that the session sends."""
         return [
             (position, bool(again))
-            for portion in self.session.take()
+            for portion in self.session.take(guard)
             for position, again in zip(
                 struct.unpack(f"<{len(portion)}Q", portion.frame().positions), portion.frame().redelivered, strict=True
             )
