@@ -177,6 +177,15 @@ def test_the_quota_spares_no_more_bytes_than_may_be_in_flight() -> None:
     assert list(home.session.queue.entries) == [7, 8, 27, 28, 29, 30]
 
 
+def test_the_newest_notification_is_kept_while_the_spared_ones_fill_the_quota() -> None:
+    home = Home(Durable(queue_messages=2), policy="drop_oldest")
+    home.attach(2)
+    home.session.push(chunk(1, 4))
+    assert home.take() == []
+    home.session.push(chunk(5, 3))
+    assert list(home.session.queue.entries) == [3, 4, 7]
+
+
 def test_after_a_crash_without_a_connection_nothing_new_is_flagged() -> None:
     home = Home()
     home.attach(1)

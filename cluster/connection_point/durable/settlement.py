@@ -187,7 +187,7 @@ class Settlement:
             return
         ready = self._progress.ready  # excludes what is in flight
         spared = self._progress.spared
-        while len(ready) > spared and queue.is_over_quota:
+        while len(ready) > spared + bool(spared) and queue.is_over_quota:  # sparing must not cost the newest
             entry = queue.entries.get(ready[spared])
             if entry is not None:
                 if entry.blocks:  # its publisher waits instead
