@@ -108,6 +108,11 @@ def test_a_source_with_a_broken_connection_outlives_all_connection_points():
 
 
 @pytest.mark.full
+def test_a_retained_message_is_handed_back_to_a_connection_point_that_then_crashes():
+    assert play(618412962, forced="+sdk-session,+move,+crash").failure is None
+
+
+@pytest.mark.full
 def test_a_will_does_not_wait_for_a_socket_that_could_not_be_passed():
     assert play(90300019, forced="+fleet,+plain,+move,+aim,+crash,+slow-disks").failure is None
 

@@ -88,6 +88,8 @@ class RetainedHandover:
         """Cancel the handover, because this connection point is no longer departing."""
         self.progress = None
         self._is_complete = False
+        if self._replacing.has_handed_over:
+            self._store.take_back()
 
     def _send_batch(self) -> None:
         """Send the next batch of publications, or finish the handover if none remain."""

@@ -376,6 +376,11 @@ class RetainedStore:
         if entry is not None:
             self._unsave(entry_id, entry)
 
+    def take_back(self) -> None:
+        """Persist the keyed publications that were handed over. A peer that finds one here may delete its own copy."""
+        for entry_id in self._holders.values():
+            self._save(entry_id, self._entries[entry_id])
+
     def _unsave(self, entry_id: EntryId, entry: RetainedEntry) -> None:
         if entry.saved:
             entry.saved = False

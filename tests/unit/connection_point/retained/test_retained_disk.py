@@ -300,3 +300,23 @@ async def test_a_crash_of_the_connection_point_loses_no_retained_message() -> No
         assert gauge(cluster, "valid_publications") == 51
         await sensor.publish({"n": 52}, valid_for=600)
         assert await take(await lab.subscribe("n >= 50", initial="valid"), 2) == [(51, True), (52, True)]
+
+
+@pytest.mark.parametrize("key", ["", "status"])
+def test_a_publication_that_is_handed_back_after_an_aborted_departure_is_stored_again(key: str) -> None:
+    bench = Bench(others=True)
+    retained, entry_id = bench.machine.parts.retained, ("p", 1, 1)
+    entry = store.RetainedEntry(NOW_US, None, None, True, b"\x81\xa1a\x01", key=key, version=len(key))
+    retained.store.adopt(entry_id, entry)
+    retained.handover.leave()
+    bench.drain()
+    (offer,) = bench.told()
+    bench.ask(TakenRetained(offer.query, True))
+    bench.sync()
+    assert not bench.disk.read().retained
+    retained.handover.stay()
+    bench.ask(TakeRetained(7, offer.publications))
+    assert bench.told() == []
+    bench.sync()
+    assert bench.told() == [TakenRetained(7, True)]
+    assert entry_id in bench.again().machine.parts.retained.store
