@@ -167,7 +167,7 @@ def _locate(place: str | None, config_path: str | None, kind: str) -> str:
     if place is not None and config_path is None and not place.startswith("s3://"):
         return place
     config = config_for(place, config_path)
-    with storage_of(config) as storage:
+    with storage_of(place, config_path) as storage:
         seal_left(storage)
     return place if place is not None and kind != "kittiwake" else output_location(config)
 

@@ -34,15 +34,16 @@ FOLLOW_S = 0.5
 
 
 def config_for(place: str | None, config_path: str | None) -> Config:
-    """Return the selected cluster's configuration, with `place` as its `output.path` if one is given.
+    """Return the selected cluster's configuration, with `place` as its `output.path` if one is given."""
+    return _with_output(chosen_config(config_path, surely=place is None), place)
 
-    The cluster's store applies only to its own output, and its S3 settings only to its own bucket.
-    """
+
+def _with_output(config: Config, place: str | None) -> Config:
+    """The cluster's store applies only to its own output, and its S3 settings only to its own bucket."""
     from msgspec.structs import replace
 
     from actors.storage.output_storage import output_location
 
-    config = chosen_config(config_path, surely=place is None)
     configured = config.output.path
     if place is None:
         if configured is None:
@@ -57,10 +58,11 @@ def config_for(place: str | None, config_path: str | None) -> Config:
     return replace(config, output=output, store=StoreSettings())
 
 
-def storage_of(config: Config) -> closing[OutputStorage]:
-    from actors.storage.output_storage import open_storage
+def storage_of(place: str | None, config_path: str | None) -> closing[OutputStorage]:
+    from actors.storage.output_storage import open_named
 
-    return closing(open_storage(config))
+    cluster = chosen_config(config_path, surely=place is None)
+    return closing(open_named(_with_output(cluster, place), cluster))
 
 
 def seal_left(storage: OutputStorage) -> None:
@@ -121,7 +123,7 @@ def list_segments(place: str | None, config_path: str | None, as_json: bool, pat
     if as_json and paths:
         raise click.UsageError("--json and --paths exclude each other")
     config = config_for(place, config_path)
-    with storage_of(config) as storage:
+    with storage_of(place, config_path) as storage:
         log = log_on(storage.disk)
         warn_of_unlisted(storage)
     segments = log.segments()
@@ -163,7 +165,7 @@ def verify(ctx: click.Context, place: str | None, config_path: str | None) -> No
     from cluster.output.reader import check_there
     from cluster.output.verify import verify as verified
 
-    with storage_of(config_for(place, config_path)) as storage:
+    with storage_of(place, config_path) as storage:
         check_there(storage.disk)
         found = verified(storage.disk, storage.write_ahead)
     for finding in found.findings:
@@ -215,7 +217,7 @@ def tail(
     except FilterError as error:
         raise CommandFailure(show_filter_error(text or "", error)) from error
     past = past_of(since)
-    with storage_of(config_for(place, config_path)) as storage:
+    with storage_of(place, config_path) as storage:
         seal_left(storage)
         log = log_on(storage.disk)
         warn_of_unlisted(storage)
@@ -275,7 +277,7 @@ def compact(ctx: click.Context, place: str | None, config_path: str | None, grac
     from cluster.output.reader import check_there
 
     config = config_for(place, config_path)
-    with storage_of(config) as storage:
+    with storage_of(place, config_path) as storage:
         check_there(storage.disk)
         compacted = storage.compact(config.output.compact_below_bytes, config.output.compact_to_bytes, grace)
     failed = False

@@ -11,7 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 from actors.storage.database import StoreError
-from actors.storage.output_storage import output_places
+from actors.storage.output_storage import OTHER_OUTPUTS, output_places
 from actors.storage.store_output import StoreOutput
 from cluster.config import Config
 from cluster.output.continuity import check_manifests
@@ -72,7 +72,9 @@ def _find_source(config: Config, folder: Path | None) -> LocalDisk | None:
         if not (folder / FOLDER).is_dir():
             raise OutputError(f"no matched output: there is no folder {FOLDER} in it", file=str(folder))
         return LocalDisk(folder)
-    folders = {one.parent.resolve() for one in config.directory.rglob(FOLDER)}
+    folders = {
+        one.parent.resolve() for one in config.directory.rglob(FOLDER) if one.parent.parent.name != OTHER_OUTPUTS
+    }
     if config.output.path is not None and isinstance(disk := output_places(config)[0], LocalDisk) and slots_in(disk):
         folders = {disk.root}
     if len(folders) > 1:

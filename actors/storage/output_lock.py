@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 from actors.storage.locks import UNSUPPORTED
 from cluster.config import Config
 from cluster.output.continuity import all_slots
-from cluster.output.disk import LocalDisk, open_disk
+from cluster.output.disk import LocalDisk, local_folder
 from cluster.output.errors import OutputError
 from cluster.output.rebuilding import repair_manifest
 from cluster.output.running_lock import join
@@ -41,8 +41,5 @@ def join_output(config: Config) -> ExitStack:
 
 
 def _set_permissions(config: Config) -> None:
-    place = config.output_folder or config.output.path or ""
-    if config.output_folder is not None or str(place).startswith("file://"):
-        disk = open_disk(place)
-        assert isinstance(disk, LocalDisk)
-        disk.set_group_readable(config.output.group_readable)
+    if config.output.path is not None and (folder := config.output_folder or local_folder(config.output.path)):
+        LocalDisk(folder).set_group_readable(config.output.group_readable)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import time
+import zlib
 from collections.abc import Collection
 from contextlib import ExitStack, closing
+from pathlib import Path
 from typing import Protocol
 
 from actors.storage.full_disk import probe_space
@@ -14,15 +16,18 @@ from cluster.exit_point.marks import WrittenMarks
 from cluster.messages import ReadOutput
 from cluster.output import adopting, running_lock
 from cluster.output.adopting import Adopted, Compacted
-from cluster.output.disk import Disk, LocalDisk, ReadableDisk, open_disk
+from cluster.output.disk import Disk, LocalDisk, ReadableDisk, local_folder, open_disk
 from cluster.output.errors import OutputError
 from cluster.output.extent import is_local
 from cluster.output.manifest import Claim, read_newest, slot_folder
 from cluster.output.rebuilding import repair_manifest
-from cluster.output.s3 import with_parameters
+from cluster.output.s3 import endpoint_of, with_parameters
 from cluster.output.slot_writer import SlotWriter
 from cluster.output.tidying import TidySettings
 from cluster.output.write_ahead import read_marks
+
+OTHER_OUTPUTS = "other-outputs"
+"""The folder in the data directory where `output compact` keeps its locks and working files for other remote logs."""
 
 
 class OutputStorage(Protocol):
@@ -84,6 +89,26 @@ def open_storage(config: Config, read_retry: Retry = once) -> OutputStorage:
     from actors.storage.store_output import StoreOutput  # needs psycopg
 
     return StoreOutput(config, disk, local, read_retry)
+
+
+def open_named(named: Config, cluster: Config) -> OutputStorage:
+    """Open the output of `named`, which a user has chosen and which may not be the cluster's. Raises OutputError."""
+    address = _address(named)
+    if cluster.output.path is not None and address == _address(cluster):
+        return open_storage(cluster if isinstance(address, Path) else named)  # a remote URI may have its own keys
+    # Write-ahead files do not name their log, so those in the data directory would be sealed into this one.
+    disk, _ = output_places(named)
+    if isinstance(disk, LocalDisk):
+        return LocalOutput(disk, disk)
+    return LocalOutput(disk, LocalDisk(cluster.directory / OTHER_OUTPUTS / f"{zlib.crc32(str(address).encode()):08x}"))
+
+
+def _address(config: Config) -> Path | tuple[str, str]:
+    """Return what identifies the output, however it is spelled: its real folder, or its server and URI."""
+    location = output_location(config)
+    if (folder := local_folder(location)) is not None:
+        return folder.resolve()
+    return (endpoint_of(location) or "").split("://")[-1].rstrip("/"), location.partition("?")[0].rstrip("/")
 
 
 def output_location(config: Config) -> str:

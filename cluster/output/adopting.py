@@ -16,7 +16,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import NamedTuple
 
-from cluster.output.disk import Disk, LocalDisk, ReadableDisk, open_disk
+from cluster.output.disk import Disk, LocalDisk, ReadableDisk, local_folder
 from cluster.output.errors import FencedError, OutputError
 from cluster.output.manifest import STORE_MARKER, Claim, slot_folder, slots_in
 from cluster.output.running_lock import wait_for_lock
@@ -99,10 +99,9 @@ def seal_ended(disk: Disk, local: LocalDisk, wait_s: float = 0.0) -> Adopted:
 
 def seal_ended_at(place: str) -> Adopted:
     """Convert a stopped cluster's write-ahead files at a local path to Parquet. Remote URIs have none to convert."""
-    if "://" in place and not place.startswith("file://"):
+    if (folder := local_folder(place)) is None:
         return Adopted(0, {})
-    disk = open_disk(place)
-    assert isinstance(disk, LocalDisk), "a path that is no folder"
+    disk = LocalDisk(folder)
     return seal_ended(disk, disk)
 
 

@@ -246,6 +246,14 @@ def write_whole(disk: Disk, folder: str, name: str, data: bytes) -> None:
     disk.sync_folder(folder)
 
 
+def local_folder(place: str) -> Path | None:
+    """Return the folder that a path or a `file://` URI names, or None for any other URI."""
+    if place.startswith("file://"):
+        path = unquote(place.removeprefix("file://"))
+        return Path(path.removeprefix("localhost") if path.startswith("localhost/") else path)
+    return None if "://" in place else Path(place).expanduser()
+
+
 def open_disk(place: str | Path) -> LocalDisk | RemoteDisk:
     """Open a local path or a URI, using fsspec for schemes that pyarrow does not support.
 
@@ -254,11 +262,8 @@ def open_disk(place: str | Path) -> LocalDisk | RemoteDisk:
         ImportError: The library for the scheme is not installed.
     """
     text = str(place)
-    if "://" not in text:
-        return LocalDisk(Path(text).expanduser())
-    if text.startswith("file://"):
-        path = unquote(text.removeprefix("file://"))
-        return LocalDisk(path.removeprefix("localhost") if path.startswith("localhost/") else path)
+    if (folder := local_folder(text)) is not None:
+        return LocalDisk(folder)
     import pyarrow.fs as pafs
 
     from cluster.output.remote_disk import RemoteDisk

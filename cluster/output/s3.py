@@ -34,6 +34,12 @@ def with_parameters(uri: str, defaults: Mapping[str, str | None]) -> str:
     return f"{base}?{urlencode(parameters, safe=':/')}" if parameters else base
 
 
+def endpoint_of(uri: str) -> str | None:
+    """Return the server that an S3 URI or the environment names, or None for Amazon S3."""
+    given = dict(parse_qsl(urlsplit(uri).query))
+    return given.get("endpoint_override") or _environment("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
+
+
 class S3Disk(RemoteDisk):
     """A prefix in an S3 bucket. Failed requests raise ObjectStorageError, except for a missing file.
 
@@ -59,7 +65,7 @@ class S3Disk(RemoteDisk):
             if "allow_bucket_creation" in given:
                 system.create_dir(self._bucket)
             return system
-        endpoint = given.get("endpoint_override") or _environment("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
+        endpoint = endpoint_of(self._uri)
         region = given.get("region")
         if not region and endpoint:  # on Amazon S3, the bucket need not be in the region that the environment names
             region = _environment("AWS_REGION", "AWS_DEFAULT_REGION") or "us-east-1"

@@ -1,0 +1,95 @@
+"""A command that is given a folder or URI uses the selected cluster's write-ahead files only for that cluster's log."""
+
+from contextlib import closing
+
+import pytest
+
+from actors.commands.analyse_options import _locate
+from actors.commands.output import storage_of
+from actors.storage.output_import import _find_source
+from actors.storage.output_storage import open_storage
+from actors.storage.waiting import once
+from cluster.config import load_config
+from cluster.output.adopting import STILL_WRITTEN
+from cluster.output.disk import open_disk, write_whole
+from cluster.output.manifest import Claim, slot_folder
+from cluster.output.reader import open_log
+from cluster.output.tidying import TidySettings
+from cluster.wire.content import Content
+from tests.support.output.commands import kittiwake, row, write
+from tests.support.output.written_rows import write_rows
+
+READINGS = [(Content(), {"n": number}) for number in range(3)]
+
+
+def configured(tmp_path, place):
+    path = tmp_path / "cluster.yaml"
+    path.write_text(f"data_directory: {tmp_path}/data\noutput: {{path: '{place}'}}\n")
+    return str(path)
+
+
+def files_in(folder):
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize("scheme", ["", "file://", "memory://"])
+@pytest.mark.parametrize("command", ["ls", "verify", "tail", "compact", "analyse"])
+def test_the_rows_of_a_crashed_cluster_stay_out_of_another_log(tmp_path, scheme, command):
+    path, own, other = configured(tmp_path, "output"), tmp_path / "data/output", f"{scheme}{tmp_path}/other"
+    write(own, READINGS, keeps=False, seals=False)
+    write_rows(open_disk(other), 0, [row(0)])
+    before = files_in(own)
+    if command == "analyse":
+        assert _locate(other, path, "kittiwake") == other
+    else:
+        done = kittiwake(command, other, "--config", path)
+        assert done.exit_code == 0, done.output
+        assert "wal-" not in done.output
+    assert open_log(other).slots() == {0: (0, 1)}
+    assert files_in(own) == before
+    assert str(_find_source(load_config(configured(tmp_path, "new")), None)) == str(own), "for `store import`"
+
+
+@pytest.mark.parametrize("scheme", ["file://", "memory://"])
+def test_a_crashed_cluster_recovers_its_rows_after_a_compaction_without_its_configuration(tmp_path, scheme):
+    place = f"{scheme}{tmp_path}/log"
+    write(tmp_path / "data/output", READINGS, keeps=False, seals=False)
+    for path, data in files_in(tmp_path / "data/output").items():
+        if path.name.startswith("manifest-"):  # as if the cluster had written to the URI
+            write_whole(open_disk(place), slot_folder(0), path.name, data)
+            path.unlink()
+    (tmp_path / "other").mkdir()
+    assert "0 rows sealed" in kittiwake("compact", place, "--config", configured(tmp_path / "other", "output")).output
+    assert "sealed 3 rows" in kittiwake("tail", place, "--config", configured(tmp_path, place)).output
+    assert "3 rows in 1 segment, 0 problems" in kittiwake("verify", place).output
+
+
+def test_a_file_uri_seals_the_rows_in_its_own_folder(tmp_path):
+    write(tmp_path, READINGS, keeps=False, seals=False)
+    assert "sealed 3 rows" in kittiwake("tail", tmp_path.as_uri()).output
+
+
+@pytest.mark.parametrize("own", ["{}/log", "file://{}/log"])
+@pytest.mark.parametrize("named", ["{}/log", "file://{}/log/", "file://localhost{}/log", "{}/link"])
+def test_compact_finds_the_running_writer_under_any_name_of_its_folder(tmp_path, own, named):
+    path = configured(tmp_path, own.format(tmp_path))
+    (tmp_path / "link").symlink_to("log")
+    with closing(open_storage(load_config(path)).take_over(0, Claim("run", 1), TidySettings(), once)):
+        assert STILL_WRITTEN.text in kittiwake("compact", named.format(tmp_path), "--config", path).output
+
+
+@pytest.mark.parametrize(
+    ("named", "is_own"),
+    [
+        ("s3://bucket/log/", True),
+        ("s3://bucket/log?region=other", True),
+        ("s3://bucket/log?region=other&endpoint_override=127.0.0.1:9", True),
+        ("s3://bucket/log?endpoint_override=http://127.0.0.1:10", False),
+        ("s3://bucket/log2", False),
+    ],
+)
+def test_a_log_in_object_storage_is_identified_by_its_server_and_path(tmp_path, monkeypatch, named, is_own):
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:9/")
+    monkeypatch.setattr("actors.storage.output_storage.open_disk", lambda _: open_disk("memory://unused"))
+    with storage_of(named, configured(tmp_path, "s3://bucket/log?endpoint_override=http://127.0.0.1:9")) as storage:
+        assert (str(storage.write_ahead) == f"{tmp_path}/data/output") == is_own
