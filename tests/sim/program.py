@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Protocol
 
-from cluster.client.core.inbox import Inbox
+from cluster.client.core.inbox import UNREAD, Inbox
 from cluster.client.core.notification import Notification
 from cluster.client.core.outcomes import Ended, Moving, Opened, Outcome, Restored
 from cluster.client.core.protocol import ClientProtocol, Durable
@@ -125,7 +125,7 @@ class Program:
         self.sessions: list[Session] = [] if former is None else former.sessions
         if former is None:
             self._begin_session({})
-        self.inboxes: dict[Inbox, int] = {}  # inbox -> number of entries already checked
+        self.inboxes: dict[Inbox, int] = {}  # inbox -> number of checked entries, still queued or dropped as unread
         self._inbox_of: dict[int, Inbox] = {}
         self.taken: list[Notification] = []  # consumed but not yet acknowledged
         self.publications: list[Publication] = []
@@ -133,6 +133,7 @@ class Program:
         self._asked: dict[Request, State] = {}
         self._restored: list[State] = []  # confirmed together once the new connection has restored them
         self._turned_away = False
+        self._was_slow = False  # the broker has disconnected it for not reading
         self._logged_in = False  # has logged in at least once
         self.ended = False
 
@@ -233,6 +234,7 @@ class Program:
                     self.protocol.former.confirm()
             case Ended(code, reason, reconnect, address):
                 self._world.note(f"{self.name} is told Bye {code}: {reason}")
+                self._was_slow |= code == "slow"
                 # Around a coordinator restart, session opens and closes may be reported out of order.
                 self._turned_away = code == "taken_over" and self.restarts > 0
                 # A program whose user is disabled keeps restarting until it can log in.
@@ -378,8 +380,10 @@ class Program:
         """Check and record the notifications added to the inboxes since the last call."""
         fresh: dict[int, Notification] = {}
         for inbox, looked_at in self.inboxes.items():
-            fresh |= {id(one): one for one in islice(inbox.queue, looked_at, None)}
-            self.inboxes[inbox] = len(inbox.queue)
+            dropped = inbox.dropped[UNREAD]  # from the front of the queue
+            require(not dropped or (self._was_slow and not self.durable), f"{self.name} drops unread notifications")
+            fresh |= {id(one): one for one in islice(inbox.queue, looked_at - dropped, None)}
+            self.inboxes[inbox] = len(inbox.queue) + dropped
         for one in sorted(fresh.values(), key=lambda one: (one.position, one.publisher, one.sequence)):
             self._note_arrival(one)
 

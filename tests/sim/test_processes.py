@@ -17,6 +17,12 @@ def test_no_promise_is_broken(seed):
     assert outcome.failure is None, f"{outcome.story}\n--scenario 'processes*' --replay {seed}: {outcome.failure}"
 
 
+def test_arrivals_are_checked_while_an_unread_stream_overflows():
+    world = world_of(984782877, "processes_durable")
+    world.run()
+    assert any(one.protocol.delivery.dropped["unread"] for one in world.programs.all)
+
+
 @pytest.mark.soak
 def test_processes_and_the_coordinator_crash_in_every_phase():
     phases = dict.fromkeys(("split", "merge"), ("STARTING", "PREPARING", "COPYING", "SWITCHING", "RETIRING"))
