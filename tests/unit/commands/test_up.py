@@ -78,7 +78,8 @@ def untimed(log):
 
 
 @pytest.fixture
-def launched(monkeypatch: pytest.MonkeyPatch) -> Launched:
+def launched(monkeypatch: pytest.MonkeyPatch, tmp_path) -> Launched:
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))  # `up` would rewrite the run.json of the developer's own cluster
     return Launched(monkeypatch)
 
 
