@@ -5,9 +5,9 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: kittiwake-0-20-9
+  name: kittiwake-0-20-10
 spec:
   minAvailable: 3
   selector:
     matchLabels:
-      ray.io/cluster: kittiwake-0-20-9
+      ray.io/cluster: kittiwake-0-20-10
