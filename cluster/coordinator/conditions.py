@@ -296,7 +296,7 @@ class ConditionKeeper:
                 self._list.discard(name)
         self._advance()
         # Once the list is in force, no donor can restart with a division that the list has finished.
-        is_due = any(one.parts for one in self._list.by_name.values()) and self._operations.is_idle
+        is_due = any(one.parts for one in self._list.by_name.values()) and self._operations.is_settled
         if is_due and self._is_cluster_ready and self._version_in_force() == self._sent_version:
             self._planner.propose()
 

@@ -68,7 +68,7 @@ class DivisionPlanner:
         self._due_ms = 0
 
     def propose(self) -> None:
-        """Send the proposals that are due. The cluster must be idle, and know where all sessions are."""
+        """Send the proposals that are due. The cluster must be settled, and know where all sessions are."""
         shared = self._shared
         if shared.now_ms < self._due_ms:
             return

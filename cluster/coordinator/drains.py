@@ -182,8 +182,7 @@ class Drains:
 
     def _is_cluster_settled(self) -> bool:
         shared = self._shared
-        is_changing = self._operations.running or shared.is_changing_view
-        return shared.state is State.SERVING and not is_changing and shared.stored.repair is None
+        return shared.state is State.SERVING and not self._operations.changes_slices and shared.stored.repair is None
 
     def _target_slices(self) -> list[Peer]:
         return [Peer(layer, slot) for layer, slots in self._shared.stored.wanted.items() for slot in slots]

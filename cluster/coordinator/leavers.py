@@ -58,13 +58,13 @@ class Leavers:
     def moved(self, peer: Peer, number: int) -> None:
         """Record that a client has migrated to another connection point.
 
-        `number` identifies the MoveClients request, and is 0 (no request) if the removal has been cancelled. The
-        deadline restarts, because a connection point migrates only a few clients at a time.
+        `number` identifies the MoveClients request, and is 0 if the connection point is not leaving. A leaver's
+        progress restarts the deadline, because a connection point migrates only a few clients at a time.
         """
         record = self._shared.records[peer]
         if record.move_request == number and not record.needs_flush:
             record.needs_flush = True
-            if self._deadline_ms is not None:
+            if record.moving and self._deadline_ms is not None:
                 self._deadline_ms = self._shared.now_ms + self._shared.settings.move_clients_ms
 
     def emptied(self, peer: Peer, number: int) -> None:

@@ -38,12 +38,15 @@ class Operations:
 
     @property
     def is_idle(self) -> bool:
-        """Whether the cluster serves, and has no operation, repair, recovery or leaving slice to finish."""
+        """Whether a barrier can start. Nothing else may wait for this: reconnects can cause barriers without pause."""
         return self.is_settled and self._shared.transition is None
 
     @property
     def is_settled(self) -> bool:
-        """Like `is_idle`, but also true during a *barrier*: a view change that only flushes the messages in flight."""
+        """Whether the cluster serves, and has no operation, repair, recovery or leaving slice to finish.
+
+        This is also true during a *barrier*: a view change that only flushes the messages in flight.
+        """
         shared = self._shared
         is_finishing = shared.stored.repair is not None or shared.stored.leaving
         return shared.state is State.SERVING and not self.changes_slices and not is_finishing

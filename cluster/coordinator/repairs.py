@@ -29,9 +29,7 @@ class Repairs:
     def advance(self) -> None:
         """Start a repair if one is needed, its backoff has elapsed, and nothing else is changing."""
         shared = self._shared
-        if shared.stored.repair is None or shared.state is not State.SERVING:
-            return
-        if self._operations.running or shared.is_changing_view:
+        if shared.stored.repair is None or shared.state is not State.SERVING or self._operations.changes_slices:
             return
         partitions, copies = shared.stored.repair
         view = shared.current_view

@@ -23,6 +23,7 @@ from cluster.rules.keys import ALL_BUCKETS, BUCKETS, bucket_bit, key_of_values
 from cluster.rules.parser import parse_rule
 from cluster.rules.running import RunningRule
 from cluster.testing import LocalCluster, local_cluster
+from tests.support.cluster.barriers import keep_barriers_coming
 from tests.support.cluster.faults import (
     gauge,
     machine_of,
@@ -97,6 +98,14 @@ async def test_alarms_go_on_when_the_layer_grows_and_shrinks():
         ]
         assert (gauge(cluster, "durable_sessions"), gauge(cluster, "fold_rows")) == (0, 0)
         assert await valid(client, "high") == []
+
+
+@simulated
+async def test_barriers_do_not_prevent_a_division(monkeypatch):
+    async with cluster_of(3) as cluster, cluster.connect() as client:
+        keep_barriers_coming(monkeypatch)
+        await client.define("high", HIGH)
+        assert _runs_on(await divided(cluster, client, "high", 3)) == "3 cores"
 
 
 @simulated

@@ -44,6 +44,7 @@ from cluster.messages import (
     Stop,
 )
 from cluster.view import view_of
+from tests.support.cluster.barriers import keep_barriers_coming
 from tests.support.cluster.coordinator import BYTES, ENTRIES, Control, layers
 from tests.support.cluster.views import fewest_moves
 from tests.unit.coordinator.support import kinds
@@ -263,6 +264,21 @@ def test_clients_that_do_not_move_are_disconnected_in_the_end() -> None:
     assert control.sent(DisconnectClients) == [last]
     control.settle()
     assert control.slots(CONNECTION_POINT) == [0]
+
+
+def test_moves_at_a_staying_connection_point_do_not_postpone_the_disconnection(monkeypatch) -> None:
+    control, last = one_leaves()
+    control.pending.clear()  # the clients stay where they are
+    keep_barriers_coming(monkeypatch)
+    for _ in range(101):
+        control.pass_ms(50)
+        while control.answer():
+            pass
+    assert control.sent(DisconnectClients) == [last]
+    control.say(last, Emptied(1))
+    while control.answer():
+        pass
+    assert (control.operation()["state"], last in control.running) == ("done", False)
 
 
 def test_as_long_as_clients_move_the_others_have_time() -> None:

@@ -23,6 +23,7 @@ from cluster.messages import (
     SpawnFailed,
 )
 from cluster.view import KEY_GROUPS
+from tests.support.cluster.barriers import keep_barriers_coming
 from tests.support.cluster.coordinator import Control, layers
 
 CP, EP = Peer(CONNECTION_POINT, 0), Peer(EXIT_POINT, 0)
@@ -139,6 +140,18 @@ def test_a_matcher_that_is_being_rebuilt_is_not_used_as_a_substitute():
     control.take()
     control.die(M0)
     assert (control.slots(), spawned(control)) == ([0, 1], [M0])
+
+
+def test_barriers_do_not_prevent_a_repair(monkeypatch):
+    control = served()
+    keep_barriers_coming(monkeypatch)
+    control.die(M0)
+    for _ in range(40):
+        control.pass_ms(50)
+        while control.answer():
+            pass
+    assert sorted(*partitions(control)) == [0, 1]
+    assert control.machine._shared.stored.repair is None
 
 
 def test_a_repair_that_fails_is_tried_again_with_growing_pauses():

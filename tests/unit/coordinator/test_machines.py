@@ -22,6 +22,7 @@ from cluster.messages import (
     Tick,
     Witnesses,
 )
+from tests.support.cluster.barriers import keep_barriers_coming
 from tests.support.cluster.coordinator import Control, layers
 
 CP0 = Peer(CONNECTION_POINT, 0)
@@ -277,3 +278,17 @@ def test_a_successor_replaces_the_slices_on_its_predecessors_machine_after_a_sho
     site.pass_ms(1100)
     assert [one.peer for one in site.taken(Spawn)] == lost
     assert site.on("b") == []
+
+
+@pytest.mark.full
+def test_barriers_prevent_neither_the_use_of_a_new_machine_nor_a_drain(monkeypatch):
+    site = Site("ab")
+    keep_barriers_coming(monkeypatch)
+    site.names.append("c")
+    site.run_ms(10_000)
+    assert site.on("c")
+    site.pass_ms(50)
+    site.ask("drain", action="start", node="a")
+    site.run_ms(2_000)
+    site.pass_ms(50)
+    assert (site.on("a"), site.machine.calm, site.machine.drains.must_hand_over) == ([], False, True)

@@ -33,6 +33,7 @@ from cluster.messages import (
 )
 from cluster.messages.rebalancing import MeasureLoad, RebalancingMessage, ShedClients
 from cluster.testing import LocalCluster
+from tests.support.cluster.barriers import keep_barriers_coming
 from tests.support.cluster.coordinator import Control
 from tests.support.conversation import simulated
 
@@ -461,6 +462,13 @@ def test_a_barrier_is_hidden_from_the_autoscaler_and_the_history():
     assert not model.machine.observed().changing
     model.run(1)
     assert model.command("transitions") == {"operations": []}
+
+
+def test_barriers_do_not_prevent_a_run(monkeypatch):
+    model = Model()
+    keep_barriers_coming(monkeypatch)
+    model.add(20)
+    assert (model.rebalance()["state"], model.counts()) == ("even", [10, 10])
 
 
 def test_many_sessions_are_measured_over_several_ticks(monkeypatch):
