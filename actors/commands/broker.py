@@ -30,6 +30,7 @@ from actors.storage.stored_users import local_users_warning, users_reader
 from cluster.client.address import join_url, parse_url
 from cluster.config import Config, kept_directory, load_config, read_yaml
 from cluster.errors import KittiwakeError
+from cluster.health.verdict import store_warnings
 from cluster.helpers.files import stamp_of
 from cluster.helpers.loopback import is_loopback
 from cluster.helpers.quantities import duration_text, plural
@@ -422,6 +423,7 @@ class Incidents:
             if self._resumed:
                 return [Info(f"goes on: {summarise(document)}"), *self.news(document)]
         lines = [f"lost {name}" for name in lost_members(document)]
+        lines += [f"{one.text}; {one.advice}" for one in store_warnings(document)]
         incarnation = document.get("coordinator", {}).get("incarnation")
         if self._incarnation not in (None, incarnation):
             lines.append("the coordinator died, and another process has taken over")

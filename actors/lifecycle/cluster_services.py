@@ -91,10 +91,10 @@ class ClusterServices:
         self._stopping: asyncio.Task[None] | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._repeat(self._send_users, POLL_S)
+        self._repeat(self._query_store, FACTS_S)
         if config.is_detached:
             environment.setdefault("connection_points_min", None)  # the autoscaler sets it
             self._repeat(self._keep_record, POLL_S)
-            self._repeat(self._query_store, FACTS_S)
             self._repeat(self._query_ray, FACTS_S)
             self._repeat(self._run_sinks, POLL_S)
             if config.pipeline is not None:

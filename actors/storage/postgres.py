@@ -45,7 +45,11 @@ _CONNECTION_DEFAULTS = {
 
 # The server must also notice a silent client, whose open transaction would otherwise keep its locks for hours.
 # Queue tables grow faster than their statistics, and only a plain index scan marks the entries of deleted rows as dead.
+# A commit must wait for the disk and any synchronous standby. The setting is made even if it is right, so that a reload
+# of the server's configuration cannot weaken it.
 _SESSION = """
+SELECT set_config(name, CASE WHEN setting IN ('off', 'local') THEN 'on' ELSE setting END, false)
+    FROM pg_settings WHERE name = 'synchronous_commit';
 SET tcp_user_timeout = 2000;
 SET tcp_keepalives_idle = 1; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 2;
 SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off;

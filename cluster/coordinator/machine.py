@@ -458,11 +458,13 @@ class Coordinator:
             document["service_loads"] = loads
         if errors := self.health.unusable_files():
             document["unusable_files"] = errors
+        if self.environment:
+            document["environment"] = self.environment
         document["health"] = msgspec.to_builtins(self.health.faults(document))
         document["warnings"] = msgspec.to_builtins(
             warnings_in(document) + self.health.paused_conditions(of_tenants=True)
         )
-        return document | {"environment": self.environment} if self.environment else document
+        return document
 
     def faults(self) -> list[Fault]:
         """Return the health verdict, which is also the key `health` of the status."""

@@ -380,7 +380,15 @@ def faults_in(status: Mapping[str, Any]) -> list[Fault]:
 def warnings_in(status: Mapping[str, Any]) -> list[Fault]:
     """Return the warnings that accompany the verdict in a status document."""
     limits = limit_findings(status, are_faults=False)
-    return file_warnings(status) + limits + _skip_warnings(status) + _sink_warnings(status)
+    return file_warnings(status) + store_warnings(status) + limits + _skip_warnings(status) + _sink_warnings(status)
+
+
+def store_warnings(status: Mapping[str, Any]) -> list[Fault]:
+    """Return a warning if the store does not sync its commits, which no client can override."""
+    if status.get("environment", {}).get("store", {}).get("fsync") != "off":
+        return []
+    text = "PostgreSQL runs with fsync off, so a crash of its machine can lose acknowledged publications"
+    return [Fault("broker", "store", "problem", text, "set fsync to on in the server's configuration")]
 
 
 def _sink_warnings(status: Mapping[str, Any]) -> list[Fault]:

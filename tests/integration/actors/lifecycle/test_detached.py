@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from actors.clients import admin_client
 from actors.clients.admin_client import open_admin, read_status
+from actors.commands.broker import Incidents
 from actors.commands.choosing import chosen_url
 from actors.lifecycle import cluster_services, detached
 from actors.lifecycle.cluster_services import ClusterServices
@@ -28,7 +29,7 @@ from cluster.coordinator.lease import Lease
 from cluster.errors import KittiwakeError
 from cluster.users.document import User, UsersDocument, decode, encode
 from tests.integration.commands.user_store_support import Machine
-from tests.support.brokers.shells import LOOPBACK, PATIENT, SECRET, Sockets
+from tests.support.brokers.shells import LOOPBACK, PATIENT, SECRET, Sockets, sockets
 from tests.support.conversation import conversation
 from tests.support.storage import text_with
 from tests.support.users.cluster import UserCluster
@@ -299,3 +300,23 @@ def test_a_stop_seals_the_output_unless_a_replacement_continues_it(machines, tmp
                 assert (seal.called, bool(read_record(store))) == (seals, bool(next_path))
 
     asyncio.run(run())
+
+
+@pytest.mark.full
+@conversation
+async def test_up_and_the_status_warn_of_a_store_without_fsync_on_one_machine_too(machines, tmp_path):
+    config = replace(machines[0].config, ray=Config().ray)
+    with open_store(config):
+        pass  # creates the schema
+    async with sockets() as cluster:
+        environment = cluster.coordinator.environment
+        services = ClusterServices(config, SECRET, None, cluster._address, environment, lambda: asyncio.sleep(0))
+        try:
+            await until(lambda: "store" in environment)  # the tests' server has fsync off
+        finally:
+            await services.close()
+        status, incidents = cluster.coordinator.status(), Incidents()
+        assert ["fsync off" in one["text"] for one in status["warnings"]] == [True]
+        assert [["fsync off" in line for line in incidents.news(status)] for _ in range(2)] == [[True], []]
+        environment["store"]["fsync"] = "on"
+        assert cluster.coordinator.status()["warnings"] == []

@@ -10,8 +10,10 @@ import pytest
 from actors.storage import postgres as module
 from actors.storage.database import Fenced, StoreError, StoreUnavailable
 from actors.storage.postgres import FORMAT, Documents, Ownership, put_document
-from bench.common.servers import unused_port
+from bench.common.servers import PostgresServer, unused_port
+from tests.support.outside import needs_programs
 from tests.support.storage import connect, insert, numbers
+from tests.support.waiting import wait_for
 
 
 @pytest.fixture
@@ -182,3 +184,39 @@ def test_errors_do_not_show_the_password():
     ):
         postgres.create()
     assert "secret" not in f"{invalid.value} {unreachable.value}"
+
+
+@pytest.mark.parametrize("scope", ["DATABASE {}", "ROLE kittiwake IN DATABASE {}", "URL"])
+@pytest.mark.parametrize(
+    ("default", "used"),
+    [("off", "on"), ("local", "on"), ("remote_write", "remote_write"), ("remote_apply", "remote_apply")],
+)
+def test_commits_are_synchronous_whatever_the_default(store_url, scope, default, used):
+    if scope == "URL":
+        store_url += f"?options=-csynchronous_commit%3D{default}"
+    else:
+        with psycopg.connect(store_url) as admin:
+            admin.execute(f"ALTER {scope.format(admin.info.dbname)} SET synchronous_commit = {default}")
+    with connect(store_url) as postgres:
+        for _ in range(2):  # also after a reconnect
+            assert postgres.run(("SHOW synchronous_commit", ())) == [(used,)]
+            postgres.close()
+
+
+@pytest.mark.full
+def test_a_commit_survives_a_crash_after_the_server_has_turned_synchronous_commits_off():
+    needs_programs("initdb")
+    with PostgresServer(wal_writer_delay="10s", fsync="off") as server:
+        url = server.new_database()
+        with connect(url) as earlier, connect(url) as later:
+            earlier.create("CREATE TABLE numbers (n integer)")
+            with psycopg.connect(url, autocommit=True) as admin:
+                admin.execute("ALTER SYSTEM SET synchronous_commit = off")
+                admin.execute("SELECT pg_reload_conf()")
+                wait_for(lambda: admin.execute("SHOW synchronous_commit").fetchone() == ("off",), "no reload")
+            later.run(insert(1))
+            earlier.run(insert(2))
+            server.crash()
+        server.start()
+        with connect(url) as postgres:
+            assert numbers(postgres) == [1, 2]
