@@ -550,6 +550,7 @@ class ClientConnection:
         self._protocol.part()
         self._channel.link = None
         link.part()
+        self._write_former()
         loop = asyncio.get_running_loop()
         self._former_handle = loop.call_later(FORMER_S, link.end, "the old connection did not drain in time")
 

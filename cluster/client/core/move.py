@@ -65,6 +65,8 @@ class FormerSession:
         self.successor: int | None = None
         """The id of the session at the new connection point, from its Welcome frame."""
         self._output = list(unwritten)
+        if self._arrived > delivery.reported:  # otherwise a full window would hold the backlog at the broker for ever
+            self._output.append(encode_frame(Consumed(self._arrived)))
 
     def take_output(self) -> list[bytes]:
         """Return the frames to write to the old connection."""

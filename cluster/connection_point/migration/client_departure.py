@@ -171,9 +171,12 @@ class ClientDeparture:
 
     def moved(self, session: Session) -> None:
         """Record that a client has all its subscriptions at another connection point."""
-        session.moved = True
         if self.may_move(session):  # other clients must not be able to cause view changes
-            self._waiting[session.key & SESSION_MASK] = session
+            self._waiting[session.key & SESSION_MASK] = self._table.touched[session.key & SESSION_MASK] = session
+            if session.durable is None and not session.moved:
+                # Older SDKs grant credit here only in reply to a notification, which a full window would prevent.
+                session.outbox.flight.widen()
+        session.moved = True
         self.schedule_check()
 
     def _needs_barrier(self) -> bool:

@@ -1,0 +1,47 @@
+"""A subscriber that moves gets each publication once, whatever it was doing and whatever is retransmitted."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from cluster.client.core.move import FormerSession
+from cluster.testing import LocalCluster
+from tests.support.cluster.durable import QUICK
+from tests.support.conversation import simulated
+from tests.unit.connection_point.durable.rules_support import TWO
+
+
+async def read(stream):
+    """Return the numbers that arrive within ten seconds."""
+    numbers = []
+    with pytest.raises(TimeoutError):  # noqa: PT012  the loop ends only by the timeout
+        async with asyncio.timeout(10):
+            async for one in stream:
+                numbers.append(one.attributes["n"])
+    return numbers
+
+
+@pytest.mark.parametrize("fixed_in", ["sdk", "broker"])
+@pytest.mark.parametrize(
+    ("window", "count", "text"),
+    [(8, 9, ""), (4096, 5000, ""), (4096, 60, "x" * 30_000)],
+    ids=["small", "default", "bytes"],
+)
+@simulated
+async def test_a_subscriber_with_a_full_window_keeps_its_backlog(fixed_in, window, count, text, monkeypatch):
+    if fixed_in == "broker":  # released SDKs report nothing on the old connection until a notification arrives
+        begin = FormerSession.__init__
+        monkeypatch.setattr(FormerSession, "__init__", lambda own, *given: (begin(own, *given), own._output.clear())[0])
+    else:
+        monkeypatch.setattr("cluster.connection_point.queue.flight.Flight.widen", lambda _: None, raising=False)
+    async with (
+        LocalCluster(config=TWO) as local,
+        local.connect("p") as publisher,
+        local.connect("lab", connection_point=1, receive_window=window, **QUICK) as client,
+    ):
+        stream = await client.subscribe("exists n")
+        await publisher.publish_many({"n": n, "text": text} for n in range(count))
+        await local.admin.scale(connection_points=1)
+        assert await read(stream) == list(range(count))
