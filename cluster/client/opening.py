@@ -6,6 +6,7 @@ import functools
 import inspect
 import sys
 from collections.abc import Callable, Coroutine, Generator
+from types import CoroutineType
 from typing import Any, ParamSpec, TypeVar
 
 from cluster.client.streams import Stream
@@ -19,6 +20,11 @@ class Opening(Coroutine[Any, Any, Stream_co]):
 
     def __init__(self, coroutine: Coroutine[Any, Any, Stream_co]) -> None:
         self._coroutine = coroutine
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        """Satisfy `inspect.iscoroutine`, which tests for the built-in type. That type cannot be subclassed."""
+        return CoroutineType
 
     def send(self, value: Any) -> Any:
         return self._coroutine.send(value)

@@ -146,3 +146,15 @@ async def test_subscribe_is_still_a_coroutine_function():
     async with LocalCluster() as local, local.connect() as client:
         assert inspect.iscoroutinefunction(client.subscribe)
         assert (await asyncio.create_task(client.subscribe("n > 1"))).filter == "n > 1"
+
+
+@simulated
+async def test_the_calls_that_open_a_stream_return_coroutines():
+    async with LocalCluster() as local:
+        async with durable(local) as client:
+            await client.subscribe("n > 0")
+        async with durable(local) as client:
+            for call in client.take_up(0), client.subscribe("n > 1"), client.subscribe_many(["n > 2"]):
+                assert inspect.iscoroutine(call)
+                assert inspect.getcoroutinestate(call) == inspect.CORO_CREATED
+                assert (await asyncio.ensure_future(call)).pending == 0
