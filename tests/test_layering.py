@@ -101,6 +101,7 @@ ALLOWED = {
     ("cluster.config.sections", "pathlib"): "Config names its directory",
     ("cluster.helpers.duration", "datetime"): "a timedelta that it is given",
     ("cluster.language.replay_clauses", "datetime"): "it parses and prints the times that it is given",
+    ("cluster.helpers.log_once", "logging"): "the SDK's hints, on which no result depends",
     ("cluster.helpers.turns", "asyncio"): "it paces long work for the client and the servers",
     ("cluster.helpers.turns", "time"): "likewise",
     ("cluster.helpers.timeouts", "asyncio"): "it limits the waits of the client and of `Admin`",

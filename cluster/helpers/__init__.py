@@ -5,6 +5,7 @@
     timestamps      parses and formats timestamps
     quantities      formats sizes, durations and counts
     values          converts Python values to attribute values
+    log_once        logs a hint once per process
     cut_lists       the attributes that show which lists have lost elements
     timeouts        a timeout that also works in a cancelled task
     turns           splits long work on an event loop into turns

@@ -5,7 +5,6 @@ NumPy, pandas and Arrow are recognised without importing them, because the SDK d
 
 import sys
 import time
-import warnings
 from collections.abc import Iterable
 from datetime import UTC, date, datetime, timedelta
 from datetime import time as time_of_day
@@ -13,6 +12,8 @@ from decimal import Decimal
 from enum import Enum
 from typing import Any, SupportsFloat
 from uuid import UUID
+
+from cluster.helpers.log_once import warn_once
 
 PLAIN_TYPES = frozenset({bool, int, float, str, type(None)})
 TICKS_PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
@@ -89,9 +90,8 @@ def imported(module: str, name: str) -> Any:
 def warn_naive(meaning: str) -> None:
     """Warn that a datetime without a zone has this meaning here, unless local time is UTC and all meanings agree."""
     if time.timezone or time.altzone:
-        warnings.warn(
+        warn_once(
             f"a datetime without a time zone was read as {meaning}: it means UTC in attributes and filters, but local "
             "time in `since` and in PySpark's rows; write datetime.now(UTC), or value.astimezone() for a local time",
-            RuntimeWarning,
-            stacklevel=2,
+            with_stack=True,
         )

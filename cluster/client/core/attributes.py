@@ -14,7 +14,6 @@ takes a slow path that produces the same bytes or a precise error.
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -23,6 +22,7 @@ import msgspec
 from cluster.client.core.models import Publishable, unpack_model
 from cluster.errors import RejectedError
 from cluster.helpers import fast_paths
+from cluster.helpers.log_once import warn_once
 from cluster.helpers.values import PLAIN_TYPES, plain_value
 from cluster.payloads.flattening import INTEGER_END, INTEGER_LOWEST, LIST_BYTES, NAME_BYTES, NESTING, flattened
 
@@ -140,13 +140,13 @@ class AttributePacker:
                         f"attribute {_shown(name)} is a {_kind(value)}; connect with flatten_lists=True to publish it"
                     )
                 else:
-                    self._has_list = True
                     elements = ((str(index), element) for index, element in enumerate(value))
                     document[key] = list(self._flatten(elements, name + ".", depth + 1, flat).values())
                     if not self._has_warned and any(map(_is_empty, document[key])):
                         # Only the publisher can notice this, because no attribute shows that an element is missing.
-                        warnings.warn(_EMPTY_ELEMENT.format(_shown(name)), RuntimeWarning, stacklevel=1)
                         self._has_warned = True
+                        warn_once(_EMPTY_ELEMENT.format(_shown(name)))
+                    self._has_list = True  # after the warning, whose handler may publish
                 continue
             if len(flat) > self.limits.attributes + _COUNTED_EXCESS:
                 raise RejectedError(

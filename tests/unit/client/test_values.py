@@ -18,6 +18,7 @@ from cluster.client.core.attributes import AttributePacker
 from cluster.client.core.tables import pack_rows
 from cluster.client.filters import filter_text
 from cluster.errors import RejectedError
+from cluster.helpers import log_once
 from cluster.helpers.values import plain_value
 from cluster.language.builder import F
 from cluster.language.context import changed_context
@@ -86,16 +87,23 @@ def set_zone():
     time.tzset()
 
 
-def test_a_naive_datetime_keeps_its_meanings_and_warns_where_they_differ(set_zone):
+@pytest.mark.filterwarnings("error")
+def test_a_naive_datetime_keeps_its_meanings_and_is_logged_once_where_they_differ(set_zone, caplog, monkeypatch):
     naive, packer = NOON.replace(tzinfo=None), AttributePacker()
     inputs = [[{"t": naive}], *(make({"t": [naive]}) for make in (pd.DataFrame, pl.DataFrame, pa.table))]
-    set_zone("UTC")  # a warning would fail the test
+    monkeypatch.setattr(log_once, "_logged", set())
+    set_zone("UTC")
     assert plain_value(naive) == NOON_S
     assert "T12:00" in filter_text("true", {"since": naive})
+    assert not caplog.messages
     set_zone("CEST-2")
     expected = [packer.pack({"t": NOON})]
     for rows in inputs:
-        with pytest.warns(RuntimeWarning, match="was read as UTC"):
-            assert list(pack_rows(rows, packer)) == expected
-    with pytest.warns(RuntimeWarning, match="was read as local time"):
-        assert "T10:00" in filter_text("true", {"since": naive})
+        monkeypatch.setattr(log_once, "_logged", set())
+        caplog.clear()
+        assert list(pack_rows(rows, packer)) == list(pack_rows(rows, packer)) == expected
+        (record,) = caplog.records
+        assert (record.name, "was read as UTC" in record.message) == ("kittiwake", True)
+        assert __file__ in record.stack_info
+    assert "T10:00" in filter_text("true", {"since": naive})
+    assert "was read as local time" in caplog.messages[1]
