@@ -51,6 +51,7 @@ from cluster.client.subscriber import SubscribingClient
 from cluster.client.tls import FilePath, Tls
 from cluster.errors import ConfigError
 from cluster.helpers.duration import Duration, seconds_of
+from cluster.helpers.log_once import warn_once
 from cluster.wire.frames import Welcome
 
 Leftover = Literal["keep", "close"]
@@ -147,10 +148,13 @@ def connect(
         ConnectionLostError: When awaited, if there is no connection in time (code `unreachable`) or the broker refuses
             the client.
     """
-    if url is OMITTED_URL:
+    if is_omitted := url is OMITTED_URL:
         url = os.environ.get(URL_VARIABLE) or DEFAULT_URL
     url = whole_url(url)
-    hosts = parse_url(url)
+    hosts = parse_url(url)  # this refuses a URL with a password
+    if is_omitted and connector is None and hosts != parse_url(DEFAULT_URL):
+        # A warning, because a script without a logging setup must also show that it may be publishing to production.
+        warn_once(f"connecting to {url}, which {URL_VARIABLE} names")
     # This names the password in the error that refuses to send it without TLS. It is chosen before the environment is
     # read, so that the error can say where the password came from.
     secret = "the password" if password else f"the password in {PASSWORD_VARIABLE}"
