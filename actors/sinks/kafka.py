@@ -21,7 +21,7 @@ import msgspec
 from confluent_kafka import KafkaError, KafkaException, Producer
 
 from actors.sinks.consumer import DeliveryError, Destination, UndeliverableError
-from actors.sinks.messages import message_id, render, values_of
+from actors.sinks.messages import IMITATION, message_id, render, values_of
 from actors.storage.secret_files import read_setting
 from cluster.client import Notification
 from cluster.config.sinks import KafkaSink
@@ -110,13 +110,16 @@ class KafkaDestination(Destination):
             size += len(value) + len(key) + len(notification.publisher) + RECORD_BYTES
             if count and size > self._write_bytes:
                 break
+            headers: dict[str, Any] = {"id": message_id(self._sink, notification), "publisher": notification.publisher}
+            if IMITATION in notification.attributes:  # a payload has no mark
+                headers[IMITATION] = "true"
             try:
                 producer.produce(
                     settings.topic,
                     value,
                     key or None,
                     timestamp=int(min(max(self.time_of(notification), 0), TIME_S_MAX) * 1000),
-                    headers={"id": message_id(self._sink, notification), "publisher": notification.publisher},
+                    headers=headers,
                     on_delivery=partial(reported, notification.position),
                 )
             except (BufferError, KafkaException) as error:

@@ -40,7 +40,7 @@ NOTICES = {
 
 TimeOf = Callable[[Notification], float]
 
-_ALARM_RESULTS = ("entered", "left", "silent", "back", "retired")
+ALARM_RESULTS = ("entered", "left", "silent", "back", "retired")
 _PLACEHOLDER = re.compile(r"\{\{|\}\}|\{([^{}]+)\}")  # a doubled brace, which stands for a single one, or {NAME}
 
 
@@ -65,7 +65,7 @@ def values_of(notification: Notification) -> Mapping[str, Any]:
         "rank": notification.rank,
     }
     own = {name: value for name, value in attributes.items() if name != SCOPE_ATTRIBUTE}
-    if notification.what in _ALARM_RESULTS and not condition_of(notification):
+    if notification.what in ALARM_RESULTS and not condition_of(notification):
         # The sink's own rule repeats the whole reading, and writes a note only into `retired`.
         is_readings = {SEVERITY_ATTRIBUTE: True, "key": per is None, NOTE_ATTRIBUTE: notification.what != "retired"}
         own = renamed(own, [name for name in is_readings if is_readings[name]])
@@ -139,7 +139,7 @@ def render(
     else:
         time_text = _local_time(time_of(notification), zone)
         origin = {"sink": sink, "publisher": notification.publisher}
-        is_alarm = notification.what in _ALARM_RESULTS
+        is_alarm = notification.what in ALARM_RESULTS
         values = {"time": time_text} | (values | origin if is_alarm else origin | values)
         text = _PLACEHOLDER.sub(
             lambda found: escape(_as_text(values.get(found[1]))) if found[1] else found[0][0], template

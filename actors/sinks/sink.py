@@ -232,7 +232,8 @@ class SinkRunner:
             self._consumer.expects_gap, self._consumer.resumed_s = expects_gap, time.time() if is_resumed else 0
             self._consumer.may_probe = not self._settings.strict_order
             if asks_for_results(self._settings.filter):
-                self._consumer.inspect = Imitations(self._config.conditions, self._source.admin).mark
+                is_archive = self._settings.kind in ("postgres", "kafka")
+                self._consumer.inspect = Imitations(self._config.conditions, self._source.admin, is_archive).mark
             following = self._finish_filter_change(client, self._consumer, current, earlier)
             tasks = [asyncio.create_task(self._consumer.run()), asyncio.create_task(following)]
             tasks += [asyncio.ensure_future(job()) for job in jobs]

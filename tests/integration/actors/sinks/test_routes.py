@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from actors.sinks import kafka
 from actors.sinks.messages import iso_time
 from cluster.config import config_from, settings_from
 from cluster.uplink.privacy.results import definitions_of
@@ -17,11 +18,20 @@ from tests.integration.actors.sinks.alarms_support import RULE, broker_for, repo
 from tests.support.brokers.edge import edge_broker
 from tests.support.cluster.uplink import GATEWAY
 from tests.support.conversation import conversation
-from tests.support.sinks import Receiver, publish, running
+from tests.support.kafka_stand_in import producer_class
+from tests.support.sinks import Receiver, publish, query, running
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.full
 FORGED = {"condition": "warm", "what": "left", "key": "other"}
+PALLET = {"condition": "damaged", "key": "P7", "since": 5}
+ORDINARY = [PALLET, *(PALLET | {"what": one} for one in ("crate", "full", 7))]
+IMITATIONS = [
+    *(PALLET | {"what": one} for one in ("entered", "left", "silent", "back", "retired", "Left ")),
+    *(PALLET | {"condition": one} for one in ("warm", "$clients")),
+    PALLET | {"condition_severity": "critical"},
+    PALLET | {"condition_note": "a drill", "kittiwake.imitation": False},
+]
 
 
 def texts(receiver):
@@ -67,6 +77,50 @@ async def test_only_a_condition_or_a_gateways_condition_fills_the_template_as_a_
     assert real == ["a warm other left", "a rain ? ?", "a warm own entered"]
     renamed = {f"reading.{name}": value for name, value in FORGED.items()}
     assert receiver.accepted[2].attributes == renamed | {"kittiwake.imitation": True}
+
+
+@conversation
+async def test_a_reading_is_marked_only_if_it_could_pass_for_a_result(tmp_path):
+    async with Receiver() as receiver:
+        hook = {"url": receiver.url, "text": "pallet {key} is {condition}"}
+        async with broker_for(tmp_path, receiver, webhook=hook) as broker, running(broker, "a") as sink:
+            await publish(broker, [*ORDINARY, *IMITATIONS])
+            await until(lambda: sink.progress.delivered == len(ORDINARY + IMITATIONS))
+    count = len(ORDINARY)
+    assert [one.attributes for one in receiver.accepted[:count]] == ORDINARY
+    assert texts(receiver)[:count] == ["pallet P7 is damaged"] * count
+    assert all(one.startswith("a: not an alarm") for one in texts(receiver)[count:])
+    assert all(one.attributes.keys().isdisjoint(FORGED) for one in receiver.accepted[count:])
+    assert all(one.attributes["kittiwake.imitation"] is True for one in receiver.accepted[count:])
+
+
+@conversation
+async def test_a_table_keeps_the_columns_of_an_imitation_unless_it_names_a_defined_condition(tmp_path, store_url):
+    table = {"url": store_url, "table": "r", "columns": {"condition": "text", "key": "text"}}
+    sinks = {"a": {"filter": "exists condition", "postgres": table}}
+    async with edge_broker(tmp_path, sinks=sinks, conditions={"warm": RULE}) as broker, running(broker, "a") as sink:
+        await publish(broker, [PALLET, PALLET | {"what": "left"}, FORGED])
+        await until(lambda: sink.progress.delivered == 3)
+    rows = query(store_url, "SELECT condition, key, attributes->'kittiwake.imitation' FROM r ORDER BY sequence")
+    assert rows == [("damaged", "P7", None), ("damaged", "P7", True), (None, None, True)]
+
+
+@conversation
+async def test_a_kafka_record_has_the_mark_also_in_a_header_because_its_value_can_be_the_payload(tmp_path, monkeypatch):
+    records = []
+
+    class Producer(producer_class(lambda _: None)):
+        def produce(self, topic, value, key, **options):
+            records.append((key, "kittiwake.imitation" in json.loads(value), options["headers"]))
+            super().produce(topic, value, key, **options)
+
+    monkeypatch.setattr(kafka, "Producer", Producer)
+    sinks = {"a": {"filter": "exists condition", "kafka": {"servers": "127.0.0.1:1", "topic": "t", "key": "{key}"}}}
+    async with edge_broker(tmp_path, sinks=sinks, conditions={"warm": RULE}) as broker, running(broker, "a") as sink:
+        await publish(broker, [one | {"n": 0} for one in (PALLET, PALLET | {"what": "left"}, FORGED)])
+        await until(lambda: sink.progress.delivered == 3)
+    marks = [(key, is_marked, headers.get("kittiwake.imitation")) for key, is_marked, headers in records]
+    assert marks == [("P7", False, None), ("P7", True, "true"), ("?", True, "true")]
 
 
 @pytest.mark.parametrize("shared", ["", " shared"])
