@@ -321,8 +321,10 @@ class Delivery:
             return self.positions.at_rest
         return self.received == self.taken == self.reported
 
-    def connecting(self) -> int:
+    def connecting(self, *, is_moving: bool = False) -> int:
         """Reset the credit counters for a new connection, and return the receive window to request."""
+        if self.positions is None and not is_moving:  # in a move, the old connection delivers until it closes
+            self.expect_retained()
         if self.positions is not None:
             self.positions.connecting()
             self.received = self.taken = self.reported = 0
@@ -332,6 +334,7 @@ class Delivery:
 
     def session_began(self, positions: Positions) -> None:
         """Start a new durable session. Notifications that are already queued belong to the previous one."""
+        self.expect_retained()
         self._restart_credit()
         self.window = self.full_window
         self._report_step = max(1, self.window // 4)
@@ -353,10 +356,6 @@ class Delivery:
                     queued.add(id(notification))
         self.window = max(1, min(self.full_window, 2 * self.full_window - len(queued)))
         self._report_step = max(1, self.window // 4)
-        if self._served:
-            watermarks = self.watermarks.copy()
-            for served in self._served.values():
-                served.connecting(watermarks)
         self.received = self.taken = self.reported = 0
         self.report_at = self._report_step
         return self.window
@@ -634,11 +633,12 @@ class Delivery:
         inbox.failure = error
         return {inbox}
 
-    def old_connection_closed(self) -> None:
+    def expect_retained(self) -> None:
+        """Prepare for another session's series of retained messages, because the present one delivers no more."""
         if self._served:
             watermarks = self.watermarks.copy()
             for served in self._served.values():
-                served.skip_upto(watermarks)
+                served.connecting(watermarks)
 
     def deliver(
         self,

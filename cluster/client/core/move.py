@@ -159,7 +159,7 @@ class FormerSession:
         """Deliver the buffered notifications after the old connection has closed, and return their inboxes."""
         self.over = True
         touched: set[Inbox] = set()
-        self._delivery.old_connection_closed()
+        self._delivery.expect_retained()
         for frame in self._buffered_retained:
             touched |= self._delivery.notify_retained(frame, counted=True)
         self._buffered_retained.clear()

@@ -187,7 +187,7 @@ class ClientProtocol:
         self.state = "greeting"
         self._reader = FrameReader(SERVER_FRAME_BYTES_MAX)
         self._silent_ticks = 0
-        window = self.delivery.connecting()
+        window = self.delivery.connecting(is_moving=self.former is not None)
         self._pending_welcome = None
         hello = Hello(
             VERSION,

@@ -23,12 +23,11 @@ NOTIFICATIONS_KEPT = 10_000
 class Served:
     """Tracks the retained messages that one subscription has received."""
 
-    __slots__ = ("_live", "_retained", "_was_complete", "complete")
+    __slots__ = ("_live", "_retained", "complete")
 
     def __init__(self) -> None:
         self._retained = Watermarks(PUBLISHERS_KEPT)  # each publisher's last retained message received
         self._live: Watermarks | None = None  # each publisher's last live publication on an earlier connection
-        self._was_complete = False  # the value of `complete` on the previous connection
         self.complete = False
         """Whether all retained messages have arrived on the current connection."""
 
@@ -43,14 +42,9 @@ class Served:
 
         `live` holds the last sequence number received from each publisher.
         """
-        self._was_complete = self.complete
-        self.complete = False
-        self.skip_upto(live)
-
-    def skip_upto(self, live: Watermarks) -> None:
-        """Skip retained messages up to these watermarks, provided that the previous connection delivered them all."""
-        if self._was_complete:
+        if self.complete:  # otherwise a live publication may have overtaken a retained one that is still due
             self._live = live
+        self.complete = False
 
 
 class ServedPast:

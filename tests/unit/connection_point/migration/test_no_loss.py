@@ -45,3 +45,18 @@ async def test_a_subscriber_with_a_full_window_keeps_its_backlog(fixed_in, windo
         await publisher.publish_many({"n": n, "text": text} for n in range(count))
         await local.admin.scale(connection_points=1)
         assert await read(stream) == list(range(count))
+
+
+@simulated
+async def test_a_subscriber_that_is_receiving_retained_messages_gets_a_new_one_once():
+    async with (
+        LocalCluster(config=TWO) as local,
+        local.connect("p") as publisher,
+        local.connect("lab", connection_point=1, receive_window=2, **QUICK) as client,
+    ):
+        for n in range(5):
+            await publisher.publish({"n": n}, valid_for=600)
+        stream = await client.subscribe("exists n", initial="valid")
+        await publisher.publish({"n": 5}, valid_for=600)
+        await local.admin.scale(connection_points=1)
+        assert await read(stream) == list(range(6))
