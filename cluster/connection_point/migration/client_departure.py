@@ -235,7 +235,7 @@ class ClientDeparture:
     def cancel_barrier(self) -> None:
         """Handle a recovery: drop the callbacks, and let the moved clients wait for a later barrier."""
         self._moved_before_barrier, self._callbacks, self._callbacks_due = set(), [], 0
-        self.session_sender.cancel_barrier()
+        self.session_sender.recover()
         self._divisions.cancel()
 
     def epoch_end(self, exit_point: int, epoch: int) -> None:

@@ -10,9 +10,9 @@
                of the session's recent publishers, which the receiver uses to drop duplicates.
     (gone)     The receiver has persisted the data, and the coordinator has recorded it as the session's home.
 
-A migration can be cancelled before freezing, and always completes afterwards: if either side restarts, the sender
-starts again from PrepareMove. A session always has exactly one home, which is the sender until the receiver has
-persisted all the data. Subscription changes wait for the whole migration.
+Before freezing, a migration can be cancelled, and a recovery starts a new attempt. Afterwards it always completes: if
+either side restarts, the sender starts again from PrepareMove. A session always has exactly one home, which is the
+sender until the receiver has persisted all the data. Subscription changes wait for the whole migration.
 
 Sessions move in batches, which are frozen together. The next batch starts when they are gone. In a *departure*, all
 sessions must leave, to any receiver. An *optional* move evens out the load: it has one receiver, and may be given up.
@@ -292,11 +292,11 @@ class SessionSender:
             if move.receiver == slot and (self._may_transfer or not move.held):
                 move.retry_ms = NEXT_TICK
 
-    def _drop_receiver(self, move: DepartingSession) -> None:
-        """Abandon the current attempt, so that the next `_offer` chooses a receiver again."""
+    def _new_attempt(self, move: DepartingSession, receiver: int | None = None) -> None:
+        """Cancel the current attempt, and schedule another. Without a `receiver`, `_offer` chooses one."""
+        self._send_cancel(move)
         self._last_attempt += 1
-        move.handover = self._last_attempt
-        move.receiver, move.held = None, False
+        move.handover, move.receiver, move.held, move.retry_ms = self._last_attempt, receiver, False, NEXT_TICK
 
     def received(self, sender: int, answer: AboutHandover) -> None:
         """Handle a receiver's reply. If the reply belongs to an abandoned attempt, cancel that attempt."""
@@ -319,9 +319,8 @@ class SessionSender:
             case "refused" if not self._is_freezing and move.is_optional:
                 self.ended(move.session)
             case "refused" if not self._is_freezing:
-                self._send_cancel(move)
                 move.refused.add(sender)
-                self._drop_receiver(move)
+                self._new_attempt(move)
                 self._offer(move)
             case "unknown" if self._may_transfer and move.held:  # the receiver has no copy for this attempt
                 self._offer(move)
@@ -339,6 +338,16 @@ class SessionSender:
 
     def cancel_barrier(self) -> None:
         self._is_in_barrier = False
+
+    def recover(self) -> None:
+        """Start a new attempt for each session that is not frozen, so that its receiver discards the copy.
+
+        The copy may have a publication without an earlier one, which was on its way here and is now lost. The receiver
+        would drop the retransmission of the earlier one as a duplicate.
+        """
+        self._is_in_barrier = False
+        for move in () if self._is_freezing else self._batch.values():
+            self._new_attempt(move, move.receiver)
 
     def complete_barrier(self) -> None:
         """Freeze the batch, if its receivers had confirmed all sessions before the barrier began."""
@@ -403,8 +412,8 @@ class SessionSender:
                 self.received(move.receiver, AboutHandover(move.handover, move.session.client_id, "taken"))
                 continue
             if not self._is_freezing and move.receiver not in members:
-                self._drop_receiver(move)
-                move.retry_ms = NEXT_TICK
+                move.receiver = None  # it has left, so there is nothing to cancel
+                self._new_attempt(move)
             if offers_left and move.retry_ms is not None and now_ms >= move.retry_ms:
                 offers_left -= 1
                 self._offer(move)

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import contextmanager
 
 import pytest
 
 from cluster.client.core.move import FormerSession
+from cluster.messages import EXIT_POINT, Peer, Publications
 from cluster.testing import LocalCluster
-from tests.support.cluster.durable import QUICK
+from tests.support.cluster.durable import LEAVER, OTHER, QUICK, publish
+from tests.support.cluster.faults import crash_slice, stalled_lane
 from tests.support.conversation import simulated
 from tests.unit.connection_point.durable.rules_support import TWO
+
+EXIT = Peer(EXIT_POINT, 0)
 
 
 async def read(stream):
@@ -60,3 +65,43 @@ async def test_a_subscriber_that_is_receiving_retained_messages_gets_a_new_one_o
         await publisher.publish({"n": 5}, valid_for=600)
         await local.admin.scale(connection_points=1)
         assert await read(stream) == list(range(6))
+
+
+@contextmanager
+def late_retransmissions(local):
+    held, put = [], local._assembly._put
+    local._assembly._put = lambda *sent: held.append(sent) if type(sent[2]) is Publications else put(*sent)
+    yield
+    local._assembly._put = put
+    for sent in held:
+        put(*sent)
+    local._schedule()
+
+
+async def send(publisher, n):
+    """Publish without waiting for the acknowledgement, and let the publication travel as far as it can."""
+    await publisher.publish({"n": n}, ack="none")
+    await asyncio.sleep(0.2)
+
+
+@pytest.mark.parametrize("options", [{"durable": True}], ids=str)
+@pytest.mark.parametrize("rule", ["", " then only n > 0"])
+@simulated
+async def test_a_gap_at_the_receiver_is_filled_by_the_retransmission(options, rule):
+    async with (
+        LocalCluster(config=TWO) as local,
+        local.connect("p") as publisher,
+        local.connect("lab", connection_point=1, **QUICK, **options) as client,
+    ):
+        stream = await client.subscribe("exists n" + rule)
+        with stalled_lane(local, EXIT, LEAVER, is_lost=True):
+            await send(publisher, 1)
+            await local.admin.scale(connection_points=1, wait=False)
+            await asyncio.sleep(0.2)
+            await send(publisher, 2)  # only this one reaches the receiver
+        with late_retransmissions(local):
+            crash_slice(local, EXIT)
+            await asyncio.sleep(5)
+            await local.admin.scale(connection_points=1)
+        await publish(publisher, 3)
+        assert await read(stream) == [1, 2, 3]
