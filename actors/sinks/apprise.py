@@ -78,8 +78,9 @@ class AppriseDestination(Destination):
         if (current := (notification.position, message_id(self._sink, notification))) != self._current:
             self._current, self._reached = current, set()
         template = "{sink}" if has_fixed_text(notification) else self._settings.title
-        title = " ".join(render(template, self._sink, notification, self._escaped, self._zone, self.time_of).split())
-        text = message_text(self._settings.text, self._sink, notification, self._escaped, self._zone, self.time_of)
+        arguments = self._sink, notification, self._escaped, self._zone, self.time_of, self.about
+        title = " ".join(render(template, *arguments).split())
+        text = message_text(self._settings.text, *arguments)
         await asyncio.wrap_future(self._thread.submit(self._notify, title, text))
         return 1
 

@@ -122,6 +122,8 @@ class Destination(abc.ABC):
     """How many notifications the destination has lost after it accepted them. The consumer resets the count."""
     time_of: TimeOf = staticmethod(time_of)
     """Returns the time that is sent with a notification."""
+    about: tuple[str, ...] = ()
+    """The attributes that the alarms of the sink's own rule are about."""
 
     def order_key(self, notification: Notification) -> object:
         """Return a hashable key. Notifications with different keys may be written concurrently, in any order."""

@@ -103,7 +103,7 @@ class KafkaDestination(Destination):
 
         self._connection_error, size = "", 0
         for count, notification in enumerate(batch):
-            key = render(settings.key, self._sink, notification, time_of=self.time_of)
+            key = render(settings.key, self._sink, notification, time_of=self.time_of, about=self.about)
             value = notification.content if settings.payload else None
             if value is None:
                 value = msgspec.json.encode(values_of(notification))

@@ -19,7 +19,14 @@ from actors.sinks.alarms import STARTS, condition_of
 from cluster.client import Notification
 from cluster.helpers.timestamps import iso_text
 from cluster.payloads.reading_time import reading_time_s
-from cluster.wire.results import NOTE_ATTRIBUTE, SCOPE_ATTRIBUTE, SEVERITY_ATTRIBUTE, SEVERITY_NOTE
+from cluster.wire.results import (
+    NOTE_ATTRIBUTE,
+    PER_ATTRIBUTE,
+    SCOPE_ATTRIBUTE,
+    SEVERITY_ATTRIBUTE,
+    SEVERITY_NOTE,
+    per_text,
+)
 
 TEXT_BYTES = 4000
 """Longer messages are truncated, because chat services refuse them or turn them into attachments."""
@@ -127,8 +134,13 @@ def render(
     escape: Callable[[str], str] = str,
     zone: tzinfo = UTC,
     time_of: TimeOf = time_of,
+    about: Container[str] = (),
 ) -> str:
-    """Replace each `{NAME}` in a template by its escaped value, in one pass. None lists all values."""
+    """Replace each `{NAME}` in a template by its escaped value, in one pass. None lists all values.
+
+    Args:
+        about: The attributes that the alarms of the sink's own rule are about (`subject_of`).
+    """
     values = dict(values_of(notification))
     if notification.number:
         values |= {
@@ -139,12 +151,21 @@ def render(
     else:
         time_text = _local_time(time_of(notification), zone)
         origin = {"sink": sink, "publisher": notification.publisher}
-        is_alarm = notification.what in ALARM_RESULTS
-        values = {"time": time_text} | (values | origin if is_alarm else origin | values)
+        if notification.what in ALARM_RESULTS:  # an alarm repeats its reading, which must not claim another origin
+            for name in origin.keys() & values.keys():
+                if name not in about and not _is_in_conditions_key(name, notification):
+                    del values[name]
+        values = {"time": time_text} | origin | values
         text = _PLACEHOLDER.sub(
             lambda found: escape(_as_text(values.get(found[1]))) if found[1] else found[0][0], template
         )
     return _truncated(text)
+
+
+def _is_in_conditions_key(name: str, result: Notification) -> bool:
+    """Return whether a condition groups by this attribute. Only the encoded result lists these attributes."""
+    listed = msgspec.msgpack.decode(result._payload).get(PER_ATTRIBUTE) if condition_of(result) else None
+    return isinstance(listed, str) and per_text(name) in listed
 
 
 def message_text(
@@ -154,6 +175,7 @@ def message_text(
     escape: Callable[[str], str] = str,
     zone: tzinfo = UTC,
     time_of: TimeOf = time_of,
+    about: Container[str] = (),
 ) -> str:
     """Like `render`, for a text that people read: a notice has its own text, and an alarm's forced end says why."""
     if is_bare_test(notification):
@@ -162,11 +184,11 @@ def message_text(
         quoted = msgspec.json.encode({notification.publisher: notification.attributes}).decode()
         return _truncated(escape(f"{sink}: not an alarm, but a reading that looks like one: {quoted}"))
     if not notification.number:
-        return render(template, sink, notification, escape, zone, time_of)
+        return render(template, sink, notification, escape, zone, time_of, about)
     values = values_of(notification)
     note = _note_of(notification)
     if not has_fixed_text(notification):
-        text = render(template, sink, notification, escape, zone, time_of)
+        text = render(template, sink, notification, escape, zone, time_of, about)
         return text if note is None or template is None else _truncated(f"{text} ({escape(str(note))})")
     name = condition_of(notification) or sink
     subject = ", ".join(str(one) for one in (name, values.get("key")) if one is not None)

@@ -30,6 +30,7 @@ from actors.storage.secret_files import read_setting
 from cluster.client import Client, Subscription
 from cluster.client.filters import has_shared_rule, split_rule
 from cluster.conditions.recipients import asks_for_results, expected_conditions, parse_sink_filter
+from cluster.conditions.subjects import subject_of
 from cluster.config import Config
 from cluster.config.sinks import OUTPUT_VARIABLE, SESSION_PREFIX, SESSION_VARIABLE, Sink
 from cluster.coordinator.sinks import sink_signature
@@ -63,6 +64,7 @@ def client_id_of(name: str, settings: Sink, prefix: str = SESSION_PREFIX) -> str
 def open_destination(name: str, settings: Sink, session: str | None) -> Destination:
     """Create a sink's destination without connecting. A trial has no durable `session`. Raises ConfigError."""
     destination = _new_destination(name, settings, session)
+    destination.about = subject_of(settings.subscription)
     if settings.time == "accepted":
         destination.time_of = lambda notification: notification.at
     return destination

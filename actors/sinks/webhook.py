@@ -90,7 +90,7 @@ class WebhookDestination(Destination):
         return msgspec.json.encode(document)
 
     def _text(self, notification: Notification) -> str:
-        return message_text(self._settings.text, self._sink, notification, zone=self._zone, time_of=self.time_of)
+        return message_text(self._settings.text, self._sink, notification, str, self._zone, self.time_of, self.about)
 
     async def close(self) -> None:
         await self._sender.close()

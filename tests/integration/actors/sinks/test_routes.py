@@ -135,6 +135,23 @@ async def test_a_reading_adds_no_key_or_note_to_the_alarm_of_a_sinks_own_rule(tm
     assert texts(receiver) == ["? entered ?"]
 
 
+@pytest.mark.parametrize("form", ["{}", "{} shared", "condition"])
+@pytest.mark.parametrize(
+    ("per", "expected"), [("sink", "kitchen False"), ("room, `publisher`", "a True"), ("room", "a False")]
+)
+@conversation
+async def test_an_attribute_of_the_rules_key_wins_over_the_sink_and_the_publisher(tmp_path, form, per, expected):
+    rule = f"exists flow then when flow > 5 per {per}"
+    async with Receiver() as receiver:
+        hook = {"url": receiver.url, "text": "{sink} {publisher}"}
+        sinks = {"a": {"filter": "exists condition" if form == "condition" else form.format(rule), "webhook": hook}}
+        async with edge_broker(tmp_path, sinks=sinks, conditions={"leak": rule}) as broker, running(broker, "a"):
+            await publish(broker, [{"flow": 9} | dict.fromkeys(("sink", "publisher", "room"), "kitchen")])
+            await until(lambda: receiver.accepted)
+    sink, publisher = texts(receiver)[0].split()
+    assert f"{sink} {publisher == 'kitchen'}" == expected
+
+
 @conversation
 async def test_an_alert_that_two_keys_share_ends_with_the_second_and_no_device_fires_a_test(tmp_path):
     async with Receiver() as receiver:
