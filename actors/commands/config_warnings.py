@@ -14,11 +14,14 @@ from actors.process.extras import missing_extra
 from cluster.conditions.recipients import sink_hints
 from cluster.config import ClientLimits, Config
 from cluster.config.sections import SESSION_BYTES
+from cluster.config.sinks import Sink
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import MEMORY, MEMORY_ADVICE, OPEN_FILES_ADVICE
 from cluster.helpers.quantities import size_text
 from cluster.helpers.resources import usable_memory
+from cluster.language.limits import WIDEST_LIMITS
 from cluster.rules.hints import subscription_hints
+from cluster.rules.subscription import read_subscription
 from cluster.uplink.privacy.settings import ALL, NONE
 
 if TYPE_CHECKING:
@@ -59,6 +62,7 @@ def _of_filters(site: LocalUplink, defined: Collection[str]) -> Iterator[tuple[s
     filters |= {f"conditions.{one.name}": f"{one.filter} then {one.rule}" for one in definitions}
     for name, sink in config.sinks.items():
         yield from ((f"sinks.{name}.filter", hint) for hint in sink_hints(sink.filter, definitions))
+        yield from _of_templates(name, sink)
     for key in () if privacy is None else ("readings", "never", "raw"):
         if getattr(privacy, key) not in (ALL, NONE, None):
             filters[f"privacy.{key}"] = getattr(privacy, key)
@@ -68,6 +72,15 @@ def _of_filters(site: LocalUplink, defined: Collection[str]) -> Iterator[tuple[s
         yield from ((key, hint) for hint in subscription_hints(text, {*config.conditions, *defined}))
     for text in site.settings.down.filters:  # they select among upstream's conditions, which are not known here
         yield from (("down", hint) for hint in subscription_hints(text))
+
+
+def _of_templates(name: str, sink: Sink) -> Iterator[tuple[str, str]]:
+    rule = read_subscription(sink.subscription, WIDEST_LIMITS)[1]
+    if rule and (rule.when or rule.silent) and not (rule.per and rule.per.parts):
+        for setting in ("text", "title", "key"):
+            if "{key}" in (getattr(getattr(sink, sink.kind), setting, None) or "").replace("{{", ""):
+                hint = "with `per all`, an alarm has no {key}; write {reading.key} for the reading's attribute"
+                yield f"sinks.{name}.{sink.kind}.{setting}", hint
 
 
 def _of_pipeline(config: Config) -> Iterator[tuple[str, str]]:

@@ -65,6 +65,24 @@ def test_config_check_and_check_warn_and_succeed(tmp_path, monkeypatch):
     assert (done.exit_code, done.stderr.count("warning: ")) == (0, 2)
 
 
+@pytest.mark.parametrize(
+    ("rule", "destination", "setting"),
+    [
+        ("when n > 3 per all", "webhook: {url: 'http://127.0.0.1:1/', text: 'key {key}'}", "webhook.text"),
+        ("silent 1m per all", "apprise: {url: 'json://127.0.0.1:1/', title: '{key}'}", "apprise.title"),
+        ("when n > 3 per all", "kafka: {servers: '127.0.0.1:1', topic: t, key: '{{{key}}}'}", "kafka.key"),
+        ("when n > 3 per all", "webhook: {url: 'http://127.0.0.1:1/', text: '{{key}} {reading.key}'}", None),
+        ("when n > 3 per key", "webhook: {url: 'http://127.0.0.1:1/', text: '{key}'}", None),
+        ("only n > 3 per all", "webhook: {url: 'http://127.0.0.1:1/', text: '{key}'}", None),
+    ],
+)
+def test_config_check_warns_of_the_key_of_an_alarm_that_has_none(tmp_path, rule, destination, setting):
+    done = checked(tmp_path, f"sinks:\n  a: {{filter: 'exists n then {rule}', {destination}}}")
+    assert done.exit_code == 0, done.output
+    found = [line for line in done.output.splitlines() if "{reading.key}" in line]
+    assert [f"sinks.a.{setting}: " in line for line in found] == [True] * bool(setting)
+
+
 @pytest.mark.full
 @conversation
 async def test_condition_define_warns_and_defines(tmp_path):
