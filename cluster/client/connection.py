@@ -45,7 +45,7 @@ from cluster.client.notices import Notices
 from cluster.client.tls import TlsError
 from cluster.errors import ConfigError, ConnectionLostError
 from cluster.helpers.timeouts import time_limit
-from cluster.wire.frames import Referral, TokenRenewed, Welcome
+from cluster.wire.frames import MOVE_RESTARTS, Referral, TokenRenewed, Welcome
 
 ATTEMPT_TIMEOUT_S = 5.0
 """Timeout from opening the transport to the broker's Welcome frame, unless the connector sets `patience_s`."""
@@ -292,13 +292,17 @@ class ClientConnection:
                 return
             if self._former is None:
                 self.events.emit("disconnected", self.trouble)
-            if opened and self._channel.is_open:
+            # The old connection still receives everything, so this is no outage.
+            is_restart = self._former is not None and self.trouble.endswith(MOVE_RESTARTS)
+            if is_restart:
+                pass
+            elif opened and self._channel.is_open:
                 self._notices.lost(self.trouble, reconnect=self.reconnect)
             elif (self.count or self._logs_first_attempts) and self._channel.is_open:
                 self._notices.not_connected(self.trouble)
             # `reconnect` applies only after the first login. Until then, the attempts go on until the connect timeout.
             # A migration is also tried again while the old connection is open.
-            is_moving = self._only_migrates and self._former is not None and not opened
+            is_moving = self._only_migrates and self._former is not None and (is_restart or not opened)
             if self.count and not self.reconnect and not is_moving:
                 self._fail(ConnectionLostError(self.trouble))
                 return

@@ -225,8 +225,9 @@ class ClientRequests:
             case frames.MoveOver(is_whole):
                 parts.rule_moves.move_over(session, is_whole=is_whole)
             case frames.Moved(successor):
-                parts.rule_moves.moved(session, successor)
-                parts.client_departure.moved(session)
+                if parts.successors.accepts(session, successor):
+                    parts.rule_moves.moved(session, successor)
+                    parts.client_departure.moved(session)
             case frames.Hello():
                 raise Refusal("malformed", "a second Hello")
 

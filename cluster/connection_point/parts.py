@@ -39,6 +39,7 @@ from cluster.connection_point.migration.rule_moves import RuleMoves
 from cluster.connection_point.migration.session_receiver import SessionReceiver
 from cluster.connection_point.migration.session_sender import SessionSender
 from cluster.connection_point.migration.shedding import Shedding
+from cluster.connection_point.migration.successors import Successors
 from cluster.connection_point.mqtt.births import Births
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.mqtt.held_wills import HeldWills
@@ -478,6 +479,7 @@ class Parts:
             changes=changes,
             retained=retained,
         )
+        self.successors = Successors(membership, table, channel, connections)
         self.notification_writer = NotificationWriter(
             config=config,
             clock=clock,

@@ -35,6 +35,7 @@ from cluster.messages import (
     ClientBegan,
     ClientsClosed,
     ClockSynced,
+    CloseSuccessor,
     Commit,
     ConditionAnswer,
     CutDone,
@@ -360,6 +361,8 @@ class PeerMessages:
                     self._out.append(DivertClients(slot, addresses))
             case TransferRules():
                 parts.rule_moves.receive(sender, content)
+            case CloseSuccessor():
+                parts.successors.received(content)
             case RulesTaken():
                 parts.rule_moves.taken(content)
             case AboutHandover():

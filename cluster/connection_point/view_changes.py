@@ -104,6 +104,7 @@ class ViewChanges:
         parts.barrier.former = None
         parts.client_departure.cancel_barrier()
         parts.connection_sender.cancel()
+        parts.successors.recover()
         parts.publication_intake.start_recovery()
         parts.run_tokens.reset()
         parts.replays.recover()

@@ -125,6 +125,7 @@ from cluster.messages.handover import AboutOffer as AboutOffer
 from cluster.messages.handover import AboutSession as AboutSession
 from cluster.messages.handover import CancelMove as CancelMove
 from cluster.messages.handover import CancelSocket as CancelSocket
+from cluster.messages.handover import CloseSuccessor as CloseSuccessor
 from cluster.messages.handover import ExpectClients as ExpectClients
 from cluster.messages.handover import OfferClient as OfferClient
 from cluster.messages.handover import PrepareMove as PrepareMove

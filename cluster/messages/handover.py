@@ -101,6 +101,13 @@ class RulesTaken(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     former: int
 
 
+class CloseSuccessor(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=35, gc=False):
+    """Asks the receiver to close a migrating SDK client's new session, in which a recovery may have left a gap."""
+
+    successor: int
+    client_id: str
+
+
 class OfferClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=32, gc=False):
     """Asks the receiver to open a moving MQTT client's clean session. An empty `offer` cancels the move."""
 

@@ -1225,6 +1225,8 @@ ServerFrame = (
 
 SESSION_MOVES = "the durable session moves to another connection point"
 """A routine `Bye.reason`, although its code is `unavailable` if there is no address to redirect to."""
+MOVE_RESTARTS = "a recovery has restarted the move"
+"""The `Bye.reason` on the new connection of a moving client, whose old connection still receives everything."""
 RECONNECT_CODES = frozenset({"shutdown", "timeout", "slow", "moved", "too_many", "redirect", "unavailable"})
 """The disconnect codes (`Bye.code`) after which a client reconnects.
 

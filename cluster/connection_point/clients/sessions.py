@@ -14,7 +14,6 @@ from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import ClientPublications, Session
-from cluster.connection_point.state.session_rules import ComingState
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import ACCESS_POINT, Peer, client_key
 from cluster.messages.ids import SESSION_MASK
@@ -78,7 +77,7 @@ class SessionFactory:
             publications=ClientPublications(key),
         )
         if hello.moving and not hello.durable:
-            session.rules.coming = ComingState()
+            self._table.expect_move(session)
         session.outbox.drops.on_drop = self._recent.watcher(key)
         return session
 

@@ -9,7 +9,7 @@ An `Initial` (`retained/initial.py`) is one subscription's progress. The methods
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
 
@@ -30,7 +30,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import Log, RetainedPublication
-from cluster.wire.sequences import Watermarks
+from cluster.wire.sequences import Key, Watermarks
 
 SERVED_AT_ONCE = 32
 """Maximum subscriptions per session that fetch retained messages at once. Each may buffer a page per peer."""
@@ -102,7 +102,7 @@ class InitialDelivery:
                 if self._write_some(session, initial, credit):
                     self._retained.searches.forget(number, initial)
                     del session.subscriptions.serving[initial.number]
-                    if not initial.prune(self._watermarks.upto):
+                    if not initial.prune(self._last_live(session)):
                         _end(session, initial.number)
                     break
                 self._retained.searches.ask_more(number, initial)
@@ -110,7 +110,9 @@ class InitialDelivery:
     def _write_some(self, session: Session, initial: Initial, credit: int) -> bool:
         """Write one frame of buffered retained messages; return whether the subscription now has all of them."""
         batch, skipped = self._take(session, initial, min(credit, PAGE_MESSAGES))
-        self._raise_watermarks((*batch, *skipped))
+        self._raise_watermarks((*batch, *skipped), self._watermarks)
+        if (marks := session.marks) is not None:
+            self._raise_watermarks((*batch, *skipped), marks)
         if session.guard is not None:
             batch = session.guard.admitted_retained(batch)
         batch = addressed_retained(session, initial.number, batch)
@@ -150,7 +152,7 @@ class InitialDelivery:
             batch, skipped = self._take(session, initial, PAGE_MESSAGES)
             if not batch and not skipped:
                 break
-            for key in self._raise_watermarks((*batch, *skipped)):
+            for key in self._raise_watermarks((*batch, *skipped), self._watermarks):
                 # Save the watermark, so that duplicates are detected after a restart.
                 self._journal.write(SaveWatermarks({key: self._watermarks.upto(key)}))
             deduplication.received_from(durable, (one.publisher for one in (*batch, *skipped) if not one.is_final))
@@ -177,21 +179,22 @@ class InitialDelivery:
         limits, wanted = self._limits, _wanted(session, initial)
         return initial.take(most, limits.frame_bytes // 2, wanted, takes_original, limits.string_bytes)
 
-    def _raise_watermarks(self, publications: tuple[RetainedPublication, ...]) -> dict[tuple[str, int], None]:
+    @staticmethod
+    def _raise_watermarks(publications: Iterable[RetainedPublication], marks: Watermarks) -> dict[Key, None]:
         """Advance the deduplication watermarks past the fully delivered publications, and return their publishers.
 
         Retransmissions of these publications are then dropped.
         """
-        origins: dict[tuple[str, int], None] = {}
+        origins: dict[Key, None] = {}
         for one in publications:
             if one.settled and not one.is_final:
-                self._watermarks.raise_to((one.publisher, one.instance), one.sequence)
+                marks.raise_to((one.publisher, one.instance), one.sequence)
                 origins[one.publisher, one.instance] = None
         return origins
 
     def _last_live(self, session: Session) -> Callable[[tuple[str, int]], int]:
         """Return a lookup from (publisher, instance) to the last sequence number seen live for this session."""
-        marks = session.queue.marks
+        marks = session.marks
         return self._watermarks.upto if marks is None else marks.upto
 
     def forget_given(self, elapsed_ms: int) -> None:

@@ -146,7 +146,7 @@ class NotificationIntake:
                 for_replays = chunk if summaries is None else summaries.addressed(session, chunk)
                 self._replays.collect(session, for_replays, message.written)
             repeated_splits: Collection[int | None] = ()
-            if duplicates or session.durable is not None or session.subscriptions.shared_any:
+            if duplicates or session.durable is not None or session.subscriptions.shared_any or session.overlap:
                 # A duplicate is not queued, but its first copy may still be beyond the queue's limit. Acknowledging the
                 # duplicate at once would unblock the publisher too early.
                 new, duplicate_runs = self._deduplicate(session, chunk, runs, chosen, run_of, duplicates)
@@ -171,8 +171,11 @@ class NotificationIntake:
                     self._enqueue(session, results, tokens, runs)
             if splits is not None and chunk.run and is_mqtt_subscriber(self._table, session):
                 chunk = splits.restored(session, chunk, repeated_splits)
-            if session.overlap is not None and chunk.run:  # during a move, two connection points get its matches
-                chunk = session.overlap.admit(chunk, shared_numbers(session))
+            if session.overlap is not None and chunk.run:
+                if session.overlap.keeps(chunk):
+                    continue
+                if session.rules.coming is not None:  # nothing is sent yet, which is not the client's fault
+                    session.outbox.allow_pause(chunk)
             if chunk.run and (session.durable is not None or not self._writer.send_directly(session, chunk)):
                 if is_addressed and session.durable is None and has_results(chunk.runs):
                     session.outbox.allow_published_burst(chunk, self.rule_keys)
@@ -214,11 +217,16 @@ class NotificationIntake:
         """
         if session.queue.frozen:
             return chunk.select(np.arange(0)), []  # the session's next home receives them too
-        if session.queue.marks is not None:  # a migrated session has its own watermarks
-            new = deduplication.deduplicate(session.as_durable, chunk, shared_numbers(session))
+        if session.marks is not None:  # a migrated session has its own watermarks
+            if session.overlap is not None:
+                new = session.overlap.deduplicate(chunk, shared_numbers(session))
+            else:
+                new = deduplication.deduplicate(session.as_durable, chunk, shared_numbers(session))
             if session.subscriptions.shared_any:
                 new = self._groups.deduplicate(session, new, None)
             return new, runs if len(new) < len(chunk) else []
+        if session.overlap is not None:  # it is moving away, so record what its next connection point must skip
+            session.overlap.deduplicate(chunk, ())
         if session.subscriptions.shared_any:
             return self._groups.deduplicate(session, chunk, [index in duplicates for index in chosen]), []
         repeated = sorted({run_of[index] for index in chosen if index in duplicates}) if duplicates else []
@@ -243,7 +251,8 @@ class NotificationIntake:
         if session.durable is not None and chunk.run:
             deduplication.received_from(session.durable, map(_publisher, chunk.runs))
         elif session.rule_subscriptions:
-            session.rules.note(chunk.runs, self._watermarks, self._clock.now_ms)
+            marks = session.marks
+            session.rules.note(chunk.runs, self._watermarks if marks is None else marks, self._clock.now_ms)
         if is_addressed and len(chunk):
             chunk = without_internal(session, chunk)  # before any test that could probe those attributes
         if session.context_filters is not None and len(chunk):

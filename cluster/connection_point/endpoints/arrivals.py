@@ -21,12 +21,10 @@ from cluster.connection_point.migration.release import STEP_MS
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.routing.shared_groups import shared_numbers
 from cluster.connection_point.state.endpoint import ClientEndpoint
-from cluster.connection_point.state.overlap import Overlap
-from cluster.connection_point.state.records import Connection, Refusal, Session
-from cluster.connection_point.state.session_rules import REMEMBERED_MS, ComingState, Sequences
+from cluster.connection_point.state.records import Connection, Refusal
+from cluster.connection_point.state.session_rules import ComingState, Sequences
 from cluster.helpers.empty import NO_DICT
 from cluster.messages.handover import AboutOffer, CancelSocket, OfferClient
-from cluster.messages.ids import SESSION_MASK
 from cluster.wire.frames import Done, Refused, ServerFrame
 
 BUFFERED_BYTES = 256 << 20
@@ -67,8 +65,6 @@ class ConnectionArrivals:
         self._new_number = new_number
         self.stand_ins: dict[tuple[int, int], tuple[Connection, _StandIn]] = {}
         """By the donor's slot and its number for the move."""
-        self._arrived: list[Session] = []
-        """The clean sessions that still skip what their donor had received."""
         self._earlier: dict[tuple[int, int], Sequences] = {}
         """The last sequence that a donor had received from each publisher, by the key of the offer with that list."""
         parts.channel.on_restart.append(self._donor_restarted)
@@ -98,9 +94,8 @@ class ConnectionArrivals:
         session = parts.login.attach(connection, hello)
         session.greeting = False, []  # nothing is sent to a session whose Welcome is pending
         session.awaits_socket = True
-        session.rules.coming = ComingState()
-        session.overlap = Overlap(is_taker=True)
-        session.overlap.earlier = self._earlier.get((donor, offer.earlier_in), NO_DICT)
+        overlap = self._table.expect_move(session)
+        overlap.buffer, overlap.earlier = [], self._earlier.get((donor, offer.earlier_in), NO_DICT)
         self._turns.submit(connection, offer.subscriptions)
 
     def _close(self, key: tuple[int, int]) -> None:
@@ -192,8 +187,7 @@ class ConnectionArrivals:
             return
         connection.session, connection.counted_user = session, former.counted_user
         former.session, former.counted_user = None, ""  # so that removing the stand-in does not end the session
-        session.connection, session.greeting, session.has_moved_here = connection.number, None, True
-        session.awaits_socket = False
+        session.connection, session.greeting, session.awaits_socket = connection.number, None, False
         parts.connections.remove(former)
         parts.connections.traces.attach(connection)
         self._close(state.offer)
@@ -205,14 +199,8 @@ class ConnectionArrivals:
             session.outbox.sift(session.guard.admitted)
         session.rules.coming = ComingState(state.rules)
         parts.rule_moves.move_over(session, is_whole=True)
-        self._table.touched[session.key & SESSION_MASK] = session
-        self._arrived.append(session)
 
-    def expire_marks(self, now_ms: int) -> None:
-        """Stop looking for duplicates in the sessions that arrived long ago."""
+    def expire_offers(self) -> None:
+        """Release the donors' watermarks, once no further offer can refer to them."""
         if not self.stand_ins:
             self._earlier.clear()
-        for session in self._arrived:
-            if session.overlap is not None and session.overlap.marks.tick_expiry(now_ms, REMEMBERED_MS):
-                session.overlap, session.has_moved_here = None, False
-        self._arrived = [session for session in self._arrived if session.has_moved_here]

@@ -7,6 +7,7 @@ The new connection point subscribes first, and the old one lets go after a view 
     client_moves       starts each move, with the protocol for its kind of session
     client_departure   empties a departing connection point, asks SDK clients to move, and obtains the view changes
     rule_moves         transfers the rule state of non-durable sessions
+    successors         protects non-durable sessions from the recoveries around their moves
     session_sender     the protocol for durable sessions, which include persistent MQTT sessions
     session_receiver   its receiving side
     connection_sender  the protocol for clean MQTT sessions, whose receiving side is `endpoints/arrivals.py`

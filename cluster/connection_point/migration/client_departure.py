@@ -182,7 +182,8 @@ class ClientDeparture:
     def _needs_barrier(self) -> bool:
         """Drop the completed moves, and return whether another move or a callback waits for a barrier."""
         sessions = self._table.sessions
-        self._waiting = {key: one for key, one in self._waiting.items() if sessions.get(key) is one and not one.arrived}
+        open_ones = ((number, one) for number, one in self._waiting.items() if sessions.get(number) is one)
+        self._waiting = {number: one for number, one in open_ones if one.moved and not one.arrived}
         return bool(self._waiting or self._callbacks)
 
     def ended(self, session: Session) -> None:

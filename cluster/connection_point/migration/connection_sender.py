@@ -121,7 +121,7 @@ class ConnectionSender:
             self._release.suspend(connection)
             return
         move.taker, move.stage = taker, "offered"
-        session.overlap = session.overlap or Overlap(is_taker=False)
+        session.overlap = session.overlap or Overlap()
         session.overlap.marks.since_ms = None  # restarts the expiry of the marks from an earlier move
         session.given = []  # starts recording what its shared subscriptions receive
         subscriptions = [
@@ -130,13 +130,13 @@ class ConnectionSender:
             if (text := self._lifetimes.continued(session, frame.number, frame.filter))
         ]
         offer = Offer(MovedLogin.of(connection, protocol.login.hello_again()), subscriptions)
+        # The watermarks of this connection point may be ahead of a session that has its own marks.
+        inherited = session.overlap.earlier if session.has_moved_here else None
         if subscriptions:
-            offer.earlier_in = self._earlier_in.setdefault((taker, id(session.overlap.earlier)), self._last_number)
+            offer.earlier_in = self._earlier_in.setdefault((taker, id(inherited)), self._last_number)
         if offer.earlier_in == self._last_number:  # the first offer of its kind in this round carries the watermarks
-            earlier = Watermarks(EARLIER_MAX)
-            for origin, upto in (*session.overlap.earlier.items(), *self._watermarks.latest(EARLIER_MAX)):
-                earlier.raise_to(origin, upto)
-            offer.earlier = [(*origin, upto) for origin, upto in earlier.items()]
+            earlier = self._watermarks.latest(EARLIER_MAX) if inherited is None else inherited.items()
+            offer.earlier = [(*origin, upto) for origin, upto in earlier]
         self._channel.send(taker, OfferClient(self._last_number, msgspec.msgpack.encode(offer)))
 
     def received(self, answer: AboutOffer) -> None:

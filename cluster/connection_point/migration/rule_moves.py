@@ -140,6 +140,7 @@ class RuleMoves:
         coming, rules.coming = rules.coming, None
         if coming is None:
             return
+        self._table.touched[session.key & SESSION_MASK] = session  # its queue has waited for this
         states: dict[int, MovedRule] = {}
         if is_whole and coming.state is not None:
             moved = _moved_rules(coming.state)

@@ -16,5 +16,5 @@ publish_permissions  a session's refused publications, and the check that refuse
 rule_subscription    one subscription's rule state and backlog
 session_rules        per-session state for migrating the rules of non-durable sessions
 replay               the position, buffers and stored form of a subscription with `since`
-overlap              the duplicates to skip while two connection points serve a moving clean session
+overlap              the marks and the buffer of a non-durable session that moves
 """

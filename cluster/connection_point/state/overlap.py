@@ -1,4 +1,9 @@
-"""Removes the duplicates that arise while two connection points serve a moving MQTT client's clean session."""
+"""Removes the duplicates of a session without a disk, while it moves and for some time afterwards.
+
+The old connection point is the *donor*, and the new one the *taker*. The taker's watermarks do not hold for the
+session: it may have received a publication for other clients, while a recovery discarded the copy for the donor. The
+session therefore has its own marks, as a durable one does (`durable/marks.py`).
+"""
 
 from __future__ import annotations
 
@@ -12,29 +17,34 @@ from cluster.messages.handover import SharedMatch
 
 
 class Overlap:
-    """The old connection point (donor) records what it queues. The new one (taker) buffers, and later skips those."""
+    """The marks of a session at its donor or taker, and the notifications that wait for an MQTT client's socket."""
 
-    def __init__(self, *, is_taker: bool) -> None:
+    def __init__(self) -> None:
         self.marks = SessionMarks()  # the last sequence that the session has received from each publisher
-        self.buffer: list[Chunk] | None = [] if is_taker else None  # None unless the session awaits its socket
+        self.buffer: list[Chunk] | None = None  # None unless the session awaits its socket
         self.buffered_bytes = 0
         self.earlier: Sequences = NO_DICT
         """The donor's watermarks from before the move. A recovery can still repeat those publications."""
 
-    def admit(self, chunk: Chunk, shared: Collection[int]) -> Chunk:
-        """Return the notifications to queue now."""
-        if self.buffer is None:
-            for publisher, instance, _ in chunk.runs:
-                self.marks.raise_to((publisher, instance), self.earlier.get((publisher, instance), 0))
-            return self.marks.deduplicate(chunk, shared)
-        self.buffer.append(chunk)
-        self.buffered_bytes += chunk.size
-        return Chunk([], b"", b"", b"", b"", b"", b"")
+    def deduplicate(self, chunk: Chunk, shared: Collection[int]) -> Chunk:
+        """Record the chunk's publications, and return those that the session has not received."""
+        for publisher, instance, _ in chunk.runs if self.earlier else ():
+            self.marks.raise_to((publisher, instance), self.earlier.get((publisher, instance), 0))
+        return self.marks.deduplicate(chunk, shared)
+
+    def keeps(self, chunk: Chunk) -> bool:
+        """Buffer notifications if the session awaits its socket, and return whether it does."""
+        if self.buffer is not None:
+            self.buffer.append(chunk)
+            self.buffered_bytes += chunk.size
+        return self.buffer is not None
 
     def take_over(
         self, marks: list[tuple[str, int, int]], given: list[SharedMatch], shared: Collection[int]
     ) -> list[Chunk]:
         """Stop buffering, and return the buffered notifications that are beyond the donor's marks."""
-        buffer, self.buffer, self.marks = self.buffer or [], None, SessionMarks(marks)
-        self.marks.given = set(given)
-        return [self.admit(chunk, shared) for chunk in buffer]
+        buffer, self.buffer, donor = self.buffer or [], None, SessionMarks(marks)
+        donor.given = self.marks.given = set(given)
+        for origin, upto in donor.items():
+            self.marks.raise_to(origin, upto)
+        return [donor.deduplicate(chunk, shared) for chunk in buffer]

@@ -37,6 +37,7 @@ from cluster.wire.compression import Decompressor
 from cluster.wire.frames import Bye
 from cluster.wire.mqtt_state import GuestLogin
 from cluster.wire.results import ACKNOWLEDGER, PUBLISHER_PREFIX
+from cluster.wire.sequences import Watermarks
 
 if TYPE_CHECKING:
     from cluster.connection_point.state.rule_subscription import RuleSubscription
@@ -351,8 +352,8 @@ class Session:
     arrived: bool = False
     """Whether the last in-flight notification for a migrated client has been queued here."""
     overlap: Overlap | None = None
-    """The deduplication of a clean MQTT session that is moving, or that `has_moved_here` lately."""
-    has_moved_here: bool = False  # true for as long as a clean MQTT session needs its `overlap` after a move
+    """The deduplication of a clean MQTT session that is moving away, or of any session that `has_moved_here`."""
+    has_moved_here: bool = False  # true for as long as a session without a disk needs its own `marks` after a move
     given: list[SharedMatch] | None = None
     """What its shared subscriptions have received since the session began to move away; None unless it does."""
     awaits_socket: bool = False
@@ -374,6 +375,11 @@ class Session:
         """The durable queue of a session that is known to have one."""
         assert self.durable is not None, f"{self.client_id} is not durable"
         return self.durable
+
+    @property
+    def marks(self) -> Watermarks | None:
+        """The session's own watermarks, which replace the connection point's for some time after a move."""
+        return self.overlap.marks if self.overlap is not None and self.has_moved_here else self.queue.marks
 
     @property
     def subscription_texts(self) -> Mapping[int, AskedSubscription | HeldSubscription]:

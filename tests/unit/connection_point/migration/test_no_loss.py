@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from cluster.client.core.move import FormerSession
+from cluster.connection_point.migration import successors
 from cluster.messages import EXIT_POINT, Peer, Publications
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import LEAVER, OTHER, QUICK, publish
@@ -84,10 +85,14 @@ async def send(publisher, n):
     await asyncio.sleep(0.2)
 
 
-@pytest.mark.parametrize("options", [{"durable": True}], ids=str)
-@pytest.mark.parametrize("rule", ["", " then only n > 0"])
+KINDS = pytest.mark.parametrize("options", [{"durable": True}, {}, {"reconnect": "migrate"}], ids=str)
+RULES = pytest.mark.parametrize("rule", ["", " then only n > 0"])
+
+
+@KINDS
+@RULES
 @simulated
-async def test_a_gap_at_the_receiver_is_filled_by_the_retransmission(options, rule):
+async def test_a_gap_at_the_receiver_is_filled_by_the_retransmission(options, rule, caplog):
     async with (
         LocalCluster(config=TWO) as local,
         local.connect("p") as publisher,
@@ -105,3 +110,28 @@ async def test_a_gap_at_the_receiver_is_filled_by_the_retransmission(options, ru
             await local.admin.scale(connection_points=1)
         await publish(publisher, 3)
         assert await read(stream) == [1, 2, 3]
+        assert not [one for one in caplog.messages if "missed" in one]
+
+
+@KINDS
+@RULES
+@simulated
+async def test_a_publication_that_the_receiver_had_for_another_client_is_no_duplicate(options, rule, monkeypatch):
+    monkeypatch.setattr(successors, "REMEMBERED_MS", 1000)  # after a recovery, the marks must outlast this
+    async with (
+        LocalCluster(config=TWO) as local,
+        local.connect("p") as publisher,
+        local.connect("neighbour", connection_point=OTHER.slot) as neighbour,
+        local.connect("lab", connection_point=LEAVER.slot, **QUICK, **options) as client,
+    ):
+        witness, stream = await neighbour.subscribe("exists n"), await client.subscribe("exists n" + rule)
+        with stalled_lane(local, EXIT, LEAVER, is_lost=True):
+            await send(publisher, 1)
+            await send(publisher, 2)
+        with late_retransmissions(local):
+            crash_slice(local, EXIT)
+            await asyncio.sleep(5)
+            await local.admin.scale(connection_points=1)
+            await asyncio.sleep(5)
+        await publish(publisher, 3)
+        assert await read(stream) == await read(witness) == [1, 2, 3]
