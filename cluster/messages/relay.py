@@ -43,7 +43,7 @@ class FoundProgress(msgspec.Struct, frozen=True, array_like=True, tag_field="con
 
 
 class BirthsDeclared(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=53, gc=False):
-    """The aliases of Sparkplug edge nodes. Only new ones replace those that the receiver has."""
+    """The aliases of Sparkplug edge nodes. Unless they `are_new`, they replace only those with a lower version."""
 
     records: list[bytes]
     are_new: bool

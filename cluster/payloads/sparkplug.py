@@ -15,7 +15,7 @@ from __future__ import annotations
 import re
 import struct
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
@@ -35,6 +35,8 @@ Each metric is estimated as _ENTRY_BYTES plus its name.
 
 _ENTRY_BYTES: Final = 250
 _NAME_CHARACTERS: Final = 256
+_VERSION: Final = ""
+"""The key of a declaration's version. No metric has this name, so releases without versions can read the record."""
 _TOPIC = re.compile(r"(?:^|/)(spBv1\.0/[^/]*/[ND](?:BIRTH|DEATH|DATA|CMD)/.*)", re.DOTALL)
 _SIMULTANEOUS_MS: Final = 1000
 """Metrics that were captured within this time of the newest one form one reading, also in a split message."""
@@ -59,8 +61,16 @@ class _Declared(NamedTuple):
     names: dict[int, str]
     """Metric names by alias."""
     types: dict[str, int]
-    """Data types by metric name."""
+    """Data types by metric name. The entry `_VERSION` is no metric's."""
     size_bytes: int
+
+    @property
+    def version(self) -> int:
+        """A number that rises with each change of a device's declarations: about its time in Unix microseconds."""
+        return self.types.get(_VERSION, 0)
+
+    def with_version(self, version: int) -> _Declared:
+        return self._replace(types=self.types | {_VERSION: version})
 
 
 SavedBirth = tuple[str, tuple[str, ...], _Declared]
@@ -114,12 +124,16 @@ class SparkplugDecoder:
         self.size_bytes = 0
         self.changes: dict[tuple[str, tuple[str, ...]], _Declared | None] | None = None
         """The declarations that have yet to be saved, with None for evicted ones. None until `restore` is called."""
+        self.time_us: Callable[[], int] = int  # the wall clock, which orders the births that different processes read
+        self._restored_version = -1  # the highest among the restored declarations, which may be outdated
 
     def restore(self, records: Iterable[bytes]) -> None:
         """Load the records that were saved before a restart, and track changes from now on."""
         self.changes = {}
         for record in records:
-            self._store(*msgspec.msgpack.decode(record, type=SavedBirth))
+            user, key, declared = msgspec.msgpack.decode(record, type=SavedBirth)
+            self._restored_version = max(self._restored_version, declared.version)
+            self._store(user, key, declared)
 
     def take_changes(self) -> list[tuple[bytes, bytes]]:
         """Return the key and the record of each changed declaration. An empty record means that it is deleted."""
@@ -133,10 +147,11 @@ class SparkplugDecoder:
         return [encode((user, key, one)) for user, own in self._declared.items() for key, one in own.items()]
 
     def adopt(self, records: Iterable[bytes], *, replaces: bool) -> None:
-        """Add the records of another process, as changes."""
+        """Add the records of another process, as changes. Without `replaces`, only newer ones replace known ones."""
         for record in records:
             user, key, declared = msgspec.msgpack.decode(record, type=SavedBirth)
-            if replaces or key not in self._declared.get(user, ()):
+            known = self._declared.get(user, {}).get(key)
+            if replaces or known is None or known.version < declared.version:
                 self._store_as_change(user, key, declared)
 
     def declared_for(self, user: str | None, topics: Iterable[str]) -> dict[str, _Declared]:
@@ -185,9 +200,9 @@ class SparkplugDecoder:
         levels, key = _levels(topic)[1], _device_key(topic)
         is_birth = _message_type(levels) in ("NBIRTH", "DBIRTH")
         previous = self._pop_declared(user, key)  # `_store` puts them back as the most recently used
-        declared = _declarations(metrics, len(topic)) if is_birth else previous
+        declared = self._versioned(_declarations(metrics, len(topic)), previous) if is_birth else previous
         if user is not None and declared is not None:
-            if self.changes is not None and declared is not previous and declared != previous:
+            if self.changes is not None and declared is not previous:
                 self.changes[user, key] = declared
             self._store(user, key, declared)
         names, types, _ = declared or _Declared({}, {}, 0)
@@ -211,6 +226,13 @@ class SparkplugDecoder:
         labels = (("message_type", _message_type(levels)),) if source else ()
         blank = Measured([], source, labels=labels)
         return DecodedReadings(_readings(named, blank, sent_ms, is_birth, splits), skipped)
+
+    def _versioned(self, declared: _Declared, previous: _Declared | None) -> _Declared:
+        """Return a birth's declarations with a new version, or `previous` if they are known to be current."""
+        version = -1 if previous is None else previous.version
+        if previous is not None and version > self._restored_version and declared.with_version(version) == previous:
+            return previous
+        return declared.with_version(max(version, self._restored_version, self.time_us()) + 1)
 
     def _pop_declared(self, user: str | None, key: tuple[str, ...]) -> _Declared | None:
         if user is None or (declared := self._declared.get(user, {}).pop(key, None)) is None:

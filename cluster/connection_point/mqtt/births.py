@@ -19,6 +19,7 @@ class Births:
         self._journal = journal
         self._known = known
         self._informed: list[int] = []  # the slots that have been sent all declarations
+        channel.on_restart.append(self._send_all)  # it may have crashed before it had stored the latest ones
 
     def flush(self, *, is_news: bool = True) -> None:
         """Store the changed declarations, and send them on if they were made here."""
@@ -33,8 +34,12 @@ class Births:
         """Send all declarations to the connection points that have joined."""
         former, self._informed = self._informed, self._membership.others
         for slot in self._informed:
-            if slot not in former and (records := self._known.records()):
-                self._channel.send(slot, BirthsDeclared(records, are_new=False))
+            if slot not in former:
+                self._send_all(slot)
+
+    def _send_all(self, slot: int) -> None:
+        if records := self._known.records():
+            self._channel.send(slot, BirthsDeclared(records, are_new=False))
 
     def received(self, message: BirthsDeclared) -> None:
         self.flush()  # send local changes first, so that they are not mistaken for adopted ones

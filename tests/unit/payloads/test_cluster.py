@@ -8,12 +8,15 @@ import msgpack
 import pytest
 
 from cluster.config import config_from
+from cluster.messages import ACCESS_POINT, CONNECTION_POINT, Peer
 from cluster.mqtt.packets import Properties, PubackPacket, PublishPacket, Will
 from cluster.testing import LocalCluster
 from cluster.users.secrets import stored_secret
+from tests.support.cluster.faults import crash, machine_of, stalled_lane
 from tests.support.conversation import conversation
 from tests.support.inputs.payloads import metric, sparkplug
 from tests.support.mqtt.device import Device
+from tests.support.waiting import until
 
 CASES = {
     "tele/barn": ("BME.t", lambda t: f'{{"BME":{{"t":{t}}},"DHT":{{"h":nan}}}}'.encode()),
@@ -92,6 +95,28 @@ async def test_aliases_belong_to_the_user_who_declared_them():
         await again.subscribe("#?t == 7")
         await publish(again, "spBv1.0/g/NDATA/n", data := sparkplug(metric(alias=1, int=7)))
         assert await again.message() == ("spBv1.0/g/NDATA/n", data)
+
+
+@pytest.mark.parametrize("crashed", [0, 1], ids=["declarer", "peer"])
+@conversation
+async def test_the_newest_birth_holds_everywhere_after_a_crash(crashed):
+    def names(slot):
+        declared = machine_of(local, Peer(CONNECTION_POINT, slot)).parts.payloads.sparkplug.declared_for("", [topic])
+        return [one.names for one in declared.values()]
+
+    topic, peer = "spBv1.0/g/NBIRTH/n", Peer(CONNECTION_POINT, 1)
+    async with cluster(connection_points=2) as (local, port):
+        node = await Device().connect(port, "node")
+        await publish(node, topic, sparkplug(metric(name="temperature", alias=1, int=0)))
+        await until(lambda: names(1))
+        with stalled_lane(local, Peer(ACCESS_POINT, 0), peer, is_lost=True):
+            await publish(node, topic, sparkplug(metric(name="pressure", alias=1, int=0)))
+            crash(local, peer._replace(slot=crashed))
+        await until(lambda: local.status()["recovered"] and names(0) == names(1))
+        bridge = await Device().connect(await local.listen_mqtt(connection_point=1), "bridge")
+        await bridge.subscribe("#?pressure == 7")
+        await publish(bridge, "spBv1.0/g/NDATA/n", data := sparkplug(metric(alias=1, int=7)))
+        assert await bridge.message() == ("spBv1.0/g/NDATA/n", data)
 
 
 @conversation
