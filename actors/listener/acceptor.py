@@ -193,5 +193,7 @@ class Acceptor:
         task.add_done_callback(self.connecting.discard)
 
     async def _serve(self, connect: Callable[[], Awaitable[object]]) -> None:
-        with contextlib.suppress(OSError):  # the client has already disconnected
+        try:
             await connect()
+        except OSError as error:  # the client has already disconnected
+            error.__traceback__ = None  # its frames can refer to a future that holds the error, which is a cycle

@@ -79,6 +79,14 @@ class WebSocket:
             self._frames.send_close(CloseCode.NORMAL_CLOSURE)
         self.is_over = True
 
+    def release(self) -> None:
+        """Break the library's reference cycles (`runtime/garbage.py`). No method may be called afterwards."""
+        error: BaseException | None = self._frames.handshake_exc
+        while error is not None:  # the refused request holds its error, and the error's frames hold the request
+            error.__traceback__, error = None, error.__context__
+        # The parser, the subprotocol callback and the tracebacks of stored errors all refer back to the protocol.
+        vars(self._frames).clear()
+
     def to_send(self) -> bytes:
         writes = self._frames.data_to_send()
         self.is_over = self.is_over or b"" in writes  # an empty chunk signals end of stream

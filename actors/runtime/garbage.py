@@ -1,7 +1,8 @@
 """Keeps the pauses of Python's garbage collector short, because a pause stops every slice of a process.
 
-The data path creates no reference cycles, and neither do clients that come and go (`tests/sim/churn.py` checks that).
-Objects that have survived two collections are therefore hardly ever garbage, and are scanned again only rarely.
+The data path creates no reference cycles, and neither do clients that come and go. `tests/sim/churn.py` checks that for
+the state machines, and `tests/integration/actors/test_reference_cycles.py` for real sockets. Objects that have survived
+two collections are therefore hardly ever garbage, and are scanned again only rarely.
 """
 
 from __future__ import annotations
