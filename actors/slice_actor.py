@@ -194,3 +194,8 @@ class SliceActor:
             self._host.stop(peer, incarnation)
             await self._host.stopped()
         write_summaries()
+
+    async def flushed(self) -> None:
+        """Wait until the clients of the stopped slices have read their last bytes, or have run out of time."""
+        if self._is_prepared:
+            await self._host.flushed()

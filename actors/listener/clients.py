@@ -18,7 +18,7 @@ from collections.abc import Callable
 
 from actors.listener.acceptor import Acceptor
 from actors.listener.certificate_files import CertificateFiles
-from actors.listener.client_socket import READ_BYTES, ClientSocket
+from actors.listener.client_socket import DRAINED, READ_BYTES, ClientSocket
 from actors.listener.gathering import Gathering
 from actors.listener.handshakes import Handshakes
 from actors.listener.lobby import Lobby, Queued, batch_size
@@ -55,6 +55,7 @@ In addition, each new connection triggers the cleanup of one closed connection.
 """
 CATCH_UP_S, CATCH_UP_MAX_S = 0.001, 1.0
 """The first and the longest pause before `catch_up` checks a socket again. A client may never stop sending."""
+FLUSHED_POLL_S = 0.05
 COLLECT_EVERY = 250
 """The number of new connections after which the young generations of objects are collected.
 
@@ -288,6 +289,11 @@ class Clients:
         for client in list(self.sockets.values()):
             client.close()
 
+    async def flushed(self) -> None:
+        """Wait, after `close`, until every socket has closed. Each has its own time limit."""
+        while self.sockets:
+            await asyncio.sleep(FLUSHED_POLL_S)
+
     def gauges(self) -> dict[str, int]:
         """Return the metrics of the certificate that expires first."""
         found = (handshakes.files.gauges() for handshakes in self._all_handshakes)
@@ -315,7 +321,10 @@ class Clients:
             if data:
                 client.write(data)
             self.gathering.release(connection)
-            client.close()
+            if data and data[-1] == DRAINED:
+                client.linger()
+            else:
+                client.close()
 
     def pass_on(self, order: PassClient) -> None:
         """Flush a client's buffered bytes, and pass its socket to another connection point."""

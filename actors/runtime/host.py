@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from actors.process.tasks import Tasks
 from actors.runtime.local_lanes import LocalLanes
 from actors.runtime.shell import Shell
 from actors.runtime.start import start_role
@@ -25,6 +26,7 @@ class SliceHost:
         self._handover = LocalLanes()
         self._starting: dict[SliceKey, asyncio.Task[None]] = {}
         self._stopping: set[asyncio.Task[None]] = set()
+        self._flushing = Tasks()  # one for each stopped slice that still has client sockets
         self.shells: dict[SliceKey, Shell] = {}
         """The shell of each slice that is running or restoring its saved data."""
 
@@ -84,7 +86,7 @@ class SliceHost:
         if (task := self._starting.pop((peer, incarnation), None)) is not None:
             task.cancel()
         elif shell is not None:
-            task = asyncio.create_task(_stop(shell))
+            task = asyncio.create_task(self._stop(shell))
         else:
             return
         self._stopping.add(task)
@@ -95,9 +97,14 @@ class SliceHost:
         if self._stopping:
             await asyncio.wait(self._stopping)
 
+    async def flushed(self) -> None:
+        """Wait until the stopped slices have no client sockets left. Ending the process earlier loses their output."""
+        if self._flushing:
+            await asyncio.wait(self._flushing)
 
-async def _stop(shell: Shell) -> None:
-    await shell.stop()
-    # The process lives on, and the shell is part of cycles, which are rarely collected. A matcher's index is large.
-    shell.handler = shell.idling = None
-    shell.companions.clear()
+    async def _stop(self, shell: Shell) -> None:
+        await shell.stop()
+        self._flushing.start(shell.clients.flushed())
+        # The process lives on, and the shell is part of cycles, which are rarely collected. A matcher's index is large.
+        shell.handler = shell.idling = None
+        shell.companions.clear()

@@ -2,7 +2,7 @@
 
 Actors are detached, so they outlive their creator. An actor is named `layer-slot-incarnation` after its first slice,
 and the store has the actor's name for every other slice, and for those in a former spare. An actor is killed after its
-last slice has stopped.
+last slice has stopped, and its clients have read what was written to them.
 
 Ray calls block, for a long time if the Ray cluster is full, so they run in threads off the coordinator's event loop.
 """
@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 STOP_S = 20.0
 """How long a stopping process may take to close its ports and finalise its output files before it is killed."""
+FLUSH_S = 65.0
+"""How long it may then wait for its clients to read. It exceeds MOVED_LINGER_S, the longest limit of a socket."""
 
 FAILURES_KEPT = 100
 
@@ -92,6 +94,7 @@ class RaySupervisor:
         self._make = make
         self._start = start
         self._processes: dict[str, _Process] = {}  # by the actor's name
+        self._flushing: set[_Process] = set()  # those that have stopped, and only wait for their clients
         self._tasks = Tasks()
         self._closed = False
         self.failures: deque[str] = deque(maxlen=FAILURES_KEPT)
@@ -193,6 +196,7 @@ class RaySupervisor:
         self._closed = True
         await self._spares.close()
         await asyncio.gather(*(self._stop(peer, incarnation) for peer, incarnation in processes))
+        await asyncio.gather(*map(self._end, self._flushing))
         self._store.close()
 
     async def _begin(self, peer: Peer, incarnation: int, client_address: str, process: _Process, label: str) -> None:
@@ -262,17 +266,28 @@ class RaySupervisor:
         async def stop() -> None:
             if process.is_ending:
                 return
+            has_stopped = False
             with contextlib.suppress(Exception):  # it may be dead or unresponsive
                 actor = await process.actor
                 async with asyncio.timeout(STOP_S):
                     await call(actor.stop, peer, incarnation)
                 process.running.discard((peer, incarnation))
+                has_stopped = True
             process.stopping -= 1
             if not (process.wanted or process.stopping or process.is_ending):
                 process.is_ending = True
+                if has_stopped and not self._closed:
+                    await self._flush(process)
                 await self._end(process)
 
         return self._tasks.start(stop())
+
+    async def _flush(self, process: _Process) -> None:
+        self._flushing.add(process)
+        with contextlib.suppress(Exception):  # it may have died or hung since
+            async with asyncio.timeout(FLUSH_S):
+                await call((await process.actor).flushed)
+        self._flushing.discard(process)
 
     async def _end(self, process: _Process) -> None:
         try:

@@ -31,6 +31,7 @@ class Loading:
         monkeypatch.setattr(module, "_load_output", lambda: self._load("output"))
         monkeypatch.setattr("actors.runtime.host.start_role", self._start)
         self.failed: dict[str, Any] = {}
+        self.clients = AsyncMock()
         self.prepared, self.left = Mock(), Mock()
         monkeypatch.setattr(module, "prepare_process", self.prepared)
         monkeypatch.setattr(module, "leave", self.left)
@@ -42,7 +43,7 @@ class Loading:
     async def _start(self, peer: Peer, *_: object, created: Any, failed: Any, **__: object) -> None:
         self.started.append(peer.layer)
         self.failed[peer.layer] = failed
-        created(Mock(stop=AsyncMock()))
+        created(Mock(stop=AsyncMock(), clients=self.clients))
 
     def start(self, actor: SliceActor, layer: str) -> asyncio.Task[None]:
         config = msgspec.json.encode(Config())
@@ -141,6 +142,19 @@ async def test_only_a_slice_that_raises_ends_a_shared_process(loading: Loading) 
     loading.left.assert_not_called()
     loading.failed[ACCESS_POINT](ZeroDivisionError())
     loading.left.assert_called_once()
+
+
+@conversation
+async def test_unread_client_sockets_delay_the_end_of_the_process_but_not_the_next_slice(loading: Loading) -> None:
+    actor, has_read = SliceActor(), asyncio.Event()
+    loading.clients.flushed = has_read.wait
+    await loading.start(actor, ACCESS_POINT)
+    await actor.stop(Peer(ACCESS_POINT, 0), 1)
+    flushing = asyncio.create_task(actor.flushed())
+    await loading.start(actor, EXIT_POINT)
+    assert not flushing.done()
+    has_read.set()
+    await flushing
 
 
 @conversation

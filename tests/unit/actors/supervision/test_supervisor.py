@@ -11,13 +11,15 @@ from typing import Any
 
 import pytest
 
+from actors.listener.client_socket import MOVED_LINGER_S
 from actors.storage.store import CoordinatorStore
 from actors.supervision import supervisor as module
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.supervisor import RaySupervisor
+from cluster.client.connection import FORMER_S
 from cluster.messages import EXIT_POINT, MATCHER, Died, Event, Loads, Peer, SpawnFailed
 from tests.support.conversation import conversation
-from tests.support.waiting import deadline
+from tests.support.waiting import deadline, until
 
 PEER = Peer(MATCHER, 3)
 OTHER = Peer(EXIT_POINT, 0)
@@ -43,6 +45,8 @@ class Actor:
         self.calls: list[str] = []
         self.last = Method("last", self.calls)
         self.stop = Method("stop", self.calls)
+        self.flushed = Method("flushed", [])
+        self.flushed.result.set_result(None)
 
 
 class Bench:
@@ -168,6 +172,42 @@ async def test_a_process_that_was_stopped_has_not_died(bench: Bench) -> None:
     assert bench.told == []
     assert bench.actor().calls == ["last", "stop"]
     assert bench.killed == [bench.actor()]
+
+
+async def stop_with_unread_sockets(bench: Bench) -> Actor:
+    bench.supervisor.spawn(PEER, 9, "")
+    await bench.settle()
+    actor = bench.actor()
+    actor.flushed = Method("flushed", actor.calls)
+    actor.stop.result.set_result(None)
+    bench.supervisor.stop(PEER, 9)
+    await until(lambda: "flushed" in actor.calls or bench.killed)
+    return actor
+
+
+@going
+async def test_a_stopped_process_is_killed_only_when_its_clients_have_read(bench: Bench) -> None:
+    actor = await stop_with_unread_sockets(bench)
+    assert bench.killed == []
+    actor.flushed.result.set_result(None)
+    await bench.settle()
+    assert bench.killed == [actor]
+
+
+@going
+async def test_the_wait_for_the_clients_has_a_limit(bench: Bench) -> None:
+    assert module.FLUSH_S > MOVED_LINGER_S >= FORMER_S
+    bench.monkeypatch.setattr(module, "FLUSH_S", 0.01)
+    actor = await stop_with_unread_sockets(bench)
+    await bench.settle()
+    assert bench.killed == [actor]
+
+
+@going
+async def test_the_end_of_the_cluster_kills_a_process_that_waits_for_its_clients(bench: Bench) -> None:
+    actor = await stop_with_unread_sockets(bench)
+    await bench.supervisor.close([])
+    assert bench.killed == [actor]
 
 
 @going
