@@ -31,9 +31,13 @@ class Losses:
         self._dropped = self._dead = 0  # quota drops and dead letters, until `take_counts`
         self.unreported: Unreported = NO_DICT
         self.reported: Unreported = NO_DICT
-        """The totals sent to this instance of the client, for `Welcome.dropped`. They are not stored."""
+        """The totals sent to this instance of the client, for `Welcome.dropped`."""
         self._positions: dict[str, list[int]] = NO_DICT
         """For each reason, the unreported positions that the client may already have received."""
+
+    def restore(self, unreported: Unreported, reported: Unreported) -> None:
+        """Continue with the records of an earlier process, or of the session's former connection point."""
+        self.unreported, self.reported = unreported or NO_DICT, reported or NO_DICT
 
     def record_loss(self, entry: OwedNotification, reason: str, *, sent: bool) -> None:
         """Record a removed notification. `sent` is True if the client may have received it."""

@@ -20,7 +20,6 @@ from cluster.connection_point.durable.restoring import resume_retained
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable.state import decode_deliveries, decode_state
 from cluster.connection_point.queue.interface import HeldSubscription
-from cluster.helpers.empty import NO_DICT
 from cluster.messages.handover import SharedMatch
 from cluster.wire import columns
 from cluster.wire.results import PUBLISHER_PREFIX
@@ -108,7 +107,7 @@ def take_over(
     session.mqtt = state.mqtt
     session.publishers.inherit(state.recent_digests)
     session.usage.is_owned, session.identity = session.is_owned or state.owned, state.identity or session.identity
-    session.losses.unreported = state.unreported or NO_DICT
+    session.losses.restore(state.unreported, state.reported)
     queued_here = session.queue.put_before(state.upto, state.next_position, state.settled, entries)
     progress = session.progress
     progress.deliveries = decode_deliveries(deliveries)

@@ -11,7 +11,6 @@ from cluster.connection_point.durable.state import SavedState, decode_deliveries
 from cluster.connection_point.journal import ASIDE, Journal, SavedSession
 from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.stored_policy import parse_policy
-from cluster.helpers.empty import NO_DICT
 from cluster.wire.sequences import Ranges
 
 
@@ -33,7 +32,7 @@ def restore_session(
     session.publishers.inherit(state.recent_digests)
     if state.moved:
         session.marks = SessionMarks(saved.marks)
-    session.losses.unreported = state.unreported or NO_DICT
+    session.losses.restore(state.unreported, state.reported)
     for held in saved.subscriptions:
         session.subscriptions[held.number] = HeldSubscription(held.filter, parse_policy(held.policy), held.normal_form)
     _restore_queues(session, saved, state)

@@ -513,6 +513,7 @@ class DurableSession(SessionQueue):
             context_retained=sorted(self.context_retained),
             identity=self.identity,
             digests=self.publishers.digests,
+            reported=self.losses.reported,
         )
 
     def on_disk(self, receipt: Any) -> None:

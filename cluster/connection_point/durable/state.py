@@ -46,6 +46,7 @@ class SavedState(msgspec.Struct, array_like=True):
     """(publisher, instance) of the recent notifications. Earlier releases saved it instead of `digests`."""
     identity: str = ""  # the `Permission.identity` of the session's user
     digests: bytes | None = None  # hashes of the recent publishers' names (`RecentPublishers.digests`)
+    reported: Unreported = {}  # the totals of the drops that were sent to `instance`, which may have missed the last
 
     @property
     def recent_digests(self) -> bytes | None:

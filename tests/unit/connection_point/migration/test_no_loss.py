@@ -6,13 +6,15 @@ import asyncio
 from contextlib import contextmanager
 
 import pytest
+from msgspec.structs import replace
 
+from cluster.client.core.delivery import Delivery
 from cluster.client.core.move import FormerSession
 from cluster.connection_point.migration import successors
 from cluster.messages import EXIT_POINT, Peer, Publications
 from cluster.testing import LocalCluster
-from tests.support.cluster.durable import LEAVER, OTHER, QUICK, publish
-from tests.support.cluster.faults import crash_slice, stalled_lane
+from tests.support.cluster.durable import LEAVER, OTHER, QUICK, durable, publish
+from tests.support.cluster.faults import crash, crash_slice, stalled_lane
 from tests.support.conversation import simulated
 from tests.unit.connection_point.durable.rules_support import TWO
 
@@ -135,3 +137,22 @@ async def test_a_publication_that_the_receiver_had_for_another_client_is_no_dupl
             await asyncio.sleep(5)
         await publish(publisher, 3)
         assert await read(stream) == await read(witness) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("interruption", ["move", "crash"])
+@simulated
+async def test_a_report_of_drops_that_is_lost_with_the_connection_is_counted_later(interruption, monkeypatch):
+    config = replace(TWO, durable=replace(TWO.durable, queue_messages=3))
+    async with (
+        LocalCluster(config=config) as local,
+        local.connect("p") as publisher,
+        durable(local, connection_point=LEAVER.slot, receive_window=1) as client,
+    ):
+        stream = await client.subscribe("exists n", policy="drop_oldest")
+        with monkeypatch.context() as patch:
+            patch.setattr(Delivery, "drop", lambda *_: None)
+            await publish(publisher, *range(10))
+            await asyncio.sleep(1)
+        await local.admin.scale(connection_points=1) if interruption == "move" else crash(local, LEAVER)
+        await asyncio.sleep(5)
+        assert (len(await read(stream)), client.dropped) == (3, {"quota": 7})
