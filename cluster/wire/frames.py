@@ -331,8 +331,9 @@ class Moved(Frame, frozen=True, array_like=True, tag=8, gc=False):
 class MoveOver(Frame, frozen=True, array_like=True, tag=15, gc=False):
     """Notify the new connection point that a migrating client's old connection has closed.
 
-    Sent only if Welcome had a `successor`. Until MoveOver arrives, the rules of the reopened subscriptions emit
-    nothing.
+    Sent only if Welcome had a `successor`. Until MoveOver arrives, a client that has set `Hello.folds` gets no Notify
+    frame. If the cluster recovers from a crash meanwhile, the broker may close the new connection with Bye `moved`. The
+    client then opens another, and sends Moved again.
     """
 
     is_whole: bool
@@ -664,7 +665,7 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     """Whether an ended subscription that SetAside resumes receives its `ended` result again, after its backlog."""
     dropped: dict[str, tuple[int, dict[int, int]]] = {}
     """The totals of the Dropped frames that a durable queue has sent to this instance, which may have missed some.
-    For each reason: the notifications, and their counts by subscription number. A restart or a move resets them."""
+    For each reason: the notifications, and their counts by subscription number."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):

@@ -174,7 +174,7 @@ class NotificationIntake:
             if session.overlap is not None and chunk.run:
                 if session.overlap.keeps(chunk):
                     continue
-                if session.rules.coming is not None:  # nothing is sent yet, which is not the client's fault
+                if session.awaits_move:  # nothing is sent yet, which is not the client's fault
                     session.outbox.allow_pause(chunk)
             if chunk.run and (session.durable is not None or not self._writer.send_directly(session, chunk)):
                 if is_addressed and session.durable is None and has_results(chunk.runs):

@@ -408,6 +408,11 @@ class Session:
         return self.rules.are_stopped or self.queue.frozen
 
     @property
+    def awaits_move(self) -> bool:
+        """Whether the client is moving here, and gets nothing before its MoveOver (`migration/successors.py`)."""
+        return self.rules.coming is not None and self.supports_rules  # a client without rules need not send that
+
+    @property
     def is_within_limit(self) -> bool:
         """Whether all queued notifications fit within the queue's limit."""
         return self.queue.admits(self.queue.last)
