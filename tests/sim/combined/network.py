@@ -251,6 +251,8 @@ class Network:
     def _stop(self, peer, incarnation):
         self.assembly.stop(peer, incarnation)
         if peer not in self.assembly.roles:
+            # Unlike in a crash, the client still gets what was written before the broker closed its socket.
+            self.sockets = {at: one for at, one in self.sockets.items() if one.peer != peer or not one.was_expelled}
             self._cut_all(peer)
 
     def _cut_all(self, peer):
