@@ -102,6 +102,8 @@ class InitialDelivery:
                 if self._write_some(session, initial, credit):
                     self._retained.searches.forget(number, initial)
                     del session.subscriptions.serving[initial.number]
+                    if initial.number not in session.rule_subscriptions:
+                        session.rules.remember(initial.unsettled())
                     if not initial.prune(self._last_live(session)):
                         _end(session, initial.number)
                     break
@@ -110,9 +112,12 @@ class InitialDelivery:
     def _write_some(self, session: Session, initial: Initial, credit: int) -> bool:
         """Write one frame of buffered retained messages; return whether the subscription now has all of them."""
         batch, skipped = self._take(session, initial, min(credit, PAGE_MESSAGES))
-        self._raise_watermarks((*batch, *skipped), self._watermarks)
-        if (marks := session.marks) is not None:
-            self._raise_watermarks((*batch, *skipped), marks)
+        self._raise_watermarks((*batch, *skipped), marks := self._watermarks)
+        if session.marks is not None:
+            self._raise_watermarks((*batch, *skipped), marks := session.marks)
+        # After a crash, the search of the client's next session would not find these, and so not raise its marks.
+        if storing := [(one.publisher, one.instance, one.time_us) for one in batch if one.is_storing]:
+            session.rules.note(storing, marks, self._retained.now_ms)
         if session.guard is not None:
             batch = session.guard.admitted_retained(batch)
         batch = addressed_retained(session, initial.number, batch)

@@ -10,6 +10,8 @@ While it moves, the client has two sessions (`client_departure.py`):
 4. The client sends MoveOver to the new connection point. If the client received that Bye and the state has arrived, the
    rules resume (`rule_resumption.py`). Otherwise they start empty and emit `restarted`.
 
+The state also lists the retained messages that the old session has delivered, and whose live copies may still arrive.
+
 The client triggers step 4, because only the client knows whether it received all output of the old rules.
 """
 
@@ -18,8 +20,11 @@ from __future__ import annotations
 from functools import partial
 
 import msgspec
+import numpy as np
 
 from cluster.connection_point.channel import PeerChannel
+from cluster.connection_point.durable.marks import matches_of
+from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.routing.changes import PendingChanges
@@ -42,16 +47,44 @@ class _MovedRules(msgspec.Struct, array_like=True):
     """The last sequence that the rules processed from each publisher."""
     rule_states: dict[int, MovedRule]
     retained: list[Retained]
+    unsettled: list[Retained]
 
 
 _moved_rules = msgspec.msgpack.Decoder(_MovedRules).decode
 
 
 def moved_rules(session: Session) -> bytes:
-    """Serialise the state of a session's rules, for `ComingState.state`."""
+    """Serialise the state of a session's rules and retained messages, for `ComingState.state`."""
     rules = session.rules
     rule_states = {number: subscription.moved() for number, subscription in session.rule_subscriptions.items()}
-    return msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), rule_states, [*rules.retained]))
+    moved = _MovedRules(rules.receives, rules.marks(), rule_states, [*rules.retained], [*rules.unsettled])
+    return msgspec.msgpack.encode(moved)
+
+
+def _skip_delivered(session: Session, moved: _MovedRules) -> None:
+    """Drop what the old session has delivered and the SDK cannot recognise: the live copies of retained messages."""
+    initials, guard = session.subscriptions.initials, session.guard
+    copies = {one for one in moved.unsettled if one[0] in session.subscriptions.held}
+    for number, publisher, instance, sequence in copies:
+        if number not in initials:
+            initials[number] = Initial(number, b"")
+            initials[number].end()
+        initials[number].resume([(publisher, instance, [sequence])])
+    session.rules.remember(sorted(copies))
+    if session.marks is not None:
+        for origin, upto in moved.marks.items():
+            session.marks.raise_to(origin, upto)
+    marks = {} if session.publications.is_mqtt else moved.marks  # that queue begins with the old session's backlog
+
+    def is_new(match: Retained) -> bool:
+        return match not in copies and match[3] > marks.get(match[1:3], 0)
+
+    def sieve(chunk: Chunk) -> Chunk:
+        chunk = chunk if chunk.facts else chunk.with_hits(np.array([is_new(one) for _, one in matches_of(chunk)]))
+        return chunk if guard is None or not len(chunk) else guard.admitted(chunk)  # this replaces the guard's sieve
+
+    if copies or marks:
+        session.outbox.sift(sieve)
 
 
 class RuleMoves:
@@ -90,7 +123,8 @@ class RuleMoves:
         Call this only after all output of the rules has been written to the client.
         """
         rules = session.rules
-        if session.rule_subscriptions and rules.successor is not None and not rules.are_stopped:
+        has_state = session.rule_subscriptions or rules.unsettled or rules.marks()
+        if has_state and rules.successor is not None and not rules.are_stopped:
             rules.are_stopped = True
             slot = slot_of(ClientKey(rules.successor))
             if self._membership.has_slot(slot):
@@ -144,6 +178,7 @@ class RuleMoves:
         states: dict[int, MovedRule] = {}
         if is_whole and coming.state is not None:
             moved = _moved_rules(coming.state)
+            _skip_delivered(session, moved)
             if moved.receives == rules.receives:
                 states, rules.taken_before = moved.rule_states, moved.marks
                 rules.retained = rules.retained | dict.fromkeys(moved.retained, self._retained.now_ms)

@@ -230,10 +230,14 @@ class Initial:
         """Return (publisher, instance, sequences) of the delivered messages that may arrive again live."""
         return [(*origin, sorted(sequences)) for origin, sequences in self._given.items()]
 
+    def unsettled(self) -> list[tuple[int, str, int, int]]:
+        """Return the same as `given`, as (subscription number, publisher, instance, sequence)."""
+        return [(self.number, *origin, one) for origin, sequences in self._given.items() for one in sequences]
+
     def resume(self, given: Iterable[tuple[str, int, list[int]]]) -> None:
-        """After a restart, restore the list of delivered retained messages that may still arrive live."""
+        """Add the retained messages that were delivered before a restart or a move, and may still arrive live."""
         for publisher, instance, sequences in given:
-            self._given[publisher, instance] = set(sequences)
+            self._given.setdefault((publisher, instance), set()).update(sequences)
 
     def came_live(self, origin: Origin, sequence: int) -> None:
         """Record a live notification received before a restart. Call this in each publisher's sequence order."""

@@ -243,7 +243,10 @@ class RetainedService:
         """
         for sequence in rejected:
             self.store.remove((publisher, instance, sequence))
-        return self._last_batch if self.store.settle(publisher, instance, first, last) else 0
+        if not self.store.settle(publisher, instance, first, last):
+            return 0
+        self.searches.storing[publisher, instance] = self._last_batch
+        return self._last_batch
 
     # Peers --------------------------------------------------------------------------------------------------------
 
@@ -409,6 +412,8 @@ class RetainedService:
         self.now_ms = self.searches.now_ms = self.handover.now_ms = now_ms
         self.counters["valid_expired"] += self.store.expire(now_ms)
         self.in_flight.tick(now_ms)
+        if storing := self.searches.storing:
+            self.searches.storing = {origin: batch for origin, batch in storing.items() if not self._journal.has(batch)}
         if self._peers.is_silent:
             return
         self.replacing.tick(now_ms)

@@ -5,7 +5,7 @@ See `migration/rule_moves.py`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from cluster.helpers.empty import NO_DICT
@@ -18,6 +18,7 @@ Retained = tuple[int, str, int, int]
 
 REMEMBERED_MS = 120_000
 """Minimum time that a publisher is tracked after its last match. It exceeds a client's migration timeout."""
+UNSETTLED_MAX = 10_000
 
 
 @dataclass(slots=True)
@@ -48,6 +49,11 @@ class SessionRules:
     The rule skips these publications if their publisher retransmits them. One watermark per publisher would also skip
     earlier publications that the rule has not received yet.
     """
+    unsettled: Sequence[Retained] = ()
+    """The retained messages that subscriptions without a rule received while they were still in flight.
+
+    Here, `Initial` and then the watermarks drop their live copies. After a move, only this list does.
+    """
     successor: int | None = None
     """The session that the client is migrating to."""
     are_stopped: bool = False
@@ -71,6 +77,10 @@ class SessionRules:
         for run in runs:
             origin = run[:2]
             self._lately[origin] = watermarks.upto(origin)
+
+    def remember(self, unsettled: list[Retained]) -> None:
+        if unsettled:
+            self.unsettled = [*self.unsettled, *unsettled][-UNSETTLED_MAX:]
 
     def marks(self) -> Sequences:
         """Return the highest sequence number processed from each recent publisher, here or before a migration."""
