@@ -1,4 +1,4 @@
-"""Divides the long checks into chunks: commands of about a minute, which pass or fail on their own."""
+"""Divides the long checks into chunks: commands of a few minutes, which pass or fail on their own."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import click
 
 from tests.autoscale.scenarios import SCENARIOS
 from tests.checks.work_tree import WorkTree
+from tests.sim.explorer.operations import OPERATIONS
 from tests.support.scheduling import Load, load_of
 
 
@@ -57,6 +58,7 @@ TEST_PARTS = {
 """The parts with slow tests, each with the prefix of its files. The first match counts."""
 PARTS = ("seeds", *TEST_PARTS)
 
+EXPLORER = "tests.sim.explorer"
 SIMULATORS = {
     "tests.sim": 200,
     "tests.sim --scenario '*'": 125,
@@ -74,6 +76,7 @@ SIMULATORS = {
     "tests.differential": 200,
     "tests.properties.test_ways_in": 5,
     "tests.properties.test_alarms": 2,
+    **{f"{EXPLORER} --jobs 1 --operation {name}": 1 for name in OPERATIONS},
 }
 """Each simulator's command, with the number of seeds in a chunk."""
 AUTOSCALER_SCENARIOS = 3
@@ -117,4 +120,5 @@ def soak_rounds(first: int, tree: WorkTree) -> Iterator[list[Chunk]]:
     for seed, test in zip(itertools.count(first, max(SIMULATORS.values())), itertools.cycle(tests)):
         chunks = seed_chunks(seed)
         rng.shuffle(chunks)
-        yield [*chunks, test]
+        skipped = [one for one in chunks if one.command.startswith(EXPLORER)][1:]  # they would fill most of a round
+        yield [*(one for one in chunks if one not in skipped), test]

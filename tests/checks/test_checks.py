@@ -73,7 +73,7 @@ def check(monkeypatch, tmp_path):
 def test_every_simulator_with_seeds_is_listed():
     programs = [*ROOT.glob("tests/sim/**/__main__.py"), ROOT / "tests/sim/replay.py"]
     modules = {str(path.relative_to(ROOT).with_suffix("")).replace("/", ".") for path in programs}
-    assert {name.removesuffix(".__main__") for name in modules} <= set(plan.SIMULATORS)
+    assert {name.removesuffix(".__main__") for name in modules} <= {one.split()[0] for one in plan.SIMULATORS}
 
 
 def test_a_failing_range_is_printed_and_fails_the_run_without_stopping_it(check):

@@ -183,6 +183,7 @@ TABLES = {
     "sim.combined.mutants": lambda _, mutant: mutant(),
     "sim.edge.mutants": lambda _, entry: entry[0](),
     "sim.edge.placed": lambda _, entry: entry[0](),
+    "sim.explorer.mutants": lambda _, mutant: mutant(),
     "sim.links.mutants": lambda _, mutant: mutant(),
     "sim.machines.mutants": lambda _, mutant: mutant(),
     "sim.replay": lambda _, change: patch.object(*change),

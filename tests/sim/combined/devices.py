@@ -69,6 +69,7 @@ class MqttClient:
     keep_alive_s = 0
     is_plain = False
     """Whether its socket can be passed to another process, unlike one with TLS."""
+    receive_maximum = None
 
     def __init__(self, run, name, login, *, is_persistent):
         self.run, self.name, self.login, self.is_persistent = run, name, login, is_persistent
@@ -91,7 +92,7 @@ class MqttClient:
         while True:
             connection = Connection(self)
             try:
-                socket = self.run.network.open(connection, "mqtt")
+                socket = self.run.network.open(connection, "mqtt", name=self.name)
             except ConnectionRefusedError:
                 await asyncio.sleep(0.2)
                 continue
@@ -108,7 +109,7 @@ class MqttClient:
                 username=self.login.user,
                 password=self.run.password(self.login).encode(),
                 will=will and packets.Will(will.topic, will.payload, 1, will.retain, _properties(will)),
-                properties=Properties(session_expiry_interval=expiry),
+                properties=Properties(session_expiry_interval=expiry, receive_maximum=self.receive_maximum),
             )
             connection.send(connect)
             return connection

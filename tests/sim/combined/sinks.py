@@ -90,12 +90,12 @@ class ResizedSink:
         await self._restart()
         await asyncio.sleep(self.rng.choice((0, 3)))  # the readings go on during the change
 
-    async def _restart(self):
+    async def _restart(self, count=None):
         async with self._restarting:
             if self._process is not None:
                 self._process.cancel()
                 await asyncio.wait([self._process])
-            self._count = self.rng.choice((1, 2, 3))
+            self._count = count or self.rng.choice((1, 2, 3))
             self.run.note(f"the sink starts with {self._count} processes")
             settings = Sink("exists meter", policy=self._policy, kafka=KafkaSink("-", "t"), processes=self._count)
             self._config = replace(self.run.network.assembly.coordinator.reloads.config, sinks={"s": settings})

@@ -177,7 +177,7 @@ class Site:
     def ready(self):
         return [one for one in self.running if isinstance(one, Slice) and one.is_ready]
 
-    def open(self, protocol, speaks="", prefers=lambda process: True):
+    def open(self, protocol, speaks="", prefers=lambda process: True, name=""):
         """Connect a client through the load balancer. Raises ConnectionRefusedError."""
         ready = self.ready()
         if not ready:

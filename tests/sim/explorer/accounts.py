@@ -1,0 +1,99 @@
+"""What each client is owed. The swarm's ledger checks it, apart from the exceptions that the manual lists."""
+
+from __future__ import annotations
+
+from math import inf
+
+from tests.sim.client import require
+from tests.sim.combined.ledger import Account, Delivery
+from tests.sim.combined.roles import BOSS
+
+EXCEPTIONS = {
+    "crashed": ("guarantees.md", "If a subscriber's connection point crashes, the subscriber loses its queued"),
+    "crashed in a move": ("guarantees.md", "One of the two connection points crashes."),
+    "cannot be passed": ("guarantees.md", "other MQTT (TLS, WebSocket or to another machine)"),
+    "forwarded": ("mqtt.md", "A forwarded client is disconnected if either connection point crashes or leaves"),
+    "cut off": ("failures.md", "An ordinary session misses what is published until the client has reconnected"),
+    "opened before": ("guarantees.md", "a subscription opened before the retransmission may miss that publication"),
+    "quota": ("guarantees.md", "A full queue slows the publishers, or drops and counts notifications"),
+    "shared repeat": ("mqtt.md", "a message that was not yet acknowledged to its publisher can reach the group twice"),
+}
+"""The only excuses, each with the page of the reference that lists it, and its words there."""
+QUEUE_BYTES, BULK_BYTES = 40_000, 4_000
+"""The quota of every queue, and the size of the messages that fill it for some clients."""
+
+
+class Subscribed(Account):
+    """The account of a subscription to the topics that begin with `prefix`.
+
+    is_complete: it is owed the messages from before its start too, and so misses none after a lost connection.
+    drops: its policy drops the oldest messages when its queue is full.
+    """
+
+    def __init__(self, site, name, prefix="t/", *, is_complete=False, is_group=False, drops=False):
+        super().__init__(site.ledger, name, BOSS, is_group=is_group)
+        self._prefix, self._is_complete, self._drops = prefix, is_complete, drops
+        self._excused_until, self._opened, self._seen = -inf, inf, {}
+        self.since = -inf if is_complete else inf
+
+    def excuse(self, exception):
+        """Owe nothing until the next `confirm`, because the session has ended in a way that the manual lists."""
+        self._run.excuse(self.name, exception)
+        self._excused_until, self._opened = -inf if self._is_complete else inf, inf
+
+    def confirm(self):
+        super().confirm()
+        self._excused_until, self._opened = min(self._excused_until, self._run.now), min(self._opened, self._run.now)
+
+    def may_get(self, message, part):
+        if not message.topic.startswith(self._prefix) or message.sent <= self._excused_until:
+            return False
+        if (message, part) in self.got:
+            return True
+        if message in self._run.orphans and message.retain and message.sent <= self._opened:
+            self._run.excuse(self.name, "opened before")
+        elif self._drops and self._was_crowded_out(message):
+            self._run.excuse(self.name, "quota")
+        else:
+            return True
+        return False
+
+    def _was_crowded_out(self, message):
+        newer = (one for one in self._ledger.messages[message.number + 1 :] if one.topic == message.topic)
+        return sum(1 for _ in newer) >= QUEUE_BYTES // BULK_BYTES // 2  # those in flight take the other half
+
+    def receive(self, delivery, once):
+        """Check a delivery, and return its message. `once` is the reason why it cannot be a duplicate, or ""."""
+        with self._run.blaming(self.name):
+            message, _ = self.take(delivery, 0, once)
+            require(message.topic.startswith(self._prefix), f"leak: {self.name} gets #{message.number}")
+            # The ledger checks no order for a group or for retained messages.
+            if self.got[message, 0] == 1 and (line := self._line_of(message, delivery)):
+                last, self._last[line] = self._last.get(line, 0), message.number
+                require(last <= message.number, f"order: {self.name} gets #{message.number} after #{last}")
+
+    def _line_of(self, message, delivery):
+        if delivery.is_initial:
+            return message.stream and ("retained", message.stream)
+        return self.is_group and delivery.attributes and ("key", delivery.attributes["key"])
+
+    def receive_count(self, result, once, key=None):
+        """Check a result of `COUNT`, which names its reading, and says how many readings the rule has processed."""
+        message = self._ledger.messages[int(result["number"])]
+        if (message, 0) not in self.got:
+            seen = self._seen[key] = self._seen.get(key, 0) + 1
+            with self._run.blaming(self.name):
+                require(result["seen"] == seen, f"rule: {self.name} counts #{message.number} as {result}, not {seen}")
+        self.receive(Delivery(message.topic, None, None, message.attributes), once)
+
+    def restart(self):
+        """Expect the results of a new rule, because the old one has lost its state with its session."""
+        for record in (self._seen, self._last, self.got):
+            record.clear()
+
+    def unrest(self):
+        owed = self.missing(self._ledger.messages)
+        return owed and f"lost: {self.name} never gets {owed}"
+
+
+COUNT = "then show count() as seen, max(number) as number within 1h"

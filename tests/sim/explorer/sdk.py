@@ -1,0 +1,255 @@
+"""The explorer's programs, which use the real SDK."""
+
+from __future__ import annotations
+
+import asyncio
+from math import inf
+
+from tests.sim.client import require
+from tests.sim.combined.ledger import Delivery
+from tests.sim.combined.messages import Message
+from tests.sim.combined.roles import BOSS
+from tests.sim.explorer.accounts import BULK_BYTES, COUNT, QUEUE_BYTES, Subscribed
+from tests.sim.explorer.operations import DONOR
+
+
+class Actor:
+    """A client of the site. `start` returns when it is in its state, and `finish` when it has left that state."""
+
+    is_publisher = False
+    phase = "first"
+    """When it starts: `first`, `late` (after the first messages), or `joining` (after the hold has begun)."""
+    needs = ()
+    """The other clients without which this one checks nothing."""
+
+    async def start(self):
+        pass
+
+    async def finish(self):
+        pass
+
+    def unrest(self):
+        """Return what is still missing, or a false value."""
+
+    def crashed(self, has_socket):
+        """Handle the crash of a connection point. `has_socket` says whether this client was connected to it."""
+
+
+def reading(_, number, topic, **values):
+    return Message(number, BOSS, {"id": f"m{number}m", "number": number, "topic": topic} | values)
+
+
+class Publisher(Actor):
+    """Publishes at every beat, without waiting for the earlier acknowledgements."""
+
+    is_publisher = True
+
+    def __init__(self, site, name):
+        self.site, self.name, self.count, self._sending = site, name, 0, []
+
+    async def start(self):
+        self._client = await self.site.program(self.name, 0)
+        self.site.spawn(self._act())
+
+    async def _act(self):
+        while await self.site.pause():
+            self.beat()
+
+    def beat(self):
+        self.publish("t/p", key=self.count % self.site.keys, meter=self.name, count=self.count)
+        self.count += 1
+
+    def publish(self, topic, *, retain=False, **values):
+        message = self.site.ledger.add(lambda *given: reading(*given, topic, **values))
+        message.sent, message.stream, message.retain = self.site.now, (self.name, 0), retain
+        self._sending.append(self.site.spawn(self._send(message)))
+        return message
+
+    async def _send(self, message):
+        self.site.note(f"{self.name} publishes #{message.number}")
+        await self._client.publish(message.attributes, ack="stored", valid_for=3600 * message.retain)
+        self.site.ledger.answered(message, "accepted")
+
+    def crashed(self, has_socket):
+        if has_socket:
+            own = (one for one in self.site.ledger.messages if one.stream == (self.name, 0))
+            self.site.orphans.update(one for one in own if one.outcome is None)
+
+    def unrest(self):
+        if not all(one.done() for one in self._sending):
+            return f"liveness: {self.name} is not acknowledged"
+        rows = self.site.network.assembly.matched_disk.all_rows()
+        stored = sorted(row.sequence for *_, row in rows if row.run.publisher == self.name)
+        return stored != list(range(1, len(self._sending) + 1)) and f"lost: the output has {stored} of {self.name}"
+
+
+class Keeper(Publisher):
+    """Publishes retained messages."""
+
+    def beat(self):
+        self.publish(f"kept/{self.count}", retain=True)
+        self.count += 1
+
+
+class BulkPublisher(Publisher):
+    """Overfills the queues of its subscribers, and then adds to them at every third beat."""
+
+    def __init__(self, site, name, topic):
+        super().__init__(site, name)
+        self._topic = topic
+
+    def beat(self):
+        for _ in range(self.count % 3 == 0 if self.count else QUEUE_BYTES // BULK_BYTES + 4):
+            self.publish(self._topic, text="x" * BULK_BYTES)
+        self.count += 1
+
+
+class Reader(Actor):
+    """Reads one subscription.
+
+    window: if given, it has this receive window, and reads nothing while the site is busy.
+    options: those of `subscribe`. With `initial` or `since`, it starts late, or `joins`.
+    """
+
+    def __init__(self, site, name, *, slot=DONOR, durable=False, window=None, prefix="t/p", needs=(), **options):
+        self.site, self.name, self.needs, self._slot = site, name, needs, slot
+        self._text, self._options, self._is_slow = f'topic starts_with "{prefix}"', options, window is not None
+        self._session = {"durable": durable, "receive_window": window or 4096}
+        is_late, self._is_durable = bool(options.keys() & {"initial", "since"}), durable or "group" in options
+        self.phase = "joining" if options.pop("joins", False) else "late" if is_late else "first"
+        drops = prefix == "bulk/drop"
+        self.account = Subscribed(site, name, prefix, is_complete=is_late, is_group="group" in options, drops=drops)
+        self._options |= {"durable": True, "per": "key", "partitions": 3} if "group" in options else {}
+
+    async def start(self):
+        await self._open()
+        self._reading = self.site.spawn(self._read())
+
+    async def _open(self):
+        self._client = self.site.program(self.name, self._slot, **self._session)
+        await self._client
+        self._stream = await self._client.subscribe(self._text, **self._options)
+        self.account.confirm()
+
+    async def _read(self):
+        if self._is_slow:
+            await self.site.is_free.wait()
+        async for one in self._stream:
+            await self._handle(one)
+
+    async def _handle(self, one):
+        is_initial = one.initial and "since" not in self._options
+        delivery = Delivery(one.attributes["topic"], one.content, one.properties, one.attributes, is_initial)
+        self.account.receive(delivery, self._once(one))
+
+    def _once(self, one):
+        return "" if one.redelivered else "without the flag `redelivered`"
+
+    def crashed(self, has_socket):
+        if has_socket and not self._is_durable:
+            self.account.excuse("crashed")
+            self.site.spawn(self._return())
+
+    async def _return(self):
+        def is_back():
+            protocol = self._client._protocol
+            return self._client.connected and protocol.former is None and not protocol.requests.restoring
+
+        await asyncio.sleep(0.01)
+        await self.site.until(is_back, lambda: f"{self.name} does not return")
+        self.account.confirm()
+
+    def unrest(self):
+        if unrest := self.account.unrest():
+            return unrest
+        bulk = [one for one in self.site.ledger.messages if one.topic == "bulk/drop"]
+        gone, counted = sum((one, 0) not in self.account.got for one in bulk), sum(self._client.dropped.values())
+        if not self._text.endswith('drop"'):
+            return counted and f"lost: {self.name} reports drops: {dict(self._client.dropped)}"
+        is_excused = (self.name, "crashed") in self.site.excuses
+        return counted < gone and not is_excused and f"lost: {self.name} misses {gone} messages, and counts {counted}"
+
+
+class Absent(Reader):
+    """Has subscribed, and returns when the site is free."""
+
+    async def _read(self):
+        await self._client.close()
+        await self.site.is_free.wait()
+        self._slot = None
+        await self._open()
+        await super()._read()
+
+
+class Holder(Reader):
+    """Reads without acknowledging. It then restarts, and only what it gets from then on counts."""
+
+    def __init__(self, site, name, **options):
+        super().__init__(site, name, durable="group" not in options, **options)
+        (self._options if "group" in options else self._session)["manual_ack"] = True
+
+    async def _read(self):
+        held = self.site.spawn(self._hold())
+        await self.site.is_free.wait()
+        held.cancel()
+        await asyncio.wait([held])
+        await self._client.close()
+        self._slot = None
+        await self._open()
+        await super()._read()
+
+    async def _hold(self):
+        self._held = set()
+        async for one in self._stream:
+            self._held.add((one.instance, one.sequence))
+
+    async def _handle(self, one):
+        with self.site.blaming(self.name):
+            is_flagged = one.redelivered or (one.instance, one.sequence) not in self._held
+            require(is_flagged, f"duplicate: {self.name} gets {one.attributes['id']} again without the flag")
+        await super()._handle(one)
+        await one.ack()
+
+
+class Counting(Reader):
+    """Has a rule whose window stays open."""
+
+    def __init__(self, site, name, **options):
+        super().__init__(site, name, **options)
+        self._text += f" {COUNT}"
+
+    async def _handle(self, one):
+        if one.what == "report":
+            self.account.receive_count(one.attributes, self._once(one))
+            return
+        with self.site.blaming(self.name):
+            require((self.name, "crashed") in self.site.excuses, f"rule: {self.name} gets {one.what}")
+        self.account.restart()
+
+
+class Changer(Reader):
+    """At every beat, changes its filter from all messages to those of one publisher, or back."""
+
+    async def start(self):
+        await super().start()
+        self._periods = [[self.site.now, inf, True]]  # when a filter was certainly in force, and whether it is wide
+        may_get = self.account.may_get
+        self.account.may_get = lambda message, part: may_get(message, part) and self._matches(message) is True
+        self._changing = self.site.spawn(self._change())
+
+    def _matches(self, message):
+        """Return whether the filter matched a message, or None if it changed while the message was in flight."""
+        periods = (is_wide for begin, end, is_wide in self._periods if begin < message.sent and message.answered < end)
+        return message.topic == "t/p" or next(periods, None)
+
+    async def _change(self):
+        while await self.site.pause():
+            self._periods[-1][1], is_wide = self.site.now, not self._periods[-1][2]
+            await self._stream.update(self._text if is_wide else 'topic == "t/p"')
+            self._periods.append([self.site.now, inf, is_wide])
+
+    def unrest(self):
+        if not self._changing.done():
+            return f"liveness: {self.name} gets no answer"
+        unwanted = [message.number for message, _ in self.account.got if self._matches(message) is False]
+        return f"leak: {self.name} gets {unwanted}" if unwanted else super().unrest()

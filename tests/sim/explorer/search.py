@@ -1,0 +1,194 @@
+"""Enumerates schedules. A run forks at each choice, so that all schedules share the work before they differ.
+
+held    One lane or disk is held from the start. One of its ends crashes before the operation or while it waits, or
+        neither does. The retransmission is prompt, or late.
+crash   Nothing is held. Each process crashes at each step, or none does.
+
+All states of the clients are in each run, so each of them meets each operation and each fault.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import os
+import pickle
+import time
+import traceback
+import zlib
+from dataclasses import dataclass, replace
+
+from tests.sim.combined.network import DatedLoop
+from tests.sim.explorer.schedule import BEFORE, STUCK, Crash, Schedule
+from tests.sim.explorer.site import Site
+
+
+@dataclass(frozen=True)
+class Result:
+    """findings: what went wrong, by client. excuses: the manual's exceptions that the run has used."""
+
+    schedule: Schedule
+    findings: dict[str, str]
+    excuses: frozenset[str]
+
+
+@dataclass(frozen=True)
+class Search:
+    """The schedules that add faults to `schedule`. With `one_in`, it runs a fixed sample of those."""
+
+    schedule: Schedule
+    one_in: int = 1
+
+    def holds(self, site):
+        return [""]
+
+    def crashes(self, site, names):
+        """Return the crashes to try at the step that has these names."""
+        return []
+
+    def includes(self, schedule):
+        return schedule == self.schedule or zlib.crc32(schedule.command().encode()) % self.one_in == 0
+
+
+class Held(Search):
+    def holds(self, site):
+        return list(site.holds())
+
+    def crashes(self, site, names):
+        # A prompt retransmission before the operation would leave the operation nothing to meet.
+        lateness = {BEFORE: [True], STUCK: [False, True]}.get(names[0], [])
+        victims = [one for one in site.ends_of_hold() if one in site.processes()]
+        return [Crash(one, names[0], is_late) for one in victims for is_late in lateness]
+
+
+class Crashes(Search):
+    def crashes(self, site, names):
+        # Little is in flight without a held lane, so each crash has only one kind of retransmission, by the seed.
+        turn = zlib.crc32(names[0].encode()) + self.schedule.seed
+        return [Crash(one, names[0], (turn + at) % 2 == 0) for at, one in enumerate(site.processes())]
+
+
+class Replay(Search):
+    def holds(self, site):
+        return [self.schedule.hold] if self.schedule.hold in ("", *site.holds()) else []
+
+    def crashes(self, site, names):
+        crash = self.schedule.crash
+        return [crash] if crash and crash.step in names and crash.victim in site.processes() else []
+
+    def includes(self, schedule):
+        return schedule == self.schedule
+
+
+PASSES = {"crash": Crashes, "held": Held}
+
+
+def explore(search, *, is_traced=False):
+    """Run a search in other processes, and return its results."""
+    reading, writing = os.pipe()
+    if not (child := os.fork()):
+        try:
+            _Tree(search, writing, [] if is_traced else None).run()
+        finally:
+            os._exit(0)
+    os.close(writing)
+    results = []
+    with os.fdopen(reading, "rb") as pipe:
+        while pipe.peek():
+            results.append(pickle.load(pipe))
+    os.waitpid(child, 0)
+    return results
+
+
+class _Tree:
+    """Runs the schedules of one search. Only one of its processes runs at a time, and each reports one schedule."""
+
+    def __init__(self, search, pipe, trace):
+        self._search, self._pipe, self._trace, self._site = search, pipe, trace, None
+        self._schedule, self._loop = replace(search.schedule, hold="", crash=None), DatedLoop()
+        self._loop.set_exception_handler(lambda _, it: self._fail(it.get("exception") or RuntimeError(it["message"])))
+        time.time, time.time_ns = self._loop.time_of_day, lambda: int(self._loop.time_of_day() * 1e9)
+        time.monotonic_ns = lambda: int(self._loop.time() * 1e9)
+        logging.getLogger("kittiwake").disabled = True
+        gc.disable()  # a collection would make each fork copy all pages
+
+    def run(self):
+        try:
+            self._loop.run_until_complete(self._prepare())
+            for hold in self._search.holds(self._site):
+                if self._forks(replace(self._schedule, hold=hold)):
+                    self._loop.run_until_complete(self._site.play(hold))
+                    self._report(self._site.findings, is_wanted=self._search.includes(self._schedule))
+        except Exception as error:
+            self._fail(error)
+
+    async def _prepare(self):
+        self._site = Site(self._schedule, self._step, self._trace)
+        await self._site.prepare()
+
+    def _forks(self, schedule):
+        """Return True in a new process that continues with this schedule, and False here once that has ended."""
+        if child := os.fork():
+            if status := os.waitpid(child, 0)[1]:
+                self._send(Result(schedule, {"the cluster": f"crash: the run ends with status {status}"}, frozenset()))
+            return False
+        self._schedule = schedule
+        return True
+
+    def _step(self, site, names):
+        for crash in self._search.crashes(site, names):
+            if self._search.includes(schedule := replace(self._schedule, crash=crash)) and self._forks(schedule):
+                asyncio._set_running_loop(self._loop)  # a fork resets it
+                return crash
+        if STUCK in names and not self._search.includes(self._schedule) and not self._search.schedule.crash:
+            os._exit(0)  # no further schedule branches off this one
+        return None
+
+    def _fail(self, error):
+        if self._trace is not None:
+            self._trace.append("".join(traceback.format_exception(error)))
+        place = "".join(
+            f" at {os.path.basename(one.filename)}:{one.lineno}"
+            for one in traceback.extract_tb(error.__traceback__)[-1:]
+        )
+        self._report({"the cluster": f"exception: {error!r}{place}"}, is_wanted=True)
+
+    def _report(self, findings, *, is_wanted):
+        if is_wanted:
+            if self._trace is not None:
+                print("\n".join(self._trace), flush=True)
+            excuses = frozenset(exception for _, exception in self._site.excuses) if self._site else frozenset()
+            self._send(Result(self._schedule, findings, excuses))
+        os._exit(0)
+
+    def _send(self, result):
+        os.write(self._pipe, pickle.dumps(result))
+
+
+def kind_of(text):
+    return text.partition(":")[0]
+
+
+def shortest(result, name):
+    """Return the result of a schedule with as few clients and faults as possible, in which `name` fails alike."""
+    kind = kind_of(result.findings[name])
+
+    def simpler(schedule):
+        clients, crash = schedule.clients, schedule.crash
+        if len(clients) > 1:
+            halves = clients[: len(clients) // 2], clients[len(clients) // 2 :]
+            for some in dict.fromkeys(tuple(one for one in clients if one in (name, *part)) for part in ((), *halves)):
+                yield from [replace(schedule, clients=some)] * (some != clients)
+        yield from [replace(schedule, crash=None)] * bool(crash)
+        yield from [replace(schedule, hold="")] * bool(schedule.hold)
+        yield from [replace(schedule, crash=replace(crash, is_late=False))] if crash and crash.is_late else []
+
+    def failing(schedule):
+        # Fewer clients change the order of all deliveries, so the same fault may need another seed.
+        results = (one for seed in range(3) for one in explore(Replay(replace(schedule, seed=schedule.seed + seed))))
+        return next((one for one in results if kind_of(one.findings.get(name, "")) == kind), None)
+
+    while shorter := next(filter(None, map(failing, simpler(result.schedule))), None):
+        result = shorter
+    return result
