@@ -18,7 +18,7 @@ from collections.abc import Callable
 
 from actors.listener.acceptor import Acceptor
 from actors.listener.certificate_files import CertificateFiles
-from actors.listener.client_socket import DRAINED, READ_BYTES, ClientSocket
+from actors.listener.client_socket import DRAINED_BYTES, READ_BYTES, ClientSocket
 from actors.listener.gathering import Gathering
 from actors.listener.handshakes import Handshakes
 from actors.listener.lobby import Lobby, Queued, batch_size
@@ -321,7 +321,7 @@ class Clients:
             if data:
                 client.write(data)
             self.gathering.release(connection)
-            if data and data[-1] == DRAINED:
+            if data and data[-1] == DRAINED_BYTES:
                 client.linger()
             else:
                 client.close()

@@ -321,7 +321,8 @@ class Goodbye(Frame, frozen=True, array_like=True, tag=7, gc=False):
 class Moved(Frame, frozen=True, array_like=True, tag=8, gc=False):
     """Report to the old connection point that a migrating client has reopened its subscriptions at the new one.
 
-    The old connection point delivers the notifications still in flight, then closes with Bye `moved`.
+    The old connection point delivers the notifications still in flight, then sends Bye `moved`, and waits up to 60 s
+    for the client to close the connection.
     """
 
     successor: int | None = None
@@ -1226,6 +1227,8 @@ ServerFrame = (
 
 SESSION_MOVES = "the durable session moves to another connection point"
 """A routine `Bye.reason`, although its code is `unavailable` if there is no address to redirect to."""
+DRAINED = Bye("moved", "all that was underway has come")
+"""The last frame on the old connection of a client that has moved."""
 MOVE_RESTARTS = "a recovery has restarted the move"
 """The `Bye.reason` on the new connection of a moving client, whose old connection still receives everything."""
 RECONNECT_CODES = frozenset({"shutdown", "timeout", "slow", "moved", "too_many", "redirect", "unavailable"})

@@ -27,7 +27,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.helpers import fast_paths
-from cluster.wire.frames import Bye
+from cluster.wire.frames import DRAINED, Bye
 
 DROP_REPORT_MS = 100
 """The minimum interval between drop reports to a client that is sent nothing else."""
@@ -150,8 +150,7 @@ class NotificationWriter:
             # A client that has connected elsewhere (`arrived`) is disconnected here once its queue is drained.
             is_drained = session.arrived and not (session.outbox.queued or session.holds or subscriptions.serving)
             if is_drained and self._rule_moves.hand_over(session):
-                bye = Bye("moved", "all that was underway has come")
-                self._connections.refuse(self._table.connections[session.connection], bye)
+                self._connections.refuse(self._table.connections[session.connection], DRAINED)
 
     def _apply_overflow(self, number: int, session: Session) -> None:
         """Apply the overflow policies to unsent notifications, count the drops, and send or schedule a report."""
