@@ -178,6 +178,11 @@ class MqttConnection:
         return bool(self._waiting or self._suspension) and not self.link.is_over
 
     @property
+    def unsent(self) -> int:
+        """The number of messages that wait because the client's Receive Maximum is reached."""
+        return self._exchanges.unsent
+
+    @property
     def has_only_connect(self) -> bool:
         """Whether the login is pending, and the client has sent nothing after CONNECT."""
         return not (self.login.is_in or self._waiting or self._reader.pending)

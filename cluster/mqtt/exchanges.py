@@ -116,6 +116,10 @@ class Exchanges:
     def awaits_broker(self) -> bool:
         return bool(self._awaiting_disk)
 
+    @property
+    def unsent(self) -> int:
+        return len(self._queued)
+
     def relocated(self) -> None:
         """Continue the open exchanges with another connection point, which has not sent their notifications."""
         unfinished = [*self._in_flight.values(), *(notification for _, _, notification, _ in self._queued)]

@@ -7,6 +7,8 @@ This connection point is the *donor*, and the one that receives a client is the 
     ready      The connection is suspended (`release.py`).
     sent       It became quiet, and its socket has left with the unsent notifications and the state of the rules.
 
+If the socket cannot be passed, the client is *draining* until its queue is empty, and is then disconnected.
+
 Until the socket leaves, any failure or change of the subscriptions cancels the move, and the client just stays.
 """
 
@@ -21,7 +23,7 @@ import msgspec
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.moved_login import MovedLogin
-from cluster.connection_point.migration.release import STEP_MS, ConnectionRelease
+from cluster.connection_point.migration.release import STEP_MS, ConnectionRelease, backlog_of
 from cluster.connection_point.migration.rule_moves import moved_rules
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.rules.lifetimes import Lifetimes
@@ -70,7 +72,7 @@ class _Move:
     since_ms: int
     changes: list[int]
     """The latest change number of each subscription when the move began."""
-    stage: Literal["offered", "flushing", "ready", "sent"]
+    stage: Literal["offered", "flushing", "draining", "ready", "sent"]
 
 
 def _changes(session: Session) -> list[int]:
@@ -112,13 +114,12 @@ class ConnectionSender:
         self.moves: dict[int, _Move] = {}
 
     def begin(self, connection: Connection, session: Session, taker: int | None) -> None:
-        """Start moving a client. Without a taker that its socket can reach, it is disconnected once it is quiet."""
+        """Start moving a client. Without a taker that its socket can reach, it is drained and disconnected."""
         self._last_number += 1
-        move = _Move(connection, session, None, self._clock.now_ms, _changes(session), stage="ready")
+        move = _Move(connection, session, None, self._clock.now_ms, _changes(session), stage="draining")
         self.moves[self._last_number] = move
         protocol = connection.endpoint.mqtt
         if taker is None or protocol is None or not self._release.can_follow(connection, taker):
-            self._release.suspend(connection)
             return
         move.taker, move.stage = taker, "offered"
         session.overlap = session.overlap or Overlap()
@@ -156,8 +157,12 @@ class ConnectionSender:
         self._earlier_in.clear()
         for number, move in list(self.moves.items()):
             connection, session = move.connection, move.session
-            is_late = move.taker is not None and self._clock.now_ms - move.since_ms >= STEP_MS
-            if is_late or (move.stage != "sent" and connection.session is not session):
+            is_late = self._clock.now_ms - move.since_ms >= STEP_MS
+            # A suspended connection takes no acknowledgements, so the queue must be sent first. One that waits behind
+            # retained or stored messages is not worth it, because the next subscription gets those again.
+            if move.stage == "draining" and (is_late or not backlog_of(connection) or not is_live(session)):
+                move.stage = "ready"
+            if (is_late and move.taker is not None) or (move.stage != "sent" and connection.session is not session):
                 self._end(number)
             elif move.stage != "ready" or not self._release.make_quiet(connection):
                 pass  # the move waits for the taker, the view change or the client

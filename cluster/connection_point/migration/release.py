@@ -36,6 +36,14 @@ def is_subscribing(connection: Connection) -> bool:
     return any(isinstance(frame, Subscribe | Unsubscribe) for frame in connection.backlog)
 
 
+def backlog_of(connection: Connection) -> int:
+    """Return how many messages an MQTT client with a clean session would lose if it were disconnected now."""
+    session, protocol = connection.session, connection.endpoint.mqtt
+    if session is None or session.durable is not None:
+        return 0
+    return session.outbox.queued + (0 if protocol is None else protocol.unsent)
+
+
 class ConnectionRelease:
     """Suspends MQTT connections, and relocates or disconnects them."""
 
@@ -107,6 +115,9 @@ class ConnectionRelease:
         self._counters["clients_disconnected_to_move"] += 1
         self._wills.hold(connection)
         protocol, session = connection.endpoint.mqtt, connection.session
+        if session is not None and (unsent := backlog_of(connection)):
+            reason = f"{unsent} were still queued when it had to reconnect for a move"
+            self._connections.refusal_log.write_about("messages dropped", session.client_id, connection.address, reason)
         if (protocol is not None and protocol.login.is_in) or (session is not None and session.greeting is None):
             connection.endpoint.send(Move([]))
         self._connections.refuse(connection, Bye("redirect", "the client moves to another connection point"))

@@ -33,12 +33,14 @@ class Subscribed(Account):
     def __init__(self, site, name, prefix="t/", *, is_complete=False, is_group=False, drops=False):
         super().__init__(site.ledger, name, BOSS, is_group=is_group)
         self._prefix, self._is_complete, self._drops = prefix, is_complete, drops
-        self._excused_until, self._opened, self._seen = -inf, inf, {}
+        self._excused_from, self._excused_until, self._opened, self._seen = inf, -inf, inf, {}
         self.since = -inf if is_complete else inf
 
     def excuse(self, exception):
         """Owe nothing until the next `confirm`, because the session has ended in a way that the manual lists."""
         self._run.excuse(self.name, exception)
+        # A planned disconnection does not excuse the backlog from before the operation.
+        self._excused_from = min(self._excused_from, self._run.began if exception == "cannot be passed" else -inf)
         self._excused_until, self._opened = -inf if self._is_complete else inf, inf
 
     def confirm(self):
@@ -46,7 +48,8 @@ class Subscribed(Account):
         self._excused_until, self._opened = min(self._excused_until, self._run.now), min(self._opened, self._run.now)
 
     def may_get(self, message, part):
-        if not message.topic.startswith(self._prefix) or message.sent <= self._excused_until:
+        is_excused = self._excused_from <= message.answered and message.sent <= self._excused_until
+        if is_excused or not message.topic.startswith(self._prefix):
             return False
         if (message, part) in self.got:
             return True
@@ -88,6 +91,7 @@ class Subscribed(Account):
 
     def restart(self):
         """Expect the results of a new rule, because the old one has lost its state with its session."""
+        self._excused_from = -inf
         for record in (self._seen, self._last, self.got):
             record.clear()
 

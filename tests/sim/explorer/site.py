@@ -15,6 +15,7 @@ import asyncio
 import random
 from contextlib import ExitStack, contextmanager
 from itertools import permutations
+from math import inf
 
 from cluster import messages as m
 from cluster.config import config_from
@@ -62,6 +63,7 @@ class Site(Run):
     """on_step: called with the names of a step. It returns a `Crash` that happens there, or None.
 
     findings: the first violation for each client, and for the cluster.
+    began: when the operation began.
     orphans: the messages that were not acknowledged when their publisher's connection point crashed.
     is_free: set once the slow and absent clients resume.
     """
@@ -75,7 +77,7 @@ class Site(Run):
         self.history = History([Edition({"boss": Rights()}, {"boss": "boss"})])
         self.is_active, self.has_faults, self.deliveries, self.crashes, self.upheavals = True, True, 0, 0, []
         self.findings, self.excuses, self.accounts, self.cut_off = {}, set(), {}, set()
-        self.orphans = set()
+        self.orphans, self.began = set(), inf
         self.keys, self.has_machines = self._operation.keys, self._operation.has_machines
         self.is_free, self._is_back, self._beat = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._types, self._new_types, self._is_operating, self._hold, self._tasks = set(), [], False, None, set()
@@ -270,7 +272,6 @@ class Site(Run):
             await self._finish()
 
     async def _operate(self, hold):
-        began = self.now
         if hold:
             self.note(f"{hold} is held")
             self._hold = self.holds()[hold]
@@ -281,12 +282,12 @@ class Site(Run):
         joining = self._loop.create_task(self._start("joining"))
         await asyncio.sleep(START_S)
         self.note("the operation begins")
-        self._is_operating = True
+        self._is_operating, self.began = True, self.now
         self.beat()
         operation = self._loop.create_task(self._operation.run(self))
         await asyncio.sleep(STUCK_S - START_S + 0.1 if hold else 0)
         await asyncio.wait([operation], timeout=PATIENCE_S)
-        self.note(f"slow clients and late publishers resume after {self.now - began:.1f} s")
+        self.note("slow clients and late publishers resume")
         self.is_free.set()
         self._is_back.set()
         await asyncio.gather(operation, joining)

@@ -87,6 +87,7 @@ STATES = {
     },
     "tls": {
         "tls-clean": kind(mqtt.Subscriber, plain=False),
+        "tls-slow-clean": kind(mqtt.Subscriber, plain=False, window=FULL),
         "tls-persistent": kind(mqtt.Subscriber, plain=False, persistent=True, qos=2),
         "tls-will-clean": kind(mqtt.Testator, plain=False, needs=["heir"]),
         "tls-will-persistent": kind(mqtt.Testator, plain=False, persistent=True, needs=["heir"]),

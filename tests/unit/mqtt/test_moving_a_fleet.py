@@ -9,7 +9,7 @@ from cluster.connection_point.durable import recent_publishers
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.migration import session_sender
 from cluster.messages import ClientsMoved, DurableMoved, Send
-from cluster.mqtt.packets import PublishPacket, SubscribePacket, TopicRequest
+from cluster.mqtt.packets import Properties, PubackPacket, PublishPacket, SubscribePacket, TopicRequest
 from tests.support.mqtt.site import PERSISTENT, Site
 
 DEVICES = 20
@@ -127,3 +127,19 @@ def test_the_retained_messages_of_other_devices_add_no_watermarks():
         site.device(f"d{number}").say(PublishPacket(f"state/{number}", b"1", 1, retain=True, packet_id=1))
     site.device("device", "state/0", slot=1, **PERSISTENT)
     assert move_all(site) == {"device": {"d0"}}
+
+
+@pytest.mark.parametrize("resumes", [True, False], ids=["resumes", "stays stuck"])
+def test_a_slow_clean_subscriber_gets_its_queue_before_it_must_reconnect(resumes):
+    site = Site()
+    device, sensor = site.device("slow", slot=1, properties=Properties(receive_maximum=1)), site.device("sensor")
+    device.say(SubscribePacket(1, (TopicRequest("air", 1),)))
+    sensor.say(*(PublishPacket("air", b"%d" % n, 1, packet_id=n) for n in range(1, 6)))
+    site.scale(connection_points=1)
+    site.wait(3)
+    for _ in range(5 * resumes):
+        device.say(PubackPacket([one for one in device.came if type(one) is PublishPacket][-1].packet_id))
+    site.wait(20)
+    assert len(site.assembly.connection_points()) == 1
+    assert sum(type(one) is PublishPacket for one in device.came) == (5 if resumes else 1)
+    assert sum("messages dropped: client 'slow'" in line and ": 4 were" in line for line in site.log) == (not resumes)
