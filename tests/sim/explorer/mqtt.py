@@ -45,7 +45,7 @@ class Connected(MqttClient, Actor):
         while True:
             connection = await self.connect()
             connection.send = partial(self._send, connection.send, held := [])
-            releasing = self.site.spawn(self._release(connection, held))
+            releasing = self.site.spawn(self._release(held))
             await self._work(connection)
             await connection.until(lambda: False)
             releasing.cancel()
@@ -55,6 +55,12 @@ class Connected(MqttClient, Actor):
     async def _work(self, connection):
         self.is_ready = True
 
+    async def _next_beat(self, connection):
+        """Wait for the site's beat, and return whether the connection and the traffic go on."""
+        beat = self.site.spawn(self.site.pause())
+        beat.add_done_callback(lambda _: connection.changed.set())
+        return await connection.until(beat.done) and beat.result()
+
     def _send(self, send, held, packet):
         if self._replies is not None and isinstance(packet, REPLIES):
             self._replies -= 1
@@ -63,7 +69,7 @@ class Connected(MqttClient, Actor):
                 return
         send(packet)
 
-    async def _release(self, connection, held):
+    async def _release(self, held):
         await self.site.is_free.wait()
         while held:
             held.pop(0)()
@@ -111,9 +117,7 @@ class Sensor(Connected, Device):
         self._send_again(connection, self._waiting)
         self.is_ready = True
         while await self._publish(connection, self._waiting):
-            beat = self.site.spawn(self.site.pause())
-            beat.add_done_callback(lambda _: connection.changed.set())
-            if not await connection.until(beat.done) or not beat.result():
+            if not await self._next_beat(connection):
                 return
             message = self._ledger.add(lambda _, number: message_on(_, number, f"t/{self.name}/{number}"))
             message.qos, message.retain = self._qos, self._qos == 1
@@ -238,9 +242,7 @@ class Changer(Subscriber):
             self._wanted.clear()
         await super()._work(connection)
         while self.is_ready and await self._change(connection):
-            beat = self.site.spawn(self.site.pause())
-            beat.add_done_callback(lambda _: connection.changed.set())
-            if not await connection.until(beat.done) or not beat.result():
+            if not await self._next_beat(connection):
                 self._is_done = not self.site.is_active
                 return
             self._changes += 1
@@ -272,8 +274,14 @@ class Changer(Subscriber):
         return super().unrest() or (wrong and f"lost: the changes of {self.name} to {wrong}")
 
 
-class Testator(Connected):
+class WithWill(Connected):
     """Has a will, which only a crash may publish, until the device finally leaves without DISCONNECT."""
+
+    _has_met_crash = False
+
+    def crashed(self, has_socket):
+        super().crashed(has_socket)
+        self._has_met_crash = True
 
     def will(self):
         will = self.site.ledger.add(lambda *given: message_on(*given, f"will/{self.name}"))
@@ -284,8 +292,7 @@ class Testator(Connected):
         await self.site.until(lambda: self.is_ready, lambda: f"{self.name} does not return")
         await asyncio.sleep(0.1)
         *former, last = self.connections
-        # A crash may end a connection, or lose its DISCONNECT.
-        suspects = [last] if self.site.has_lost_connections else [*former, last]
+        suspects = [last] if self._has_met_crash else [*former, last]
         published = [one.will.number for one in suspects if one.will in self.site.ledger.seen]
         require(not published, f"will: {published} of {self.name} are published, although it is there")
         self._acting.cancel()

@@ -32,7 +32,7 @@ class Actor:
         """Return what is still missing, or a false value."""
 
     def crashed(self, has_socket):
-        """Handle the crash of a connection point. `has_socket` says whether this client was connected to it."""
+        """Handle the crash of a connection point that had this client's socket, or else a copy of its session."""
 
 
 def reading(_, number, topic, **values):

@@ -94,11 +94,6 @@ class Site(Run):
     def has_workers(self):
         return self._operation.layers is None
 
-    @property
-    def has_lost_connections(self):
-        """Whether a connection point has crashed."""
-        return self.has_cuts
-
     def _config(self):
         layers = {} if self.has_workers else {"layers": {"connection_points": 3} | self._operation.layers}
         return config_from(
@@ -224,14 +219,16 @@ class Site(Run):
     def _crash(self, crash):
         network, victim = self.network, self.processes()[crash.victim]
         connected = {one.name for one in network.sockets.values() if one.peer == victim}
+        parts = network.parts().get(victim)
+        involved = connected | {one.client_id for one in (parts.table.sessions.values() if parts else ())}
         if victim == COORDINATOR_PEER:
             self.note("the coordinator crashes")
             self.crashes += 1
             self.faults.restart_coordinator()
         else:
             self.faults.crash(victim)
-        for name, actor in self.actors.items() if victim.layer == CONNECTION_POINT else ():
-            actor.crashed(name in connected)
+        for name in sorted(involved & self.actors.keys()):
+            self.actors[name].crashed(has_socket=name in connected)
         network.stalled[self._hold] = 0
         if crash.is_late:
             self.cut_off = {name for name, actor in self.actors.items() if actor.is_publisher}

@@ -33,7 +33,7 @@ SUPPORT = {
     "flood": kind(sdk.BulkPublisher, topic="bulk/drop"),
     "blocked": kind(sdk.BulkPublisher, topic="bulk/block"),
     "keeper": sdk.Keeper,
-    "heir": kind(sdk.Reader, slot=1, durable=True, prefix="will/"),
+    "will-watcher": kind(sdk.Reader, slot=1, durable=True, prefix="will/"),
     "shared-neighbour": kind(mqtt.Subscriber, slot=1, share="shared", qos=2, persistent=True),
 }
 """These run only for the clients that name them in `needs`."""
@@ -82,15 +82,15 @@ STATES = {
     },
     "rule": in_all_sessions("rule", sdk.Counting, mqtt.Counting) | {"condition": services.Condition},
     "will": {
-        "will-clean": kind(mqtt.Testator, needs=["heir"]),
-        "will-persistent": kind(mqtt.Testator, persistent=True, needs=["heir"]),
+        "will-clean": kind(mqtt.WithWill, needs=["will-watcher"]),
+        "will-persistent": kind(mqtt.WithWill, persistent=True, needs=["will-watcher"]),
     },
     "tls": {
         "tls-clean": kind(mqtt.Subscriber, plain=False),
         "tls-slow-clean": kind(mqtt.Subscriber, plain=False, window=FULL),
         "tls-persistent": kind(mqtt.Subscriber, plain=False, persistent=True, qos=2),
-        "tls-will-clean": kind(mqtt.Testator, plain=False, needs=["heir"]),
-        "tls-will-persistent": kind(mqtt.Testator, plain=False, persistent=True, needs=["heir"]),
+        "tls-will-clean": kind(mqtt.WithWill, plain=False, needs=["will-watcher"]),
+        "tls-will-persistent": kind(mqtt.WithWill, plain=False, persistent=True, needs=["will-watcher"]),
     },
 }
 CLIENTS = {name: make for clients in STATES.values() for name, make in clients.items()}
