@@ -102,7 +102,7 @@ class ViewChanges:
         parts.forwarder.discard()
         parts.changes.abandon_replay()
         parts.barrier.former = None
-        parts.client_departure.cancel_barrier()
+        parts.client_departure.recover()
         parts.connection_sender.cancel()
         parts.successors.recover()
         parts.publication_intake.start_recovery()

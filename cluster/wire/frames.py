@@ -332,9 +332,11 @@ class Moved(Frame, frozen=True, array_like=True, tag=8, gc=False):
 class MoveOver(Frame, frozen=True, array_like=True, tag=15, gc=False):
     """Notify the new connection point that a migrating client's old connection has closed.
 
-    Sent only if Welcome had a `successor`. Until MoveOver arrives, a client that has set `Hello.folds` gets no Notify
-    frame. If the cluster recovers from a crash meanwhile, the broker may close the new connection with Bye `moved`. The
-    client then opens another, and sends Moved again.
+    Sent only if Welcome had a `successor`. Until MoveOver arrives, the rules of the reopened subscriptions emit
+    nothing, and the broker buffers up to half a queue of other notifications if the client has set `Hello.folds`.
+
+    If the cluster recovers from a crash meanwhile, the broker may close the new connection with Bye `moved`. The client
+    then discards what it has received there, opens another connection, and sends Moved again.
     """
 
     is_whole: bool

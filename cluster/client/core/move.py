@@ -10,6 +10,7 @@ Every publication is matched for the old session, the new one, or both:
     old connection   Notifications are delivered immediately, and buffered copies from the new one are dropped.
     new connection   Notifications, including retained ones, are buffered within its credit until the old one closes.
                      They are dropped if the old connection delivered the same or a later one from that publisher.
+                     The broker sends most of them only after that, unless they fill half of its queue.
 
 The sessions can differ only by a subscription change that was in flight when the migration began. Publications matched
 during such a change may or may not arrive, but never arrive out of order.
@@ -174,6 +175,10 @@ class FormerSession:
             touched |= self._delivery.notify_results(results, counted=True)
         self._buffered_results.clear()
         return touched
+
+    def restart(self) -> None:
+        """Discard the new connection's notifications, which may have a gap. The old connection gets all of them."""
+        self._buffered.clear()
 
     def disconnected(self) -> None:
         """Handle the loss of the new connection during a migration.

@@ -43,6 +43,7 @@ from cluster.errors import CodecError, ConnectionLostError, RefusedError, Sessio
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
 from cluster.wire.frames import (
     LAST_GOODBYE,
+    MOVE_RESTARTS,
     RECONNECT_CODES,
     VERSION,
     Acknowledged,
@@ -402,6 +403,8 @@ class ClientProtocol:
         elif bye.code == "login" and self.state == "greeting" and self.welcome is not None:
             self._refused_logins += 1
             reconnect = self._refused_logins <= LOGIN_RETRIES
+        elif bye.reason == MOVE_RESTARTS and self.former is not None:
+            self.former.restart()
         elif bye.code == "slow":
             self._unread.disconnected_as_slow()
         elif bye.code == "too_large" and self.state == "greeting":

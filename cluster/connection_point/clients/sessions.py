@@ -77,7 +77,7 @@ class SessionFactory:
             publications=ClientPublications(key),
         )
         if hello.moving and not hello.durable:
-            self._table.expect_move(session)
+            self._table.expect_move(session, buffers=hello.folds)  # a client without rules need not send MoveOver
         session.outbox.drops.on_drop = self._recent.watcher(key)
         return session
 

@@ -171,11 +171,13 @@ class NotificationIntake:
                     self._enqueue(session, results, tokens, runs)
             if splits is not None and chunk.run and is_mqtt_subscriber(self._table, session):
                 chunk = splits.restored(session, chunk, repeated_splits)
-            if session.overlap is not None and chunk.run:
-                if session.overlap.keeps(chunk):
+            if (overlap := session.overlap) is not None and chunk.run and overlap.keeps(chunk):
+                if session.awaits_socket or session.outbox.half_fits(overlap.buffered, overlap.buffered_bytes):
                     continue
-                if session.awaits_move:  # nothing is sent yet, which is not the client's fault
-                    session.outbox.allow_pause(chunk)
+                # The SDK buffers them from now on, within its window. It discards them if the move restarts.
+                for chunk in overlap.release(session.guard):
+                    self._enqueue(session, chunk, tokens, runs)
+                continue
             if chunk.run and (session.durable is not None or not self._writer.send_directly(session, chunk)):
                 if is_addressed and session.durable is None and has_results(chunk.runs):
                     session.outbox.allow_published_burst(chunk, self.rule_keys)
@@ -250,7 +252,7 @@ class NotificationIntake:
         subscriptions = session.subscriptions
         if session.durable is not None and chunk.run:
             deduplication.received_from(session.durable, map(_publisher, chunk.runs))
-        elif session.rule_subscriptions:
+        elif session.rule_subscriptions or session.was_asked_to_move:
             marks = session.marks
             session.rules.note(chunk.runs, self._watermarks if marks is None else marks, self._clock.now_ms)
         if is_addressed and len(chunk):

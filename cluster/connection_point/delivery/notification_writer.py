@@ -132,7 +132,7 @@ class NotificationWriter:
             can_send = self._table.connections[session.connection].full_ms is None and session.greeting is None
             if subscriptions.serving and can_send:  # retained messages precede the live ones
                 self._initial_delivery.give(number, session)
-            if can_send and not subscriptions.serving and not session.awaits_move:
+            if can_send and not subscriptions.serving:
                 chunks = session.outbox.take()
                 if chunks:
                     self._drop_reports.send(session)

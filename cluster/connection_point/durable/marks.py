@@ -1,11 +1,11 @@
 """Deduplicates publications for a durable session that has moved from one connection point (*home*) to another.
 
-Other sessions rely on the connection point's watermarks (`delivery/notification_intake.py`), because a publication
-reaches all sessions of a connection point at once. That does not hold for a session that has moved. A publication that
+A session normally relies on the connection point's watermarks (`delivery/notification_intake.py`), because a
+publication reaches all sessions of a connection point at once. That does not hold after a move. A publication that
 was in flight during the move may be retransmitted after a failure. Either the former home received it and this
 connection point did not, or this connection point received it for other sessions while this session's copy was lost
 with the former home. The session therefore keeps its own *marks*: for each publisher, the last sequence that the
-session received at any home. Each mark is a row on disk.
+session received at any home. Each mark is a row on disk. `state/overlap.py` does the same for the other sessions.
 
 All marks of a session are deleted together, `durable.publisher_away_s` (one hour) after the latest of the move, the
 last recovery, and the start of this incarnation. The session then uses the connection point's watermarks again. That is

@@ -94,8 +94,7 @@ class ConnectionArrivals:
         session = parts.login.attach(connection, hello)
         session.greeting = False, []  # nothing is sent to a session whose Welcome is pending
         session.awaits_socket = True
-        overlap = self._table.expect_move(session)
-        overlap.buffer, overlap.earlier = [], self._earlier.get((donor, offer.earlier_in), NO_DICT)
+        self._table.expect_move(session, buffers=True).earlier = self._earlier.get((donor, offer.earlier_in), NO_DICT)
         self._turns.submit(connection, offer.subscriptions)
 
     def _close(self, key: tuple[int, int]) -> None:
@@ -192,8 +191,8 @@ class ConnectionArrivals:
         parts.connections.traces.attach(connection)
         self._close(state.offer)
         parts.sessions.welcome(session, False, [])
-        buffered = session.overlap.take_over(state.marks, state.given, shared_numbers(session))
-        for chunk in filter(len, [*state.unsent, *buffered]):
+        session.overlap.take_over(state.marks, state.given, shared_numbers(session))
+        for chunk in filter(len, state.unsent):
             session.outbox.push(chunk)
         if session.guard is not None:  # the permission has changed during the move
             session.outbox.sift(session.guard.admitted)

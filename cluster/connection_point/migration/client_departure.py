@@ -233,7 +233,7 @@ class ClientDeparture:
         self.session_sender.begin_barrier()
         self._divisions.view_change()
 
-    def cancel_barrier(self) -> None:
+    def recover(self) -> None:
         """Handle a recovery: drop the callbacks, and let the moved clients wait for a later barrier."""
         self._moved_before_barrier, self._callbacks, self._callbacks_due = set(), [], 0
         self.session_sender.recover()

@@ -1,16 +1,15 @@
-"""Transfers the rule state of a non-durable session when its SDK client moves.
+"""Transfers the rule state and the marks of a non-durable session when its SDK client moves.
 
 While it moves, the client has two sessions (`client_departure.py`):
 
-1. The client logs in at the new connection point with `Hello.moving` and subscribes again. The new rules buffer
-   matching publications and emit nothing.
+1. The client logs in at the new connection point with `Hello.moving` and subscribes again. The new session and its
+   rules buffer the matching publications, and emit nothing.
 2. The client reports its new session to the old connection point (`Moved.successor`), whose rules keep running.
 3. Once all notifications in flight are written to the client, the old rules stop. Their state is sent to the new
    connection point (TransferRules), and then the client receives Bye.
 4. The client sends MoveOver to the new connection point. If the client received that Bye and the state has arrived, the
-   rules resume (`rule_resumption.py`). Otherwise they start empty and emit `restarted`.
-
-The state also lists the retained messages that the old session has delivered, and whose live copies may still arrive.
+   rules resume (`rule_resumption.py`). Otherwise they start empty and emit `restarted`. The buffered notifications
+   are queued (`state/overlap.py`).
 
 The client triggers step 4, because only the client knows whether it received all output of the old rules.
 """
@@ -20,11 +19,8 @@ from __future__ import annotations
 from functools import partial
 
 import msgspec
-import numpy as np
 
 from cluster.connection_point.channel import PeerChannel
-from cluster.connection_point.durable.marks import matches_of
-from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.routing.changes import PendingChanges
@@ -44,7 +40,7 @@ class _MovedRules(msgspec.Struct, array_like=True):
     receives: str | None
     """The receive permission under which the state was computed."""
     marks: Sequences
-    """The last sequence that the rules processed from each publisher."""
+    """The last sequence that the session and its rules have received from each recent publisher."""
     rule_states: dict[int, MovedRule]
     retained: list[Retained]
     unsettled: list[Retained]
@@ -57,34 +53,8 @@ def moved_rules(session: Session) -> bytes:
     """Serialise the state of a session's rules and retained messages, for `ComingState.state`."""
     rules = session.rules
     rule_states = {number: subscription.moved() for number, subscription in session.rule_subscriptions.items()}
-    moved = _MovedRules(rules.receives, rules.marks(), rule_states, [*rules.retained], [*rules.unsettled])
-    return msgspec.msgpack.encode(moved)
-
-
-def _skip_delivered(session: Session, moved: _MovedRules) -> None:
-    """Drop what the old session has delivered and the SDK cannot recognise: the live copies of retained messages."""
-    initials, guard = session.subscriptions.initials, session.guard
-    copies = {one for one in moved.unsettled if one[0] in session.subscriptions.held}
-    for number, publisher, instance, sequence in copies:
-        if number not in initials:
-            initials[number] = Initial(number, b"")
-            initials[number].end()
-        initials[number].resume([(publisher, instance, [sequence])])
-    session.rules.remember(sorted(copies))
-    if session.marks is not None:
-        for origin, upto in moved.marks.items():
-            session.marks.raise_to(origin, upto)
-    marks = {} if session.publications.is_mqtt else moved.marks  # that queue begins with the old session's backlog
-
-    def is_new(match: Retained) -> bool:
-        return match not in copies and match[3] > marks.get(match[1:3], 0)
-
-    def sieve(chunk: Chunk) -> Chunk:
-        chunk = chunk if chunk.facts else chunk.with_hits(np.array([is_new(one) for _, one in matches_of(chunk)]))
-        return chunk if guard is None or not len(chunk) else guard.admitted(chunk)  # this replaces the guard's sieve
-
-    if copies or marks:
-        session.outbox.sift(sieve)
+    unsettled = [*rules.unsettled, *(session.overlap.unsettled if session.overlap else ())]
+    return msgspec.msgpack.encode(_MovedRules(rules.receives, rules.marks(), rule_states, [*rules.retained], unsettled))
 
 
 class RuleMoves:
@@ -115,7 +85,7 @@ class RuleMoves:
         """Record the session to which a client has moved. A second move cancels the transfer of its rule state."""
         self.move_over(session, is_whole=False)
         is_usable = not session.moved and session.durable is None
-        session.rules.successor = successor if is_usable else None
+        session.rules.successor, session.rules.last_successor = successor if is_usable else None, successor
 
     def hand_over(self, session: Session) -> bool:
         """Stop a session's rules and send their state; return whether the client can be disconnected.
@@ -123,8 +93,7 @@ class RuleMoves:
         Call this only after all output of the rules has been written to the client.
         """
         rules = session.rules
-        has_state = session.rule_subscriptions or rules.unsettled or rules.marks()
-        if has_state and rules.successor is not None and not rules.are_stopped:
+        if session.subscriptions.held and rules.successor is not None and not rules.are_stopped:
             rules.are_stopped = True
             slot = slot_of(ClientKey(rules.successor))
             if self._membership.has_slot(slot):
@@ -174,17 +143,27 @@ class RuleMoves:
         coming, rules.coming = rules.coming, None
         if coming is None:
             return
-        self._table.touched[session.key & SESSION_MASK] = session  # its queue has waited for this
+        moved = _moved_rules(coming.state) if is_whole and coming.state is not None else None
+        self._release(session, moved)
         states: dict[int, MovedRule] = {}
-        if is_whole and coming.state is not None:
-            moved = _moved_rules(coming.state)
-            _skip_delivered(session, moved)
-            if moved.receives == rules.receives:
-                states, rules.taken_before = moved.rule_states, moved.marks
-                rules.retained = rules.retained | dict.fromkeys(moved.retained, self._retained.now_ms)
+        if moved is not None and moved.receives == rules.receives:
+            states, rules.taken_before = moved.rule_states, moved.marks
+            rules.retained = rules.retained | dict.fromkeys(moved.retained, self._retained.now_ms)
         for subscription in [one for one in session.rule_subscriptions.values() if one.awaits_state]:
             restarted = partial(self._give_retained, wanted=subscription.awaits_retained)
             self._resumption.resume(subscription, states.get(subscription.number), rules.taken_before, restarted)
+
+    def _release(self, session: Session, moved: _MovedRules | None) -> None:
+        """Queue the buffered notifications, except those that the old session is known to have delivered."""
+        if (overlap := session.overlap) is None:
+            return  # it has expired, and so had nothing buffered
+        if moved is not None:
+            overlap.unsettled = set(moved.unsettled)
+            if not session.publications.is_mqtt:  # an MQTT client's socket has brought its marks
+                overlap.take_over([(*origin, upto) for origin, upto in moved.marks.items()], [], ())
+        for chunk in overlap.release(session.guard):
+            session.outbox.push(chunk)
+        self._table.touched[session.key & SESSION_MASK] = session
 
     def _give_retained(self, subscription: RuleSubscription[Session], *, wanted: bool) -> None:
         """Feed the retained messages to a restarted rule, if its client requested them."""

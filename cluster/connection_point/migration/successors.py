@@ -5,7 +5,7 @@ A recovery discards the notifications in flight, and their publishers may retran
 * **During a move**, an SDK client's new session, its *successor*, may have a publication without an earlier one that
   was on its way to the old session. The retransmission would then count as a duplicate. So the old connection point has
   the successor closed, and the client opens another. This loses nothing, because the old session gets every
-  publication, and a successor sends nothing before MoveOver. Once the barrier has passed, no such gap can arise.
+  publication, and a successor buffers until MoveOver. Once the barrier has passed, no such gap can arise.
 * **Before a move**, the new connection point may have received a publication that the session lacks. The session's own
   marks (`state/overlap.py`) are therefore kept for as long as a publisher may retransmit.
 """
@@ -41,11 +41,10 @@ class Successors:
         self._doubted, self._marks_until_ms = set(), None
         for session in self._table.sessions.values():
             if session.was_asked_to_move and session.subscriptions.held and not session.arrived:
-                if not session.moved:
-                    self._doubted.add(session.key)
-                elif session.rules.successor is not None:
+                self._doubted.add(session.key)  # also if it has named one, because the name of another may be in flight
+                if session.moved and session.rules.last_successor is not None:
                     session.moved = False
-                    self._close(session, session.rules.successor)
+                    self._close(session, session.rules.last_successor)
 
     def accepts(self, session: Session, successor: int | None) -> bool:
         """Return whether a client may move to the successor that it names. Otherwise it will name another."""
@@ -73,7 +72,8 @@ class Successors:
         for session in self._table.moved_here:
             if session.overlap is None or self._table.sessions.get(session.key & SESSION_MASK) is not session:
                 continue
-            if session.overlap.marks.tick_expiry(now_ms, REMEMBERED_MS) and now_ms >= self._marks_until_ms:
+            is_old = session.overlap.buffer is None and session.overlap.marks.tick_expiry(now_ms, REMEMBERED_MS)
+            if is_old and now_ms >= self._marks_until_ms:
                 session.overlap, session.has_moved_here = None, False
             else:
                 remaining.append(session)

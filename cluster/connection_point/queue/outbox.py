@@ -73,8 +73,6 @@ BURST_TIMES = 5
 """Bursts of rule results can raise a queue's limit in bytes to this many times the configured limit."""
 _PUBLISHED: Final = -1
 """A pseudo subscription number for tracking bursts of results from conditions and shared rules."""
-_PAUSED: Final = -2
-"""Another, for the notifications that arrive during a move."""
 
 RUN_NAME_BYTES = 160
 """The maximum encoded size of a run's name in a frame, which is (publisher, instance, time)."""
@@ -205,9 +203,9 @@ class MemoryQueue(SessionQueue):
         if not self._only_block and (self._bursts or {}).get(_PUBLISHED, (0, 0))[0] < most:
             self._raise_limits(_PUBLISHED, len(chunk), chunk.size)
 
-    def allow_pause(self, chunk: Chunk) -> None:
-        """Temporarily raise the queue's limits to fit notifications that wait for the end of the client's move."""
-        self._raise_limits(_PAUSED, len(chunk), chunk.size)
+    def half_fits(self, messages: int, size: int) -> bool:
+        """Return whether this many notifications and bytes take at most half of the queue."""
+        return 2 * messages <= self.message_limit and 2 * size <= self._byte_limit
 
     def grow(self, queue_messages: int, queue_bytes: int) -> None:
         """Raise the limits to at least these values. They never fall, because admitted notifications stay admitted."""

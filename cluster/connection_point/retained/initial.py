@@ -235,9 +235,9 @@ class Initial:
         return [(self.number, *origin, one) for origin, sequences in self._given.items() for one in sequences]
 
     def resume(self, given: Iterable[tuple[str, int, list[int]]]) -> None:
-        """Add the retained messages that were delivered before a restart or a move, and may still arrive live."""
+        """After a restart, restore the list of delivered retained messages that may still arrive live."""
         for publisher, instance, sequences in given:
-            self._given.setdefault((publisher, instance), set()).update(sequences)
+            self._given[publisher, instance] = set(sequences)
 
     def came_live(self, origin: Origin, sequence: int) -> None:
         """Record a live notification received before a restart. Call this in each publisher's sequence order."""

@@ -353,7 +353,7 @@ class Session:
     """Whether the last in-flight notification for a migrated client has been queued here."""
     overlap: Overlap | None = None
     """The deduplication of a clean MQTT session that is moving away, or of any session that `has_moved_here`."""
-    has_moved_here: bool = False  # true for as long as a session without a disk needs its own `marks` after a move
+    has_moved_here: bool = False  # true from the start of a move to here, while a session needs its `overlap`
     given: list[SharedMatch] | None = None
     """What its shared subscriptions have received since the session began to move away; None unless it does."""
     awaits_socket: bool = False
@@ -406,11 +406,6 @@ class Session:
     def is_frozen(self) -> bool:
         """Whether the session's rule state is being moved to another connection point, and must not change."""
         return self.rules.are_stopped or self.queue.frozen
-
-    @property
-    def awaits_move(self) -> bool:
-        """Whether the client is moving here, and gets nothing before its MoveOver (`migration/successors.py`)."""
-        return self.rules.coming is not None and self.supports_rules  # a client without rules need not send that
 
     @property
     def is_within_limit(self) -> bool:

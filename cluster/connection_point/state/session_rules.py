@@ -5,10 +5,11 @@ See `migration/rule_moves.py`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections import deque
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from cluster.helpers.empty import NO_DICT
+from cluster.helpers.empty import NO_DEQUE, NO_DICT
 from cluster.wire.sequences import Watermarks
 
 Sequences = dict[tuple[str, int], int]
@@ -49,13 +50,14 @@ class SessionRules:
     The rule skips these publications if their publisher retransmits them. One watermark per publisher would also skip
     earlier publications that the rule has not received yet.
     """
-    unsettled: Sequence[Retained] = ()
+    unsettled: deque[Retained] = field(default_factory=lambda: NO_DEQUE)
     """The retained messages that subscriptions without a rule received while they were still in flight.
 
     Here, `Initial` and then the watermarks drop their live copies. After a move, only this list does.
     """
     successor: int | None = None
-    """The session that the client is migrating to."""
+    """The session that the client is migrating to, unless it has named two."""
+    last_successor: int | None = None
     are_stopped: bool = False
     """Whether the rules have stopped because their state was sent to the client's new session."""
     _lately: Sequences = field(default_factory=lambda: NO_DICT)
@@ -80,7 +82,8 @@ class SessionRules:
 
     def remember(self, unsettled: list[Retained]) -> None:
         if unsettled:
-            self.unsettled = [*self.unsettled, *unsettled][-UNSETTLED_MAX:]
+            self.unsettled = self.unsettled or deque(maxlen=UNSETTLED_MAX)
+            self.unsettled.extend(unsettled)
 
     def marks(self) -> Sequences:
         """Return the highest sequence number processed from each recent publisher, here or before a migration."""

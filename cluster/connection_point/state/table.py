@@ -39,9 +39,10 @@ class ClientTable:
     def __post_init__(self) -> None:
         self.shared_rules = SharedRules(self.sessions)
 
-    def expect_move(self, session: Session) -> Overlap:
+    def expect_move(self, session: Session, *, buffers: bool) -> Overlap:
         """Prepare a new session without a disk to continue one at another connection point."""
         session.rules.coming, session.overlap, session.has_moved_here = ComingState(), Overlap(), True
+        session.overlap.buffer = [] if buffers else None
         self.moved_here.append(session)
         return session.overlap
 

@@ -25,6 +25,6 @@ MUTANTS = {
     "copy-survives-recovery": around(".migration.session_sender.SessionSender.recover", _keep_copies),
     "successor-survives-recovery": returns(".migration.successors.Successors.recover"),
     "taker-deduplicates": changed(".state.records.Session.marks", lambda _: property(lambda one: one.queue.marks)),
-    "retained-copy-follows": returns(".migration.rule_moves._skip_delivered"),
+    "retained-copy-follows": returns(".state.session_rules.SessionRules.remember"),
     "frozen-session-forgotten": returns(".migration.session_sender.SessionSender.restore"),
 }

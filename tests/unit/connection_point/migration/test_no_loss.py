@@ -8,10 +8,11 @@ from contextlib import contextmanager
 import pytest
 from msgspec.structs import replace
 
+from cluster.client import latest_per_key
 from cluster.client.core.delivery import Delivery
 from cluster.client.core.move import FormerSession
 from cluster.connection_point.migration import successors
-from cluster.messages import EXIT_POINT, Peer, Publications
+from cluster.messages import COORDINATOR_PEER, EXIT_POINT, Peer, Publications
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import LEAVER, OTHER, QUICK, durable, publish
 from tests.support.cluster.faults import crash, crash_slice, stalled_lane
@@ -93,10 +94,11 @@ RULES = pytest.mark.parametrize("rule", ["", " then only n > 0"])
 
 @KINDS
 @RULES
+@pytest.mark.parametrize("queue", [8192, 1], ids=["the broker buffers", "the SDK buffers"])
 @simulated
-async def test_a_gap_at_the_receiver_is_filled_by_the_retransmission(options, rule, caplog):
+async def test_a_gap_at_the_receiver_is_filled_by_the_retransmission(options, rule, queue, caplog):
     async with (
-        LocalCluster(config=TWO) as local,
+        LocalCluster(config=replace(TWO, flow=replace(TWO.flow, queue_messages=queue))) as local,
         local.connect("p") as publisher,
         local.connect("lab", connection_point=1, **QUICK, **options) as client,
     ):
@@ -156,3 +158,22 @@ async def test_a_report_of_drops_that_is_lost_with_the_connection_is_counted_lat
         await local.admin.scale(connection_points=1) if interruption == "move" else crash(local, LEAVER)
         await asyncio.sleep(5)
         assert (len(await read(stream)), client.dropped) == (3, {"quota": 7})
+
+
+@pytest.mark.parametrize("policy", [latest_per_key("key"), "drop_newest", "disconnect", "block"], ids=str)
+@pytest.mark.parametrize("count", [10, 300])
+@simulated
+async def test_the_policy_does_not_apply_to_what_the_old_session_delivers(policy, count):
+    async with (
+        LocalCluster(config=replace(TWO, flow=replace(TWO.flow, queue_messages=100))) as local,
+        local.connect("p") as publisher,
+        local.connect("lab", connection_point=LEAVER.slot, **QUICK) as client,
+    ):
+        reading = asyncio.create_task(read(await client.subscribe("exists n", policy=policy)))
+        with stalled_lane(local, LEAVER, COORDINATOR_PEER):  # the client has two sessions meanwhile
+            await local.admin.scale(connection_points=1, wait=False)
+            await asyncio.sleep(0.2)
+            for n in range(count):
+                await publisher.publish({"n": n, "key": 0})
+        await local.admin.scale(connection_points=1)
+        assert (await reading, client.dropped) == (list(range(count)), {})
