@@ -266,6 +266,7 @@ class PeerMessages:
                 self._membership.cluster, parts.replays.stored = message.cluster, message.stored
                 self._membership.lineage = message.lineage
                 parts.client_departure.stay()
+                parts.connection_sender.cancel()
                 parts.login.stops = False
                 # The restored sessions get their subscriptions and permissions before the last two calls admit clients.
                 parts.durable_sessions.register()

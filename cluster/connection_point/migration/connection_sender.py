@@ -158,10 +158,8 @@ class ConnectionSender:
         for number, move in list(self.moves.items()):
             connection, session = move.connection, move.session
             is_late = self._clock.now_ms - move.since_ms >= STEP_MS
-            # A suspended connection takes no acknowledgements, so the queue must be sent first. One that waits behind
-            # retained or stored messages is not worth it, because the next subscription gets those again.
-            if move.stage == "draining" and (is_late or not backlog_of(connection) or not is_live(session)):
-                move.stage = "ready"
+            if move.stage == "draining" and (is_late or not backlog_of(connection)):
+                move.stage = "ready"  # not earlier, because a suspended connection takes no acknowledgements
             if (is_late and move.taker is not None) or (move.stage != "sent" and connection.session is not session):
                 self._end(number)
             elif move.stage != "ready" or not self._release.make_quiet(connection):

@@ -18,9 +18,10 @@ from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.mqtt.held_wills import HeldWills
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.state.clock import Clock
-from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.counters import Counters, count_drops
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.records import Connection
+from cluster.language.queue_policy import DROP_OLDEST
 from cluster.wire.frames import Bye, Move, Relocate, Subscribe, Suspend, Unsubscribe
 
 STEP_MS = 20_000
@@ -116,6 +117,7 @@ class ConnectionRelease:
         self._wills.hold(connection)
         protocol, session = connection.endpoint.mqtt, connection.session
         if session is not None and (unsent := backlog_of(connection)):
+            count_drops(self._counters, {DROP_OLDEST: unsent})  # the policy of every MQTT subscription
             reason = f"{unsent} were still queued when it had to reconnect for a move"
             self._connections.refusal_log.write_about("messages dropped", session.client_id, connection.address, reason)
         if (protocol is not None and protocol.login.is_in) or (session is not None and session.greeting is None):

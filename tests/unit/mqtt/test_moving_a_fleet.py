@@ -129,14 +129,26 @@ def test_the_retained_messages_of_other_devices_add_no_watermarks():
     assert move_all(site) == {"device": {"d0"}}
 
 
-@pytest.mark.parametrize("resumes", [True, False], ids=["resumes", "stays stuck"])
-def test_a_slow_clean_subscriber_gets_its_queue_before_it_must_reconnect(resumes):
+def removing_a_slow_clean_subscriber():
     site = Site()
     device, sensor = site.device("slow", slot=1, properties=Properties(receive_maximum=1)), site.device("sensor")
     device.say(SubscribePacket(1, (TopicRequest("air", 1),)))
     sensor.say(*(PublishPacket("air", b"%d" % n, 1, packet_id=n) for n in range(1, 6)))
     site.scale(connection_points=1)
     site.wait(3)
+    return site, device
+
+
+def test_a_cancelled_removal_does_not_disconnect_a_slow_clean_subscriber():
+    site, device = removing_a_slow_clean_subscriber()
+    site.scale(connection_points=2)
+    site.wait(30)
+    assert [type(one) for one in device.came[2:]] == [PublishPacket]
+
+
+@pytest.mark.parametrize("resumes", [True, False], ids=["resumes", "stays stuck"])
+def test_a_slow_clean_subscriber_gets_its_queue_before_it_must_reconnect(resumes):
+    site, device = removing_a_slow_clean_subscriber()
     for _ in range(5 * resumes):
         device.say(PubackPacket([one for one in device.came if type(one) is PublishPacket][-1].packet_id))
     site.wait(20)
