@@ -123,8 +123,7 @@ class Parts:
 
         # Persistent state.
         self.payloads = payload_reader(config)
-        self.payloads.sparkplug.time_us = lambda: clock.time_us
-        self.births = Births(membership, channel, journal, self.payloads.sparkplug)
+        self.births = Births(clock, membership, channel, journal, self.payloads.sparkplug)
         rule_runner = self.rule_runner = RuleRunner(
             clock=clock,
             membership=membership,

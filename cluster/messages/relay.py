@@ -43,10 +43,9 @@ class FoundProgress(msgspec.Struct, frozen=True, array_like=True, tag_field="con
 
 
 class BirthsDeclared(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=53, gc=False):
-    """The aliases of Sparkplug edge nodes. Unless they `are_new`, they replace only those with a lower version."""
+    """The aliases of Sparkplug edge nodes. They replace those with a lower version."""
 
     records: list[bytes]
-    are_new: bool
 
 
 AboutRules = SharedRuleSkipped | FindProgress | FoundProgress

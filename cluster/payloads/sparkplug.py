@@ -66,7 +66,7 @@ class _Declared(NamedTuple):
 
     @property
     def version(self) -> int:
-        """A number that rises with each change of a device's declarations: about its time in Unix microseconds."""
+        """A number that rises with a device's births. In a cluster, it is about the time in Unix microseconds."""
         return self.types.get(_VERSION, 0)
 
     def with_version(self, version: int) -> _Declared:
@@ -124,16 +124,14 @@ class SparkplugDecoder:
         self.size_bytes = 0
         self.changes: dict[tuple[str, tuple[str, ...]], _Declared | None] | None = None
         """The declarations that have yet to be saved, with None for evicted ones. None until `restore` is called."""
-        self.time_us: Callable[[], int] = int  # the wall clock, which orders the births that different processes read
-        self._restored_version = -1  # the highest among the restored declarations, which may be outdated
+        self.time_us: Callable[[], int] | None = None
+        """The wall clock, if other processes read births too. It orders them."""
 
     def restore(self, records: Iterable[bytes]) -> None:
         """Load the records that were saved before a restart, and track changes from now on."""
         self.changes = {}
         for record in records:
-            user, key, declared = msgspec.msgpack.decode(record, type=SavedBirth)
-            self._restored_version = max(self._restored_version, declared.version)
-            self._store(user, key, declared)
+            self._store(*msgspec.msgpack.decode(record, type=SavedBirth))
 
     def take_changes(self) -> list[tuple[bytes, bytes]]:
         """Return the key and the record of each changed declaration. An empty record means that it is deleted."""
@@ -146,12 +144,12 @@ class SparkplugDecoder:
         encode = msgspec.msgpack.encode
         return [encode((user, key, one)) for user, own in self._declared.items() for key, one in own.items()]
 
-    def adopt(self, records: Iterable[bytes], *, replaces: bool) -> None:
-        """Add the records of another process, as changes. Without `replaces`, only newer ones replace known ones."""
+    def adopt(self, records: Iterable[bytes]) -> None:
+        """Add those records of another process that are newer than the known ones, as changes."""
         for record in records:
             user, key, declared = msgspec.msgpack.decode(record, type=SavedBirth)
             known = self._declared.get(user, {}).get(key)
-            if replaces or known is None or known.version < declared.version:
+            if known is None or known.version < declared.version:
                 self._store_as_change(user, key, declared)
 
     def declared_for(self, user: str | None, topics: Iterable[str]) -> dict[str, _Declared]:
@@ -228,11 +226,13 @@ class SparkplugDecoder:
         return DecodedReadings(_readings(named, blank, sent_ms, is_birth, splits), skipped)
 
     def _versioned(self, declared: _Declared, previous: _Declared | None) -> _Declared:
-        """Return a birth's declarations with a new version, or `previous` if they are known to be current."""
-        version = -1 if previous is None else previous.version
-        if previous is not None and version > self._restored_version and declared.with_version(version) == previous:
+        """Return a birth's declarations with a new version, or `previous` if they change nothing anywhere."""
+        version = 0 if previous is None else previous.version
+        if self.time_us is not None:  # even an unchanged birth, because another process may have read a different one
+            version = max(version, self.time_us())
+        elif previous is not None and declared.with_version(version) == previous.with_version(version):
             return previous
-        return declared.with_version(max(version, self._restored_version, self.time_us()) + 1)
+        return declared.with_version(version + 1)
 
     def _pop_declared(self, user: str | None, key: tuple[str, ...]) -> _Declared | None:
         if user is None or (declared := self._declared.get(user, {}).pop(key, None)) is None:

@@ -7,13 +7,17 @@ from __future__ import annotations
 
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.journal import Journal, SaveBirth
+from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.messages import BirthsDeclared
 from cluster.payloads.sparkplug import SparkplugDecoder
 
 
 class Births:
-    def __init__(self, membership: Membership, channel: PeerChannel, journal: Journal, known: SparkplugDecoder) -> None:
+    def __init__(
+        self, clock: Clock, membership: Membership, channel: PeerChannel, journal: Journal, known: SparkplugDecoder
+    ) -> None:
+        self._clock = clock
         self._membership = membership
         self._channel = channel
         self._journal = journal
@@ -28,20 +32,21 @@ class Births:
             self._journal.write(SaveBirth(key, record))
         if is_news and (records := [record for _, record in changes if record]):
             for slot in self._informed:
-                self._channel.send(slot, BirthsDeclared(records, are_new=True))
+                self._channel.send(slot, BirthsDeclared(records))
 
     def view_changed(self) -> None:
         """Send all declarations to the connection points that have joined."""
         former, self._informed = self._informed, self._membership.others
+        self._known.time_us = (lambda: self._clock.time_us) if self._informed else None
         for slot in self._informed:
             if slot not in former:
                 self._send_all(slot)
 
     def _send_all(self, slot: int) -> None:
         if records := self._known.records():
-            self._channel.send(slot, BirthsDeclared(records, are_new=False))
+            self._channel.send(slot, BirthsDeclared(records))
 
     def received(self, message: BirthsDeclared) -> None:
         self.flush()  # send local changes first, so that they are not mistaken for adopted ones
-        self._known.adopt(message.records, replaces=message.are_new)
+        self._known.adopt(message.records)
         self.flush(is_news=False)

@@ -1,5 +1,6 @@
 """Tests of Sparkplug B payloads, and of the aliases that birth messages declare."""
 
+import itertools
 import struct
 from contextlib import closing
 
@@ -190,3 +191,15 @@ def test_aliases_survive_a_restart(tmp_path):
     assert client(point.parts.payloads, "edge").attributes("spBv1.0/g/NDATA/n", DATA)["Inputs/Temp"] == -5
     assert list(client(point.parts.payloads, "other").attributes("spBv1.0/g/NDATA/n", DATA)) == ["topic"]
     assert any("no birth message" in one.text for one in point.handle(Tick(1000)) if type(one) is Log)
+
+
+def test_a_repeated_birth_wins_over_a_different_one_that_only_a_crashed_peer_has_read():
+    here, peer = decoder.SparkplugDecoder(), decoder.SparkplugDecoder()
+    here.time_us = peer.time_us = itertools.count(1000, 1000).__next__
+    for one, name in ((here, "temperature"), (peer, "pressure"), (here, "temperature")):
+        one.decode("spBv1.0/g/NBIRTH/n", sparkplug(metric(name=name, alias=1, int=0)), "edge")
+    here.adopt(peer.records())
+    peer.adopt(here.records())
+    for one in (here, peer):
+        [reading] = one.decode("spBv1.0/g/NDATA/n", sparkplug(metric(alias=1, int=7)), "edge").readings
+        assert reading.values == [("temperature", 7)]
