@@ -243,11 +243,13 @@ def sdk_api():
 
 
 SOURCE_FRAMES = r"Advertise|Unadvertise|Interest\w+|RenewLease|LeaseRenewed|AwaitSources|ListSources|SourcesListed"
+MOVE_FRAMES = "Move|Moved|MoveOver"
 
 
 def _other_frames(union):
-    """Return a pattern for the names of the frames that do not concern sources."""
-    return "|".join(one.__name__ for one in union.__args__ if not re.fullmatch(SOURCE_FRAMES, one.__name__))
+    """Return a pattern for the names of the frames that concern neither sources nor moves."""
+    names = (one.__name__ for one in union.__args__)
+    return "|".join(name for name in names if not re.fullmatch(f"{SOURCE_FRAMES}|{MOVE_FRAMES}", name))
 
 
 PAGES = {
@@ -319,6 +321,7 @@ TOPICS = {
         Topic("notifications", "Broker frames that deliver", r"Notify\w*|Dropped|Skipped"),
         Topic("broker", "Broker frames", f"Frames sent by the broker|{_other_frames(frames.ServerFrame)}"),
         Topic("sources", "Frames for sources, in both directions", SOURCE_FRAMES),
+        Topic("moves", "Frames for moving a client, in both directions", MOVE_FRAMES),
         Topic("structures", "Structures within frames", "Nested structures|ListedSource|DefinedCondition"),
     ),
 }
