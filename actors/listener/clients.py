@@ -18,7 +18,7 @@ from collections.abc import Callable
 
 from actors.listener.acceptor import Acceptor
 from actors.listener.certificate_files import CertificateFiles
-from actors.listener.client_socket import DRAINED_BYTES, READ_BYTES, ClientSocket
+from actors.listener.client_socket import READ_BYTES, ClientSocket
 from actors.listener.gathering import Gathering
 from actors.listener.handshakes import Handshakes
 from actors.listener.lobby import Lobby, Queued, batch_size
@@ -314,17 +314,15 @@ class Clients:
                 if client is not None:
                     client.write(data)
 
-    def end(self, connection: int) -> None:
+    def end(self, connection: int, has_moved: bool = False) -> None:
         """Flush a client's buffered bytes and close its connection."""
         client, data = self.sockets.get(connection), self._out.pop(connection, None)
         if client is not None:
             if data:
                 client.write(data)
             self.gathering.release(connection)
-            if data and data[-1] == DRAINED_BYTES:
-                client.linger()
-            else:
-                client.close()
+            client.has_moved = has_moved
+            client.close()
 
     def pass_on(self, order: PassClient) -> None:
         """Flush a client's buffered bytes, and pass its socket to another connection point."""

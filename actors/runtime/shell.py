@@ -446,8 +446,8 @@ class Shell:
                 if self._waits is not None:
                     self._waits.storing(instruction.number, time.time_ns() // 1000)
                 self.session_writer.write(instruction)
-            case CloseClient(connection):
-                self.clients.end(connection)
+            case CloseClient(connection, has_moved):
+                self.clients.end(connection, has_moved)
             case PassClient():
                 self.clients.pass_on(instruction)
             case DivertClients(slot, addresses):

@@ -38,6 +38,8 @@ class CloseClient(NamedTuple):
     """Close the client's socket after flushing pending writes."""
 
     connection: int
+    has_moved: bool = False
+    """The client continues elsewhere, and gets more time to read what was written."""
 
 
 class PassClient(NamedTuple):

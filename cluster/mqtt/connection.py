@@ -179,7 +179,7 @@ class MqttConnection:
 
     @property
     def unsent(self) -> int:
-        """The number of messages that wait because the client's Receive Maximum is reached."""
+        """The number of messages that wait for the Receive Maximum, or whose PUBREL is unsent: many clients need it."""
         return self._exchanges.unsent
 
     @property

@@ -118,7 +118,7 @@ class Exchanges:
 
     @property
     def unsent(self) -> int:
-        return len(self._queued)
+        return len(self._queued) + sum(self._sent[one].due == PacketType.PUBREC for one in self._in_flight)
 
     def relocated(self) -> None:
         """Continue the open exchanges with another connection point, which has not sent their notifications."""

@@ -171,8 +171,8 @@ class MqttEndpoint(SocketEndpoint):
     """Connects one client's `MqttConnection` to its socket and to the connection point that has its session."""
 
     __slots__ = (
-        "_home", "_home_heard_ms", "_is_disconnected", "_is_paused", "_is_reading", "_link", "_number", "_owner",
-        "_protocol", "_read_ms", "_sent_goodbye", "connection",
+        "_has_moved", "_home", "_home_heard_ms", "_is_disconnected", "_is_paused", "_is_reading", "_link", "_number",
+        "_owner", "_protocol", "_read_ms", "_sent_goodbye", "connection",
     )  # fmt: skip
 
     def __init__(self, owner: MqttClients, event: ClientConnected, protocol: MqttConnection) -> None:
@@ -195,6 +195,7 @@ class MqttEndpoint(SocketEndpoint):
         self._is_paused = False  # the connection point wants no more frames for now
         self._is_reading = True  # whether the shell was last asked to read the socket
         self._is_disconnected = False  # the socket is closed, but received packets may remain
+        self._has_moved = False  # the client was told to reconnect elsewhere
         self._sent_goodbye = False  # Goodbye was submitted, or is needless because the home has ended the connection
 
     # From the socket ----------------------------------------------------------------------------------------------
@@ -292,6 +293,8 @@ class MqttEndpoint(SocketEndpoint):
             self._protocol.check_will(
                 partial(self.connection.permission.published, payloads=self._owner.payloads, is_mqtt=True)
             )
+        elif type(frame) is Move:
+            self._has_moved = True
         self._protocol.handle_frame(frame)
         self._owner.pending[self._number] = self
 
@@ -424,7 +427,7 @@ class MqttEndpoint(SocketEndpoint):
         self._write()
         if not self._is_disconnected:
             self._is_disconnected = True
-            self._owner.out.append(CloseClient(self._number))
+            self._owner.out.append(CloseClient(self._number, self._has_moved))
         if self._home is not None:
             self._home.close()
         self._owner.clients.pop(self._number, None)

@@ -13,7 +13,7 @@ from cluster.connection_point.state.output import Output
 from cluster.errors import CodecError
 from cluster.messages import ClientConnected, CloseClient, PassClient, PauseClient, ResumeClient, SendClient, ToClient
 from cluster.wire.codec import FrameReader, FrameTooLargeError, decode_client_frame, encode_frame
-from cluster.wire.frames import Bye, Ping, Pong, ServerFrame, Welcome
+from cluster.wire.frames import DRAINED, Bye, Ping, Pong, ServerFrame, Welcome
 from cluster.wire.proxy_header import UNLISTED, begins_header
 
 FRAMES_PER_US = 2
@@ -41,6 +41,7 @@ class SdkEndpoint(SocketEndpoint):
         self._connections = connections
         self._turns = turns
         self._reader = FrameReader(connections.login_bytes)
+        self._has_moved = False
         self.connection = connections.new(event.connection, self, event.address, event.certificate_name)
 
     def received(self, data: bytes) -> None:
@@ -76,11 +77,12 @@ class SdkEndpoint(SocketEndpoint):
         self._turns.disconnected(self.connection)
 
     def send(self, frame: ServerFrame) -> None:
+        self._has_moved = frame is DRAINED
         self._out.append(SendClient(self._number, encode_frame(frame)))
 
     def close(self) -> None:
         self._connections.sockets.pop(self._number, None)
-        self._out.append(CloseClient(self._number))
+        self._out.append(CloseClient(self._number, self._has_moved))
 
     def set_paused(self, paused: bool) -> None:
         self._out.append(PauseClient(self._number) if paused else ResumeClient(self._number))

@@ -9,7 +9,15 @@ from cluster.connection_point.durable import recent_publishers
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.migration import session_sender
 from cluster.messages import ClientsMoved, DurableMoved, Send
-from cluster.mqtt.packets import Properties, PubackPacket, PublishPacket, SubscribePacket, TopicRequest
+from cluster.mqtt.packets import (
+    Properties,
+    PubackPacket,
+    PublishPacket,
+    PubrecPacket,
+    PubrelPacket,
+    SubscribePacket,
+    TopicRequest,
+)
 from tests.support.mqtt.site import PERSISTENT, Site
 
 DEVICES = 20
@@ -155,3 +163,16 @@ def test_a_slow_clean_subscriber_gets_its_queue_before_it_must_reconnect(resumes
     assert len(site.assembly.connection_points()) == 1
     assert sum(type(one) is PublishPacket for one in device.came) == (5 if resumes else 1)
     assert sum("messages dropped: client 'slow'" in line and ": 4 were" in line for line in site.log) == (not resumes)
+
+
+def test_a_clean_subscriber_gets_its_pubrel_before_it_must_reconnect():
+    site = Site()
+    device, sensor = site.device("slow", slot=1), site.device("sensor")
+    device.say(SubscribePacket(1, (TopicRequest("air", 2),)))
+    sensor.say(PublishPacket("air", b"1", 2, packet_id=1))
+    site.scale(connection_points=1)
+    site.wait(3)
+    device.say(PubrecPacket(device.came[2].packet_id))
+    site.wait(3)
+    assert type(device.came[3]) is PubrelPacket
+    assert len(site.assembly.connection_points()) == 1

@@ -1,14 +1,20 @@
 """A connection point that has stopped still delivers what it has written to clients that were not reading."""
 
+import asyncio
 import contextlib
+import socket
 
 import pytest
 
 from actors.listener import client_socket
 from cluster.client import connect
+from cluster.config import MqttListener, MqttSettings
 from cluster.messages import CONNECTION_POINT, Peer
-from tests.integration.actors.listener.one_address import shared_cluster
-from tests.support.brokers.listeners import files_of
+from cluster.mqtt.encoding import encode
+from cluster.mqtt.packets import ConnectPacket, PingreqPacket, PublishPacket, SubscribePacket, TopicRequest
+from cluster.mqtt.reader import PacketReader
+from tests.integration.actors.listener.one_address import shared_cluster, unused_ports
+from tests.support.brokers.listeners import files_of, trusting
 from tests.support.clients.blocked import blocked_sdk_subscriber
 from tests.support.conversation import conversation
 from tests.support.users.certificates import Authority
@@ -54,3 +60,33 @@ async def test_a_moved_sdk_client_that_never_reads_is_disconnected(monkeypatch):
         blocked_sdk_subscriber(url, publisher, monkeypatch),
     ):
         await (await replace(cluster)).flushed()
+
+
+@conversation
+async def test_a_tls_device_that_must_reconnect_can_send_while_it_reads_its_last_messages(tmp_path, monkeypatch):
+    monkeypatch.setattr(client_socket, "LINGER_S", 0)
+    authority, (port,) = Authority(tmp_path), unused_ports(1)
+    mqtt = MqttSettings(listeners=[MqttListener(port=port, tls=files_of(authority, "a"))])
+    packets, came = PacketReader(1 << 16, version=4), []
+
+    def log_in():
+        tcp = socket.create_connection(("127.0.0.1", port), timeout=30)
+        device = trusting(authority).wrap_socket(tcp, server_hostname="127.0.0.1")
+        for packet in (ConnectPacket(version=4, client_id="slow"), SubscribePacket(1, (TopicRequest("t", 1),))):
+            device.sendall(encode(packet, 4))
+            packets.feed(device.recv(1 << 16))
+        return device
+
+    def read_on():
+        while data := device.recv(16):
+            came.extend(one for one in packets.feed(data) if type(one) is PublishPacket)
+            device.sendall(encode(PingreqPacket(), 4))  # raises after a reset
+
+    async with shared_cluster(1, mqtt=mqtt) as cluster:
+        with await asyncio.to_thread(log_in) as device:
+            async with connect(f"kittiwake://127.0.0.1:{cluster.config.client_port.port}") as publisher:
+                await publisher.publish_many({"topic": "t", "n": n} for n in range(50))
+            clients = await replace(cluster)
+            await asyncio.to_thread(read_on)
+        await clients.flushed()
+    assert len(came) == 50
