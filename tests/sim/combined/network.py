@@ -141,6 +141,8 @@ class Network:
         self.sockets, self._count, self._is_due = {}, 0, False
         self.silenced = []
         self.relocated = set()
+        self.crashes_lose_all = False
+        """Otherwise a random part of a crashed process's last messages and writes survives."""
         self.stalled = defaultdict(float)
         """Until when a lane (sender, receiver) or the disk of a slice stands still."""
         self.full, self._waiting = defaultdict(float), {}
@@ -244,7 +246,7 @@ class Network:
         self.wake()
 
     def crash(self, peer):
-        self.assembly.crash(peer, lambda count: self.rng.randint(0, count))
+        self.assembly.crash(peer, lambda count: 0 if self.crashes_lose_all else self.rng.randint(0, count))
         self._cut_all(peer)
         self.wake()
 

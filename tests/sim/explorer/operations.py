@@ -14,7 +14,9 @@ from cluster.messages import CONNECTION_POINT, Peer
 
 DONOR, TAKER = 2, 1
 """The slots of the connection point that most clients start at, and of the one that takes them in a chosen move."""
-FEW_KEYS, MANY_KEYS = 2, 4
+KEYS = 0, 1, 9, 21
+"""Each part of a divided condition gets one of these, and the donor's part gets two."""
+FEW_KEYS, MANY_KEYS = 2, len(KEYS)
 """A condition is divided once it has three keys."""
 
 

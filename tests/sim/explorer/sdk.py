@@ -10,7 +10,7 @@ from tests.sim.combined.ledger import Delivery
 from tests.sim.combined.messages import Message
 from tests.sim.combined.roles import BOSS
 from tests.sim.explorer.accounts import BULK_BYTES, COUNT, QUEUE_BYTES, Subscribed
-from tests.sim.explorer.operations import DONOR
+from tests.sim.explorer.operations import DONOR, KEYS
 
 
 class Actor:
@@ -56,7 +56,7 @@ class Publisher(Actor):
             self.beat()
 
     def beat(self):
-        self.publish("t/p", key=self.count % self.site.keys, meter=self.name, count=self.count)
+        self.publish("t/p", key=KEYS[self.count % self.site.keys], meter=self.name, count=self.count)
         self.count += 1
 
     def publish(self, topic, *, retain=False, **values):

@@ -273,6 +273,7 @@ class Site(Run):
             self.note(f"{hold} is held")
             self._hold = self.holds()[hold]
             self.network.stall(self._hold, STUCK_S + 0.01)
+            self.network.crashes_lose_all = True
             self._loop.call_later(STUCK_S, self._step, STUCK)
         self._loop.call_later(BEFORE_S, self._step, BEFORE)
         self.spawn(self._keep_beating())
