@@ -86,7 +86,7 @@ def test_the_mutant_is_found_and_the_printed_command_repeats_the_failure(name):
     found_by, client, kinds = FOUND_BY[name]
     done = explore(f"--operation connection-point-in --clients {client} --pass {found_by} --mutant {name} --shorten 1")
     assert done.returncode == 1
-    failure, command = re.match(
+    failure, command = re.search(
         r"(.*) \(in \d+ schedules?\)\n +python -m tests.sim.explorer (.*)", done.stdout
     ).groups()
     assert re.match(kinds, failure)

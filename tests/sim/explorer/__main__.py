@@ -62,8 +62,11 @@ def show(schedule):
 def run(searches, jobs, shorten, options):
     began, counts, excuses, failures = time.monotonic(), Counter(), Counter(), {}
     with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork")) as pool:
-        for (name, _), results in zip(searches, pool.map(explore, [one for _, one in searches]), strict=True):
-            counts.update({name: len(results), "failed": sum(bool(one.findings) for one in results)})
+        for (name, search), results in zip(searches, pool.map(explore, [one for _, one in searches]), strict=True):
+            failing = [one.schedule for one in results if one.findings]
+            example = f", such as {failing[0].command()}" if failing else ""
+            print(f"{search.schedule.operation}, {name}: {len(failing)} of {len(results)} failed{example}", flush=True)
+            counts.update({name: len(results), "failed": len(failing)})
             excuses.update(excuse for one in results for excuse in one.excuses)
             for result in results:
                 for client, text in result.findings.items():

@@ -15,6 +15,7 @@ EXCEPTIONS = {
     "forwarded": ("mqtt.md", "A forwarded client is disconnected if either connection point crashes or leaves"),
     "cut off": ("failures.md", "An ordinary session misses what is published until the client has reconnected"),
     "opened before": ("guarantees.md", "a subscription opened before the retransmission may miss that publication"),
+    "redelivered": ("guarantees.md", "Unacknowledged notifications are [redelivered]"),
     "quota": ("guarantees.md", "A full queue slows the publishers, or drops and counts notifications"),
     "shared repeat": ("mqtt.md", "a message that was not yet acknowledged to its publisher can reach the group twice"),
 }
@@ -34,14 +35,21 @@ class Subscribed(Account):
         super().__init__(site.ledger, name, BOSS, is_group=is_group)
         self._prefix, self._is_complete, self._drops = prefix, is_complete, drops
         self._excused_from, self._excused_until, self._opened, self._seen = inf, -inf, inf, {}
+        self._early, self._recent = set(), set()
         self.since = -inf if is_complete else inf
 
-    def excuse(self, exception):
+    def excuse(self, exception, since=-inf):
         """Owe nothing until the next `confirm`, because the session has ended in a way that the manual lists."""
         self._run.excuse(self.name, exception)
-        # A planned disconnection does not excuse the backlog from before the operation.
-        self._excused_from = min(self._excused_from, self._run.began if exception == "cannot be passed" else -inf)
+        self._excused_from = min(self._excused_from, since)
         self._excused_until, self._opened = -inf if self._is_complete else inf, inf
+
+    def may_repeat(self, identity, exception):
+        """Record a delivery, and return whether it first came after the faults began. Earlier ones are settled."""
+        if identity in self._recent:
+            self._run.excuse(self.name, exception)
+        (self._recent if self._run.is_playing else self._early).add(identity)
+        return identity not in self._early
 
     def confirm(self):
         super().confirm()

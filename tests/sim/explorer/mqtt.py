@@ -8,6 +8,7 @@ from collections import deque
 from functools import partial
 
 from cluster.mqtt import packets
+from cluster.mqtt.reasons import Reason
 from tests.sim.client import require
 from tests.sim.combined.devices import Device, MqttClient
 from tests.sim.combined.ledger import Delivery
@@ -89,7 +90,7 @@ class Connected(MqttClient, Actor):
         if self.name in self.site.cut_off:
             return "cut off"
         exposed, self._exposed = self._exposed, ""
-        is_moved = connection.socket.was_expelled and (not self.is_plain or self.site.has_machines)
+        is_moved = connection.end_reason == Reason.USE_ANOTHER_SERVER and (not self.is_plain or self.site.has_machines)
         return exposed or ("cannot be passed" if is_moved else None)
 
     def _ended(self, connection):
@@ -169,7 +170,9 @@ class Subscriber(Connected):
 
     def _ended(self, connection):
         super()._ended(connection)
-        if not self.is_persistent and connection.excuse:
+        if not self.is_persistent and connection.excuse == "cannot be passed":  # this does not excuse the backlog
+            self.account.excuse(connection.excuse, self.site.suspended[self.name])
+        elif not self.is_persistent and connection.excuse:
             self.account.excuse(connection.excuse)
 
     def receive(self, connection, packet):
@@ -187,8 +190,7 @@ class Subscriber(Connected):
 
     def _once(self, packet):
         """Return why a packet cannot be a duplicate. The protocol allows one with DUP, and after another SUBSCRIBE."""
-        if self.account.is_group and self.site.crashes:
-            self.site.excuse(self.name, "shared repeat")
+        if self.account.is_group and self.site.crashes and self.account.may_repeat(packet.payload, "shared repeat"):
             return ""
         may_repeat = self._requests > 1 or (len(self.connections) > 1 and packet.qos == 1 and packet.duplicate)
         return "" if may_repeat else f"with QoS {packet.qos}"

@@ -143,7 +143,10 @@ class Reader(Actor):
         self.account.receive(delivery, self._once(one))
 
     def _once(self, one):
-        return "" if one.redelivered else "without the flag `redelivered`"
+        is_recent = self.account.may_repeat(one.attributes.get("id") or one.attributes["number"], "redelivered")
+        if not one.redelivered:
+            return "without the flag `redelivered`"
+        return "" if is_recent or self.site.crashes else "long after its acknowledgement"
 
     def crashed(self, has_socket):
         if has_socket and not self._is_durable:

@@ -90,15 +90,21 @@ def explore(search, *, is_traced=False):
     if not (child := os.fork()):
         try:
             _Tree(search, writing, [] if is_traced else None).run()
-        finally:
             os._exit(0)
+        finally:
+            os._exit(1)
     os.close(writing)
     results = []
     with os.fdopen(reading, "rb") as pipe:
         while pipe.peek():
             results.append(pickle.load(pipe))
-    os.waitpid(child, 0)
+    if status := os.waitpid(child, 0)[1]:
+        results.append(_died(search.schedule, status))
     return results
+
+
+def _died(schedule, status):
+    return Result(schedule, {"the cluster": f"crash: the run ends with status {status}"}, frozenset())
 
 
 class _Tree:
@@ -120,7 +126,7 @@ class _Tree:
                 if self._forks(replace(self._schedule, hold=hold)):
                     self._loop.run_until_complete(self._site.play(hold))
                     self._report(self._site.findings, is_wanted=self._search.includes(self._schedule))
-        except Exception as error:
+        except (Exception, asyncio.CancelledError) as error:
             self._fail(error)
 
     async def _prepare(self):
@@ -131,7 +137,7 @@ class _Tree:
         """Return True in a new process that continues with this schedule, and False here once that has ended."""
         if child := os.fork():
             if status := os.waitpid(child, 0)[1]:
-                self._send(Result(schedule, {"the cluster": f"crash: the run ends with status {status}"}, frozenset()))
+                self._send(_died(schedule, status))
             return False
         self._schedule = schedule
         return True

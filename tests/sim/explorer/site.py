@@ -15,11 +15,11 @@ import asyncio
 import random
 from contextlib import ExitStack, contextmanager
 from itertools import permutations
-from math import inf
 
 from cluster import messages as m
 from cluster.config import config_from
 from cluster.connection_point.channel import PeerChannel
+from cluster.connection_point.migration.release import ConnectionRelease
 from cluster.membership.member import DOWNSTREAM
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, COORDINATOR_PEER, EXIT_POINT, Peer
 from cluster.testing.assembly import Assembly
@@ -63,7 +63,7 @@ class Site(Run):
     """on_step: called with the names of a step. It returns a `Crash` that happens there, or None.
 
     findings: the first violation for each client, and for the cluster.
-    began: when the operation began.
+    suspended: when the broker last suspended each MQTT client, to move it.
     orphans: the messages that were not acknowledged when their publisher's connection point crashed.
     is_free: set once the slow and absent clients resume.
     """
@@ -77,7 +77,7 @@ class Site(Run):
         self.history = History([Edition({"boss": Rights()}, {"boss": "boss"})])
         self.is_active, self.has_faults, self.deliveries, self.crashes, self.upheavals = True, True, 0, 0, []
         self.findings, self.excuses, self.accounts, self.cut_off = {}, set(), {}, set()
-        self.orphans, self.began = set(), inf
+        self.orphans, self.suspended, self._donors, self.is_playing = set(), {}, {}, False
         self.keys, self.has_machines = self._operation.keys, self._operation.has_machines
         self.is_free, self._is_back, self._beat = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._types, self._new_types, self._is_operating, self._hold, self._tasks = set(), [], False, None, set()
@@ -87,7 +87,8 @@ class Site(Run):
         self.ledger, self.faults, self.moves = Ledger(self), Faults(self, []), Moves(self)
         self.actors = actors_of(self, (*self._operation.needs, *schedule.clients))
         self.network.on_instruction.append(self._instructed)
-        send = PeerChannel.send
+        send, suspend = PeerChannel.send, ConnectionRelease.suspend
+        self.patch(ConnectionRelease, "suspend", lambda *given: (self._suspending(*given), suspend(*given)))
         self.patch(PeerChannel, "send", lambda *given: (self._relayed(*given), send(*given)))
 
     @property
@@ -154,7 +155,13 @@ class Site(Run):
     def _relayed(self, channel, _, message):
         self._saw(Peer(CONNECTION_POINT, channel._membership.slot), message)
 
+    def _suspending(self, _, connection):
+        if connection.suspended_ms is None:
+            self.suspended[connection.session.client_id.rpartition("/")[2]] = self.now
+
     def _instructed(self, peer, one):
+        if type(one) is m.PassClient and one.connection in self.network.sockets:
+            self._donors[self.network.sockets[one.connection].name] = peer
         if type(one) is m.Store:
             for write in one.writes:
                 self._saw(peer, write)
@@ -221,6 +228,10 @@ class Site(Run):
         connected = {one.name for one in network.sockets.values() if one.peer == victim}
         parts = network.parts().get(victim)
         involved = connected | {one.client_id for one in (parts.table.sessions.values() if parts else ())}
+        sessions = (one for own in network.parts().values() for one in own.table.sessions.values())
+        involved |= {
+            one.client_id for one in sessions if one.awaits_socket and self._donors.get(one.client_id) == victim
+        }
         if victim == COORDINATOR_PEER:
             self.note("the coordinator crashes")
             self.crashes += 1
@@ -264,6 +275,7 @@ class Site(Run):
         await self._beats(1)
 
     async def play(self, hold):
+        self.is_playing = True
         with self.blaming("the cluster"):
             await self._operate(hold)
             await self._finish()
@@ -280,7 +292,7 @@ class Site(Run):
         joining = self._loop.create_task(self._start("joining"))
         await asyncio.sleep(START_S)
         self.note("the operation begins")
-        self._is_operating, self.began = True, self.now
+        self._is_operating = True
         self.beat()
         operation = self._loop.create_task(self._operation.run(self))
         await asyncio.sleep(STUCK_S - START_S + 0.1 if hold else 0)
