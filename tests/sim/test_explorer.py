@@ -18,16 +18,17 @@ from tests.sim.explorer.mutants import MUTANTS
 from tests.sim.explorer.operations import OPERATIONS
 
 ROOT = Path(__file__).parents[2]
+SCALE_IN = "--operation connection-point-in"
 FOUND_BY = {
-    "window-stays-full": ("crash --one-in 1000", "slow-sdk", "lost"),
-    "retained-come-again": ("crash --one-in 1000", "retained-sdk", "duplicate"),
-    "frozen-session-forgotten": ("crash", "idle-durable", "lost|liveness|hole"),
-    "copy-survives-recovery": ("held", "idle-durable", "lost|hole"),
-    "successor-survives-recovery": ("held", "idle-sdk", "lost|hole"),
-    "retained-copy-follows": ("held", "joining-sdk", "duplicate"),
-    "taker-deduplicates": ("held", "idle-clean", "lost|hole"),
+    "window-stays-full": (f"{SCALE_IN} --clients slow-sdk --one-in 1000", "crash", "hole"),
+    "retained-come-again": (f"{SCALE_IN} --clients retained-sdk --one-in 1000", "crash", "duplicate"),
+    "frozen-session-forgotten": ("--operation balance --clients idle-persistent", "crash", "lost|liveness|hole"),
+    "copy-survives-recovery": (f"{SCALE_IN} --clients idle-durable", "held", "lost|hole"),
+    "successor-survives-recovery": (f"{SCALE_IN} --clients idle-sdk", "held", "lost|hole"),
+    "retained-copy-follows": (f"{SCALE_IN} --clients joining-clean", "held", "duplicate"),
+    "taker-deduplicates": (f"{SCALE_IN} --clients idle-clean", "held", "duplicate"),
 }
-"""For each mutant: a pass that finds it in a scale-in, a client that it harms, and how."""
+"""For each mutant: the operation and the client that it harms, a pass that finds it, and the most frequent failure."""
 
 
 def explore(arguments):
@@ -83,11 +84,18 @@ def test_all_states_survive_a_sample_of_held_lanes():
 @pytest.mark.full
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_mutant_is_found_and_the_printed_command_repeats_the_failure(name):
-    found_by, client, kinds = FOUND_BY[name]
-    done = explore(f"--operation connection-point-in --clients {client} --pass {found_by} --mutant {name} --shorten 1")
+    selection, found_by, kinds = FOUND_BY[name]
+    done = explore(f"{selection} --pass {found_by} --mutant {name} --shorten 1")
     assert done.returncode == 1
     failure, command = re.search(
         r"(.*) \(in \d+ schedules?\)\n +python -m tests.sim.explorer (.*)", done.stdout
     ).groups()
     assert re.match(kinds, failure)
     assert failure in explore(command).stdout.splitlines()
+
+
+@pytest.mark.slow(after=1)
+@pytest.mark.full
+@pytest.mark.parametrize(("name", "other"), [("frozen-session-forgotten", "held"), ("copy-survives-recovery", "crash")])
+def test_neither_pass_can_replace_the_other(name, other):
+    assert passes(f"{FOUND_BY[name][0]} --pass {other} --mutant {name}") > 50

@@ -64,7 +64,7 @@ def run(searches, jobs, shorten, options):
     with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork")) as pool:
         for (name, search), results in zip(searches, pool.map(explore, [one for _, one in searches]), strict=True):
             failing = [one.schedule for one in results if one.findings]
-            example = f", such as {failing[0].command()}" if failing else ""
+            example = f", such as {failing[0].command()}{options}" if failing else ""
             print(f"{search.schedule.operation}, {name}: {len(failing)} of {len(results)} failed{example}", flush=True)
             counts.update({name: len(results), "failed": len(failing)})
             excuses.update(excuse for one in results for excuse in one.excuses)
