@@ -5,6 +5,13 @@ Two rules keep each key in order across members (`coordinator/groups.py` has the
 * The application gets notifications only while the lease is valid.
 * A partition that the coordinator takes away is *draining*: it delivers nothing more, but the heartbeats still list it
   until the application has finished the notifications that it already has.
+
+A member's state is the action in its heartbeats. A stopped client sends "pause" instead, until it leaves.
+
+    work      asks for a share of the partitions
+    standby   could not open a partition for UNOPENED_S, so asks only for what no other member wants
+    pause     is not read by the application, so asks for nothing until the next `take`
+    leave     has no timer and no readers; this state is final
 """
 
 from __future__ import annotations
@@ -66,6 +73,7 @@ class Member:
         self._options, self._dropped, self._wake, self._failed = options, dropped, wake, failed
         self._loop = asyncio.get_running_loop()
         self._number = _register(channel, self._assigned)
+        self._state: GroupAction = "work"  # never "work" before `_standby_s`
         self.joined = asyncio.Event()  # set when all partitions of the group exist, or the member has left
         self.readers: dict[int, PartitionReader] = {}  # the held partitions, whose readers may have ended
         self._draining: dict[int, float] = {}  # since when each partition is draining
@@ -85,8 +93,6 @@ class Member:
         self._active_s = self._read_s  # the application's latest read or acknowledgement
         self._has_progressed = False  # whether it has received or finished anything since the last heartbeat
         self._sent_s = self._due_s = self._lease_s = self._opening_s = self._standby_s = 0.0
-        self._is_idle = False  # whether the application has stopped reading
-        self._has_left = False
         self._warning = ""  # the latest, which is not repeated
         channel.dependants.append(self._fail)
         self._schedule(0)
@@ -97,7 +103,8 @@ class Member:
         """Hand up to `limit` notifications to the application. The partitions take turns, so that none starves."""
         now_s = self._read_s = self._active_s = self._loop.time()
         turns, is_manual = self._turns, self._options.session.manual
-        self._is_idle = False
+        if self._state == "pause":
+            self._resume(now_s)
         self._step_within(STEP_S)
         taken: list[Notification] = []
         if not self._has_lease(now_s) or now_s < self._opening_s:
@@ -177,7 +184,7 @@ class Member:
             self._warn("a partition had expired or was deleted, and its queued notifications are lost")
         # Reopening the partition would block its publishers again.
         if reader.protocol.byes["slow"] and self._loop.time() - self._active_s > LEASE_S:
-            self._become_idle()
+            self._pause()
         if all(one.is_ready or one.channel.failure for one in self.readers.values()):
             self._opening_s = 0
         self._turns[reader] = None
@@ -198,7 +205,7 @@ class Member:
         if reader.connection.count:
             self._unopened.pop(reader.number, None)
         elif now_s - self._unopened.setdefault(reader.number, now_s) > UNOPENED_S:
-            self._standby_s = now_s + STANDBY_S
+            self._stand_by(now_s)
         if reader.number in self._draining and (self._is_overdue(reader, now_s) or not self._is_handling(reader)):
             self._unopened.pop(reader.number, None)
             del self.readers[reader.number], self._draining[reader.number]
@@ -232,9 +239,20 @@ class Member:
                 self._warn("a full queue has dropped its oldest notifications; `dropped` counts them")
             dropped.clear()
 
-    def _become_idle(self) -> None:
-        self._is_idle = True
+    # Transitions (see also `leave`)
+
+    def _stand_by(self, now_s: float) -> None:
+        self._standby_s = now_s + STANDBY_S  # also applies after a pause
+        if self._state == "work":
+            self._state = "standby"
+
+    def _pause(self) -> None:
+        if self._state != "leave":
+            self._state = "pause"
         self._warn("nobody reads this member, so it gives up its partitions until it is read again")
+
+    def _resume(self, now_s: float) -> None:
+        self._state = "standby" if now_s < self._standby_s else "work"
 
     # Heartbeats
 
@@ -243,7 +261,7 @@ class Member:
         self._timer = self._loop.call_later(delay_s, self._step)
 
     def _step_within(self, delay_s: float) -> None:
-        if not self._has_left and self._step_s > self._loop.time() + delay_s:
+        if self._state != "leave" and self._step_s > self._loop.time() + delay_s:
             self._timer.cancel()
             self._schedule(delay_s)
 
@@ -256,7 +274,7 @@ class Member:
             if not _is_pending(self._handed[place][1]):
                 del self._handed[place]
         for reader in list(self.readers.values()):
-            if not self._has_left:
+            if self._state != "leave":
                 self._check(reader, now_s)
         self._turns = OrderedDict.fromkeys(one for one in self._turns if one.queue)
         if self._channel.stopped:
@@ -264,16 +282,16 @@ class Member:
         if self._channel.stopped or self._turns:
             self._wake()
         if now_s - self._active_s > HANDLING_S and self._turns:
-            self._become_idle()
-        action: GroupAction = "standby" if now_s < self._standby_s else "work"
-        if self._is_idle or self._channel.stopped:
-            action = "pause"
-        state = action, sorted(self.readers), sorted(number for number, one in self.readers.items() if one.is_ready)
+            self._pause()
+        elif self._state == "standby":
+            self._resume(now_s)
+        action: GroupAction = "pause" if self._channel.stopped else self._state
+        beat = action, sorted(self.readers), sorted(number for number, one in self.readers.items() if one.is_ready)
         is_due = now_s >= self._due_s or self._protocol.welcome is not self._sent_on
-        if (is_due or (self._is_answered and state != self._sent)) and not self._has_left:
-            self._sent, self._sent_on, self._is_answered = state, self._protocol.welcome, False
+        if (is_due or (self._is_answered and beat != self._sent)) and self._state != "leave":
+            self._sent, self._sent_on, self._is_answered = beat, self._protocol.welcome, False
             self._sent_s, self._due_s = now_s, now_s + REPLY_S
-            self._send(*state)
+            self._send(*beat)
             self._report_progress()
 
     def _report_progress(self) -> None:
@@ -329,9 +347,9 @@ class Member:
 
     def leave(self) -> None:
         """Leave the group now. The other members get whatever is not acknowledged."""
-        if self._has_left:
+        if self._state == "leave":
             return
-        self._has_left = True
+        self._state = "leave"
         self._timer.cancel()
         del self._protocol.group_members[self._number]
         self._channel.dependants.remove(self._fail)
@@ -346,7 +364,7 @@ class Member:
         self.joined.set()
 
     def _fail(self, error: KittiwakeError) -> None:
-        if not self._has_left:
+        if self._state != "leave":
             self.leave()
             self._failed(error)
 
