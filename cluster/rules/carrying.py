@@ -16,9 +16,8 @@ from cluster.rules.needs import value_needs
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.rows import RuleInput, RuleResult, decode_attributes
 from cluster.rules.running import RunningRule
-from cluster.rules.silence import SilenceRow, WatchedRow
+from cluster.rules.silence import SILENT, WATCHED, SilenceRow, WatchedRow
 from cluster.rules.table import AnyRow
-from cluster.rules.windows import NEVER
 from cluster.wire.results import NOTE_ATTRIBUTE, SEVERITY_NOTE
 
 
@@ -116,11 +115,10 @@ class CarriedState:
             return condition
         silence.is_expected = is_expected
         longer_us = self._new.silent - (self._old.silent or 0)
-        if silence.due_us != NEVER:
+        if silence.state == WATCHED:
             silence.due_us += longer_us  # a shift keeps the allowance for outages
-        elif silence.is_silent and longer_us > 0 and silence.heard_us + self._new.silent > now_us:
-            silence.is_silent = False  # the silence is too short for the new limit
-            silence.due_us = silence.heard_us + self._new.silent
+        elif silence.state == SILENT and longer_us > 0 and silence.heard_us + self._new.silent > now_us:
+            silence.become_watched(silence.heard_us + self._new.silent)  # the silence is too short for the new limit
         if self._new_when is None:
             return silence
         return WatchedRow(row.time_us, min(condition.due_us, silence.due_us), condition=condition, silence=silence)

@@ -1,4 +1,10 @@
-"""The `silent` rule (with `expect`): detects when a key stops sending readings, and when it resumes."""
+"""The `silent` rule (with `expect`): detects when a key stops sending readings, and when it resumes.
+
+WATCHED    -- the timeout elapses --> SILENT, emits "silent"
+SILENT     -- a reading --> WATCHED, emits "back"
+WATCHED    -- a key that is not expected begins with a message that is no reading --> UNWATCHED
+UNWATCHED  -- a reading --> WATCHED
+"""
 
 from __future__ import annotations
 
@@ -17,13 +23,29 @@ from cluster.rules.windows import NEVER
 from cluster.wire.content import CONTENT, take_content
 from cluster.wire.results import NOTE_ATTRIBUTE
 
+WATCHED, SILENT, UNWATCHED = range(3)
+
 
 class SilenceRow(SavedRow, array_like=True, tag=11):
     heard_us: int = 0
     """The time of the key's latest reading or, before the first one, the time when watching started."""
-    is_silent: bool = False  # whether "silent" was emitted; the timer is then off (`due_us` is NEVER)
+    is_silent: bool = False  # with `due_us`, the stored form of `state`
     is_expected: bool = False  # whether `expect` lists the key
     newest: RuleInput | None = None  # the key's latest reading
+
+    @property
+    def state(self) -> int:
+        """The timer runs only in WATCHED. The code that runs for each reading tests `due_us`, which saves a call."""
+        return WATCHED if self.due_us != NEVER else SILENT if self.is_silent else UNWATCHED
+
+    def become_watched(self, due_us: int) -> None:
+        self.is_silent, self.due_us = False, due_us
+
+    def become_silent(self) -> None:
+        self.is_silent, self.due_us = True, NEVER
+
+    def become_unwatched(self) -> None:
+        self.due_us = NEVER  # a SILENT key stays so, because its alarm needs an end
 
 
 def eviction_of(silent: RuleResult, at_us: int) -> RuleResult:
@@ -50,9 +72,10 @@ class SilenceRule(RuleType):
         row.is_expected = True
 
     def take(self, row: SilenceRow, arrival: RuleInput, attributes: dict[str, Any], at_us: int) -> list[RuleResult]:
-        results = [RuleResult("back", at_us, arrival, since_us=row.heard_us)] if row.is_silent else []
+        results = []
         if row.due_us == NEVER:
-            row.is_silent, row.due_us = False, at_us
+            results = [RuleResult("back", at_us, arrival, since_us=row.heard_us)] if row.state == SILENT else []
+            row.become_watched(at_us)
         row.newest = arrival
         self.restart_silence(row, at_us)
         return results
@@ -62,7 +85,7 @@ class SilenceRule(RuleType):
     ) -> int | None:
         due_us = at_us + self.silent_us
         if row is None or (former := row.newest) is None or due_us < row.due_us or at_us < row.heard_us:
-            return None  # a silent key's `due_us` is NEVER
+            return None  # also for any key that is not WATCHED
         row.newest, row.heard_us, row.due_us = arrival, at_us, due_us
         return len(arrival.payload) - len(former.payload)
 
@@ -77,11 +100,11 @@ class SilenceRule(RuleType):
         return True
 
     def fire(self, row: SilenceRow, at_us: int) -> list[RuleResult]:
-        row.is_silent, row.due_us = True, NEVER
+        row.become_silent()
         return [RuleResult("silent", at_us, row.newest, since_us=row.heard_us)]
 
     def evidence_us(self, row: SilenceRow, time_of: Callable[[RuleInput], int]) -> int:
-        return row.heard_us if row.is_silent else -NEVER
+        return row.heard_us if row.state == SILENT else -NEVER
 
     def silence_due_us(self, row: SilenceRow) -> int:
         return row.due_us
@@ -90,7 +113,7 @@ class SilenceRule(RuleType):
         return self.fire(row, row.due_us)
 
     def postpone(self, row: SilenceRow, by_us: int) -> bool:
-        if row.due_us == NEVER:
+        if row.state != WATCHED:
             return False
         row.due_us += by_us
         return True
@@ -111,7 +134,7 @@ class SilenceRule(RuleType):
         return ROW_SIZE + size_of(row.newest)
 
     def current(self, row: SilenceRow) -> list[RuleResult]:
-        return [RuleResult("silent", row.time_us, row.newest, since_us=row.heard_us)] if row.is_silent else []
+        return [RuleResult("silent", row.time_us, row.newest, since_us=row.heard_us)] if row.state == SILENT else []
 
 
 class WatchedRow(SavedRow, array_like=True, tag=12, kw_only=True):
@@ -142,7 +165,7 @@ class WatchedConditionRule(RuleType):
         if CONTENT not in attributes or self.is_sign_of_life(attributes):
             results = self.silence.take(row.silence, arrival, attributes, at_us)
         elif row.silence.newest is None and not row.silence.is_expected:
-            row.silence.due_us = NEVER  # a key is watched only from its first reading on
+            row.silence.become_unwatched()  # a key is watched only from its first reading on
         results += self.condition.take(row.condition, arrival, attributes, at_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return results
