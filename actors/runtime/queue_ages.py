@@ -1,7 +1,12 @@
 """Measures how long messages have waited in a slice's queues, for its heartbeats (`cluster/coordinator/waits.py`).
 
 No message is timed. Each heartbeat *marks* the end of every queue that is not empty, and a queue's age is that of its
-oldest mark that has not left it.
+oldest mark that has not left it. Each heartbeat also sets the process's *pace*, which decides what is measured:
+
+    suspended   the slice is not active, so a late heartbeat is expected
+    prompt      each socket is read at once, unless the gathering of input is saturated
+    slow        the heartbeat was over SLOW_TURN_MS late: sockets are sampled, and subscribers' queues begin to count
+    starved     the process has waited for a core for half of the time: like slow, and reported as STARVED_GAUGE
 """
 
 from __future__ import annotations
@@ -15,7 +20,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from operator import eq, le, lt
 from statistics import median_low
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from actors.listener.socket_state import input_counts
 from actors.runtime.node import waited_for_core_ns
@@ -32,7 +37,6 @@ MARKS_MAX = 4096
 REPORTED_MS = 500
 """Shorter waits are not reported. A lane acknowledges only every 200 ms."""
 SLOW_TURN_MS = 150
-"""A heartbeat that is this late shows that the turns of the event loop are slow."""
 REPEAT_MS = 1000  # how long a stall is reported
 SAMPLED_SOCKETS = 32
 
@@ -47,17 +51,18 @@ class QueueAges:
         self._heartbeat_ms = heartbeat_ms
         self._marks: dict[object, deque[tuple[Any, int]]] = {}  # by queue, (mark, time) from oldest to newest
         self._former_marks = self._marks
-        self._now_ms = self._former_ms = self._core_wait_ns = 0
+        self._now_ms = self._former_ms = 0
+        self._pace: Literal["suspended", "prompt", "slow", "starved"] = "suspended"
+        self._core_wait_ns = 0  # the total at the latest heartbeat; 0 if unknown, and always while "suspended"
         self._stall_ms = self._stall_until_ms = 0  # the longest recent stall, and until when it is reported
         self._slow_ms = 0  # rises while this process or its disk is slow, and falls otherwise
-        self._sampled: list[int] = []  # connection numbers
+        self._sampled: list[int] = []  # the connections to look at again, because most of them had unread bytes
 
     def gauges(self, now_ms: int, own: Mapping[str, int]) -> dict[str, int]:
         """Return what to add to a heartbeat, given the state machine's own gauges."""
         self._former_ms, self._now_ms = self._now_ms or now_ms, now_ms
         self._former_marks, self._marks = self._marks, {}
-        before_ns, self._core_wait_ns = self._core_wait_ns, waited_for_core_ns() if self._shell.active.is_set() else 0
-        is_starved = 0 < before_ns < self._core_wait_ns - 500_000 * (now_ms - self._former_ms)  # half of the time
+        self._update_pace(now_ms - self._former_ms)
         polling_ms = self._of_event_loop()
         ages = self._of_lanes(polling_ms)
         if own.get("output_unstored_runs"):  # one sync covers all rows, but a full backlog withholds its effect
@@ -65,7 +70,7 @@ class QueueAges:
             ages["output"] = self._age_ms("output", synced, partial(eq, synced))
         if self._point is not None:
             lanes_ms = max(ages.values())
-            ages |= self._of_clients(self._point, is_starved=is_starved)
+            ages |= self._of_clients(self._point)
             ages["sockets"] = max(ages.get("sockets", 0), polling_ms)
             # The coordinator's notice about these waits would be unread for just as long.
             wait = ReadingsWait(lanes_ms + ages["sockets"], ages["sockets"])
@@ -73,7 +78,16 @@ class QueueAges:
         gauges = {f"{WAIT_GAUGE}:{place}": age_ms for place, age_ms in ages.items() if age_ms >= REPORTED_MS}
         if gauges:
             gauges[WAIT_GAUGE] = max(gauges.values())
-        return gauges | ({STARVED_GAUGE: 1} if is_starved else {})
+        return gauges | ({STARVED_GAUGE: 1} if self._pace == "starved" else {})
+
+    def _update_pace(self, elapsed_ms: int) -> None:
+        before_ns, self._core_wait_ns = self._core_wait_ns, waited_for_core_ns() if self._shell.active.is_set() else 0
+        if not self._shell.active.is_set():
+            self._pace = "suspended"
+        elif 0 < before_ns < self._core_wait_ns - 500_000 * elapsed_ms:
+            self._pace = "starved"
+        else:
+            self._pace = "slow" if elapsed_ms - self._heartbeat_ms > SLOW_TURN_MS else "prompt"
 
     def _age_ms(self, queue: object, mark: Any, is_queued: Callable[[Any], bool]) -> int:
         """Mark the end of a queue that is not empty, and return the queue's age."""
@@ -103,7 +117,7 @@ class QueueAges:
             ages["input"] = max(polling_ms, self._age_ms("input", events[-1], lambda event: id(event) in queued))
         return ages
 
-    def _of_clients(self, point: ConnectionPoint, *, is_starved: bool) -> dict[str, int]:
+    def _of_clients(self, point: ConnectionPoint) -> dict[str, int]:
         clients, elapsed_ms = self._shell.clients, self._now_ms - self._former_ms
         late_ms = elapsed_ms - self._heartbeat_ms
         # The coordinator misses a stall that it shares, as on an edge. It does not look at every heartbeat.
@@ -112,8 +126,8 @@ class QueueAges:
         ages = {"process": self._stall_ms if clients.sockets else 0, "sessions": 0}
         if writes := point.waits.writes:
             ages["sessions"] = self._age_ms("sessions", writes[-1][0], partial(le, writes[0][0]))
-        is_slow = is_starved or (late_ms > SLOW_TURN_MS and self._shell.active.is_set())
-        if is_slow or clients.gathering.is_saturated:  # otherwise each socket is read at once
+        is_slow = self._pace in ("slow", "starved")
+        if is_slow or clients.gathering.is_saturated:
             ages["sockets"] = self._of_sockets(point)
         # A subscriber gets a window of notifications per round trip. Its queue is the broker's fault only if the
         # broker has been making these trips slow.
