@@ -24,7 +24,6 @@ from cluster.wire.results import NAME_ATTRIBUTE, PUBLISHER_PREFIX, SEVERITIES, S
 SEARCH_S = 30.0
 
 _START_OF_KIND: Final = {kind: what for what, kind in alarms.STARTS.items()}
-STARTS: Final = tuple(alarms.STARTS)  # the values of `Notification.what` that start an alarm
 
 
 def condition_of(one: Notification) -> str | None:
@@ -37,14 +36,16 @@ def condition_of(one: Notification) -> str | None:
     return name if is_named and one.attributes.get(NAME_ATTRIBUTE) == name else None
 
 
-def kind_of(one: Notification) -> str | None:
-    """Return `entered` or `silent` for a notification that starts or ends such an alarm, otherwise None."""
-    return None if one.what == "reading" else _START_OF_KIND.get(alarms.alarm_kind(one.what, one.attributes))
+def effect_of(one: Notification) -> alarms.AlarmEffect:
+    """Return a notification's `alarm_effect`. A sink's own rule repeats the reading, whose note does not count."""
+    if (what := one.what) == "reading":
+        return alarms.NO_EFFECT
+    return alarms.alarm_effect(what, one.attributes if what in ("retired", "full") or condition_of(one) else None)
 
 
 def alarm_of(one: Notification) -> str | None:
     """Return the `AlarmId` of a start or an end in the form that sinks store, or None for any other notification."""
-    if (kind := kind_of(one)) is None:
+    if (kind := _START_OF_KIND.get(effect_of(one).kind)) is None:
         return None
     return repr((one.publisher if one.publisher.startswith(PUBLISHER_PREFIX) else "", kind, one.per))
 
@@ -82,7 +83,7 @@ class AlarmSource:
 
     async def active(self) -> dict[str, Notification]:
         """Return the starts of the conditions' active alarms that the sink selects, by `alarm_of`."""
-        return await self._retained(f"({text_of(self._filter)}) and what in {STARTS}")
+        return await self._retained(f"({text_of(self._filter)}) and what in {tuple(alarms.STARTS)}")
 
     async def ends(self) -> dict[str, Notification]:
         """Return the retained ends of the conditions' alarms, whether or not the sink selects them."""

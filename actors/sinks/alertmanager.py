@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from actors.sinks.alarms import STARTS, AlarmSource, alarm_of, kind_of
+from actors.sinks.alarms import AlarmSource, alarm_of, effect_of
 from actors.sinks.consumer import SKIPPED
 from actors.sinks.messages import TEST_PUBLISHER, is_test, iso_time, message_text
 from actors.sinks.muting import MutingDestination
@@ -73,11 +73,11 @@ class AlertmanagerDestination(WebhookDestination):
         elif (name := alarm_of(result)) is None:
             return SKIPPED
         else:
-            if result.what not in STARTS:  # an alarm from before this run may share the alert
+            if not (is_start := effect_of(result).step == "start"):  # an alarm from before this run may share the alert
                 await self._has_searched.wait()
             async with self._posting:
                 self._changed_this_round.add(name)
-                if result.what in STARTS:
+                if is_start:
                     self._unretained_starts[name] = result
                     await self._fire_or_resolve({name: result})
                 else:  # an earlier run of the sink may have fired it, also with another severity than this run
@@ -161,7 +161,7 @@ class AlertmanagerDestination(WebhookDestination):
             "alertname": condition,
             "severity": attributes.get(SEVERITY_ATTRIBUTE) or "warning",
             "key": attributes.get("key", ""),
-            "kind": "silent" if kind_of(result) == "silent" else "when",
+            "kind": effect_of(result).kind or "when",
         }
         return {
             "labels": self._alert_settings.labels | {name: str(value) for name, value in labels.items() if value != ""},

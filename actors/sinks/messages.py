@@ -15,18 +15,11 @@ from typing import Any
 
 import msgspec
 
-from actors.sinks.alarms import STARTS, condition_of
+from actors.sinks.alarms import condition_of, effect_of
 from cluster.client import Notification
 from cluster.helpers.timestamps import iso_text
 from cluster.payloads.reading_time import reading_time_s
-from cluster.wire.results import (
-    NOTE_ATTRIBUTE,
-    PER_ATTRIBUTE,
-    SCOPE_ATTRIBUTE,
-    SEVERITY_ATTRIBUTE,
-    SEVERITY_NOTE,
-    per_text,
-)
+from cluster.wire.results import NOTE_ATTRIBUTE, PER_ATTRIBUTE, SCOPE_ATTRIBUTE, SEVERITY_ATTRIBUTE, per_text
 
 TEXT_BYTES = 4000
 """Longer messages are truncated, because chat services refuse them or turn them into attachments."""
@@ -114,12 +107,12 @@ def has_fixed_text(notification: Notification) -> bool:
     """Return whether the sink's templates do not apply to a notification."""
     if notification.what in NOTICES or is_bare_test(notification):
         return True
-    return IMITATION in notification.attributes or _note_of(notification) == SEVERITY_NOTE
+    return IMITATION in notification.attributes or effect_of(notification).step == "change"
 
 
-def _note_of(notification: Notification) -> object:
-    is_brokers = notification.what == "retired" or condition_of(notification)
-    return notification.attributes.get(NOTE_ATTRIBUTE) if is_brokers and notification.what not in STARTS else None
+def _note_of(result: Notification) -> object:
+    is_brokers = result.what == "retired" or condition_of(result)
+    return result.attributes.get(NOTE_ATTRIBUTE) if is_brokers and effect_of(result).step != "start" else None
 
 
 def is_bare_test(notification: Notification) -> bool:
@@ -192,7 +185,7 @@ def message_text(
         return text if note is None or template is None else _truncated(f"{text} ({escape(str(note))})")
     name = condition_of(notification) or sink
     subject = ", ".join(str(one) for one in (name, values.get("key")) if one is not None)
-    if note == SEVERITY_NOTE:  # a template would read like an all-clear
+    if effect_of(notification).step == "change":  # a template would read like an all-clear
         former = values.get(SEVERITY_ATTRIBUTE, "warning")
         return _truncated(escape(f"{subject}: the alarm continues, but its severity has changed from {former}"))
     if note and notification.what == "retired":  # an edit has ended a silence, and the device may still be watched

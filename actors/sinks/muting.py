@@ -22,14 +22,14 @@ from typing import Any
 
 import msgspec
 
-from actors.sinks.alarms import STARTS, AlarmSource, alarm_of, condition_of
+from actors.sinks.alarms import AlarmSource, alarm_of, condition_of, effect_of
 from actors.sinks.consumer import SKIPPED, Consumer, Destination
 from cluster.client import Notification
 from cluster.conditions.mutes import CACHED_S, HeldAlarm, Mute, MuteState
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
 from cluster.payloads.reading_time import first_accepted_s
-from cluster.wire.results import NOTE_ATTRIBUTE, SEVERITY_NOTE, STATE_NOTICES, fact_attributes
+from cluster.wire.results import STATE_NOTICES, fact_attributes
 
 POLL_S = 0.5
 ASK_S, ASK_AGAIN_S = 2.0, 5.0
@@ -94,7 +94,7 @@ class MutingDestination(Destination):
         count = await self._inner.write(batch)
         if name and self._released.get(name) is notification:
             self._discard(name)
-        if name and notification.what not in STARTS and notification.attributes.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE:
+        if name and effect_of(notification).step == "change":
             self._continued[name] = notification.at
             if len(self._continued) > CONTINUED_MAX:
                 self._continued.popitem(last=False)
@@ -106,8 +106,8 @@ class MutingDestination(Destination):
             return []
         related = [one for one in earlier if one.what in STATE_NOTICES or alarm_of(one) == name]
         same_alarm = [one for one in related if alarm_of(one) == name]
-        starts = sum(one.what in STARTS for one in same_alarm)
-        if probe.what not in STARTS:
+        starts = sum(effect_of(one).step == "start" for one in same_alarm)
+        if effect_of(probe).step != "start":
             return None if starts else []
         await self._refresh_mutes()
         if related and (name in self.held or self._was_muted(probe, probe)):
@@ -118,7 +118,7 @@ class MutingDestination(Destination):
         """Update the held alarms with a start or an end, and return whether that result must not be sent now."""
         if not result.position:  # only a released start has none; its end may have discarded it since
             return self._released.get(name) is not result
-        if result.what not in STARTS:
+        if effect_of(result).step != "start":
             return name in self.held and await self._end_held(name, result)
         await self._refresh_mutes()
         continues = self._continued.pop(name, None) == result.at
@@ -138,7 +138,7 @@ class MutingDestination(Destination):
 
     def _may_continue(self, start: Notification) -> bool:
         """Return whether an earlier run may have sent the end that precedes this start at a change of severity."""
-        if start.at > self._started_s or start.attributes.get(NOTE_ATTRIBUTE) != SEVERITY_NOTE:
+        if start.at > self._started_s or not effect_of(start).is_restated:
             return False
         attributes = self._attributes(start)
         was_held = self._state.was_muted(attributes, start.since or start.at, start.at, self._source.subject)

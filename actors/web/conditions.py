@@ -28,20 +28,13 @@ from actors.web.portal.alarm_log import DISCARDS, PERIOD_S, ActiveAlarms, AlarmL
 from actors.web.site import Site
 from actors.web.users import Visitor
 from cluster.client import Client, Notification, Subscription
-from cluster.conditions.alarms import ENDS, STARTS, severity_rank, typed_key
+from cluster.conditions.alarms import ENDS, STARTS, alarm_effect, severity_rank, typed_key
 from cluster.config import WebSettings
 from cluster.errors import FilterError, KittiwakeError, RefusedError
 from cluster.helpers.turns import in_turns
 from cluster.language import F
 from cluster.readings.reading import ReadingColumns, readings_of, station_name
-from cluster.wire.results import (
-    ANY_SEVERITY,
-    NAME_ATTRIBUTE,
-    NOTE_ATTRIBUTE,
-    SEVERITIES,
-    SEVERITY_ATTRIBUTE,
-    SEVERITY_NOTE,
-)
+from cluster.wire.results import ANY_SEVERITY, NAME_ATTRIBUTE, SEVERITIES, SEVERITY_ATTRIBUTE
 
 log = logging.getLogger("kittiwake.web")
 
@@ -270,7 +263,7 @@ def result_of(one: Notification) -> AlarmResult | None:
     """Convert a notification that matches `results_filter`, or return None if it is not about an alarm."""
     if (name := condition_of(one)) is None or (one.what == "left" and "since" not in one.attributes):
         return None  # a `left` without `since` is about a ranking
-    if one.what not in STARTS and one.attributes.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE:
+    if alarm_effect(one.what, one.attributes).step == "change":
         return None  # the alarm continues, and the start that follows has its new severity
     key, since_s = str(one.attributes.get("key", "")), one.since or one.at
     known = {"typed_key": typed_key(one.per), "severity": one.attributes.get(SEVERITY_ATTRIBUTE, "")}

@@ -8,10 +8,10 @@ the same for 55 and "55", and for ("a, b", "c") and ("a", "b, c").
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from cluster.conditions.definition import digest
-from cluster.wire.results import SEVERITIES
+from cluster.wire.results import NOTE_ATTRIBUTE, SEVERITIES, SEVERITY_NOTE
 
 STARTS: Final = {"entered": "when", "silent": "silent"}
 ENDS: Final = {"left": "when", "back": "silent"}
@@ -36,11 +36,30 @@ def typed_key(per: object) -> str:
     return text if len(text) <= KEY_CHARACTERS else f"#{digest(text.encode())}"
 
 
-def alarm_kind(what: str, attributes: Mapping[str, Any]) -> str:
-    """Return the kind of alarm that a result starts or ends, or ""."""
-    if what in ("retired", "full"):  # the `state` of these notices names the start that they cancel
-        return STARTS.get(attributes.get("state", ""), "")
-    return STARTS.get(what) or ENDS.get(what, "")
+class AlarmEffect(NamedTuple):
+    step: Literal["start", "end", "cancel", "change", ""] = ""
+    """A "cancel" is a notice that the alarm's state is gone. At a "change" of severity, the alarm continues."""
+    kind: str = ""  # as in `AlarmId`
+    is_restated: bool = False  # whether this is the start that follows a "change"
+
+
+NO_EFFECT: Final = AlarmEffect()
+_EFFECTS: Final = {what: AlarmEffect("start", kind) for what, kind in STARTS.items()}
+_EFFECTS.update((what, AlarmEffect("end", kind)) for what, kind in ENDS.items())
+
+
+def alarm_effect(what: str, attributes: Mapping[str, Any] | None = None) -> AlarmEffect:
+    """Return whether a result starts an alarm, ends it, or changes its severity (sent as an end and a start).
+
+    Args:
+        attributes: The result's, if the broker has written its note. Without them, no change or cancel is detected.
+    """
+    effect = _EFFECTS.get(what, NO_EFFECT)
+    if attributes and what in ("retired", "full") and (kind := STARTS.get(attributes.get("state", ""))):
+        effect = AlarmEffect("cancel", kind)
+    if attributes and effect.step and attributes.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE:
+        return effect._replace(is_restated=True) if effect.step == "start" else effect._replace(step="change")
+    return effect
 
 
 def severity_rank(severity: object) -> int:

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from cluster.conditions.alarms import STARTS, alarm_effect
 from cluster.errors import FilterError
 from cluster.language.context import NEVER_TRUE
 from cluster.language.evaluate import evaluate
@@ -20,7 +21,6 @@ from cluster.language.normal import NormalForm
 from cluster.language.tree import And, Or, Tree
 from cluster.wire.results import (
     NAME_ATTRIBUTE,
-    NOTE_ATTRIBUTE,
     PUBLISHER_PREFIX,
     SEVERITY_ATTRIBUTE,
     SEVERITY_NOTE,
@@ -45,7 +45,9 @@ def is_unasked_change(normal_form: bytes | None, publisher: str, payload: bytes)
     if _NOTE_BYTES not in payload or _SEVERITY_BYTES in (normal_form or b""):
         return False
     is_named = publisher.startswith(PUBLISHER_PREFIX) and not publisher.startswith(PUBLISHER_PREFIX + SHARED_PREFIX)
-    return is_named and msgspec.msgpack.decode(payload).get(NOTE_ATTRIBUTE) == SEVERITY_NOTE
+    result = msgspec.msgpack.decode(payload) if is_named else {}
+    effect = alarm_effect(result.get("what", ""), result)
+    return effect.step == "change" or effect.is_restated
 
 
 def leaves_filter(form: NormalForm, retained: bytes, severity: str) -> bool:
@@ -56,7 +58,7 @@ def leaves_filter(form: NormalForm, retained: bytes, severity: str) -> bool:
     result = msgspec.msgpack.decode(retained)
     if result.get(SEVERITY_ATTRIBUTE, "") == severity or "since" not in result:  # a ranking has no `since`
         return False
-    return result.get("what") in ("entered", "silent") and not normal_matches(form, with_severity(result, severity))
+    return result.get("what") in STARTS and not normal_matches(form, with_severity(result, severity))
 
 
 def asks_for(filter: Tree, result: dict[str, Any]) -> bool:

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from cluster.conditions.alarms import STARTS, alarm_effect
 from cluster.conditions.definition import UNRESTRICTED, digest, per_attributes, scope_of
 from cluster.language import FilterLimits
 from cluster.language.inputs import among, tree_inputs
@@ -36,7 +37,6 @@ from cluster.wire.results import (
     NOTE_ATTRIBUTE,
     PER_ATTRIBUTE,
     SEVERITY_ATTRIBUTE,
-    SEVERITY_NOTE,
     STATE_NOTICES,
     fact_attributes,
     per_text,
@@ -96,7 +96,7 @@ class ResultWriter:
         if NOTE_ATTRIBUTE in reading and source and self._definition.kind != "shared":
             del reading[NOTE_ATTRIBUTE]  # only a change of this condition gives a note, not its input
         valid_for_ms = self._valid_for_ms(facts, accepted_us, now_us)
-        if not source and facts.what in ("left", "retired") and reading.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE:
+        if not source and alarm_effect(facts.what, reading).step == "change":
             valid_for_ms = 0  # the alarm stays retained until its new start replaces it
         elif facts.what == "retired" and NOTE_ATTRIBUTE in reading:
             valid_for_ms = min(valid_for_ms, EVICTED_RETAINED_MS)
@@ -149,7 +149,7 @@ class ResultWriter:
         rule = self._rule
         if facts.what in (*STATE_NOTICES, "forgotten"):
             return 0
-        if facts.what in ("entered", "silent"):
+        if facts.what in STARTS:
             return UNTIL_UNPUBLISHED
         valid_for_ms = self._limits.forget_ms
         if rule.top is not None and isinstance(rule.within, int) and facts.what in ("reading", "left"):
@@ -182,7 +182,7 @@ def ending_of(retained: bytes, note: str, now_us: int, attributes_max: int) -> b
     "back" would claim that the device has reported.
     """
     attributes = _attributes(retained)
-    if attributes.get("what") not in ("entered", "silent"):
+    if alarm_effect(str(attributes.get("what"))).step != "start":
         return None
     added = {"what": "left"} if attributes["what"] == "entered" else {"what": "retired", "state": "silent"}
     added |= {NOTE_ATTRIBUTE: note}

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from cluster.conditions.alarms import ENDS, STARTS, AlarmId, Occurrence, alarm_kind, severity_rank, typed_key
+from cluster.conditions.alarms import AlarmId, Occurrence, alarm_effect, severity_rank, typed_key
 from cluster.conditions.definition import digest
 from cluster.wire.results import SEVERITIES, key_in
 
@@ -72,7 +72,7 @@ class AlarmResult(NamedTuple):
 
     @property
     def kind(self) -> str:
-        return STARTS.get(self.what) or ENDS.get(self.what) or alarm_kind(self.what, self.attributes())
+        return alarm_effect(self.what).kind or alarm_effect(self.what, self.attributes()).kind
 
     @property
     def alarm(self) -> AlarmId:
@@ -107,7 +107,7 @@ class ActiveAlarms:
         self.starts: dict[AlarmId, AlarmResult] = {}
 
     def add(self, result: AlarmResult) -> None:
-        if result.what in STARTS:
+        if alarm_effect(result.what).step == "start":
             self.starts[result.alarm] = result
         else:
             self.starts.pop(result.alarm, None)
@@ -132,7 +132,7 @@ class AlarmLog:
         pairs: list[tuple[AlarmResult | None, AlarmResult]] = []  # (start, end), or the start twice if no end is known
         for result in sorted(self._results.values(), key=lambda one: (one.at_s, one.sequence)):
             start = started.pop(result.alarm, None)
-            if result.what in ENDS:
+            if alarm_effect(result.what).step == "end":
                 pairs.append((start, result))
             else:
                 started[result.alarm] = result

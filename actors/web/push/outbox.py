@@ -26,7 +26,7 @@ from itertools import count, islice
 from msgspec.structs import replace
 from yarl import URL
 
-from actors.sinks.alarms import STARTS, alarm_of
+from actors.sinks.alarms import alarm_of, effect_of
 from actors.sinks.consumer import RETRY_S, SKIPPED, DeliveryError, Destination, DestinationGoneError, Progress
 from actors.sinks.sender import ThrottledError
 from actors.web.push.allowance import Allowance, urgency
@@ -40,7 +40,6 @@ from cluster.health.verdict import PUSH_SINK
 from cluster.helpers.failure_policy import FailurePolicy
 from cluster.helpers.quota import Quota, with_reserve
 from cluster.helpers.turns import Turn, in_turns
-from cluster.wire.results import NOTE_ATTRIBUTE, SEVERITY_NOTE
 
 PHONES_MAX = 10_000
 ALARMS_MAX = 10_000
@@ -255,8 +254,8 @@ class PushOutbox(Destination):
     async def _queue_message(self, tag: str, result: Notification) -> bool:
         """Queue the message about a result, and return whether any phone is concerned."""
         former = self._alarms.get(tag)
-        is_start = result.what in STARTS
-        is_regraded = not is_start and result.attributes.get(NOTE_ATTRIBUTE) == SEVERITY_NOTE
+        step = effect_of(result).step
+        is_start, is_regraded = step == "start", step == "change"
         was_regraded = former is not None and former.is_regraded
         active = former.start if former and not former.is_over else None
         start = self.audience.start_of(result) if is_start else active

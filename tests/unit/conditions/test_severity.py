@@ -60,6 +60,15 @@ async def test_a_subscriber_or_chain_that_does_not_test_the_severity_sees_no_cha
         assert [one.what for one in await rest(results)] == ["left", "left"]
 
 
+@simulated
+async def test_a_report_that_quotes_the_note_is_no_change():
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        await client.define("c", "exists x then show last(x) as condition_note every 1s")
+        results = await client.subscribe("condition == 'c'")
+        await client.publish({"x": "the severity was changed"})
+        assert [one.what for one in await take(results, 1)] == ["report"]
+
+
 @pytest.mark.parametrize("connection_points", [1, 2])
 @simulated
 async def test_a_subscriber_that_joins_within_a_change_gets_no_start_that_would_never_end(

@@ -21,7 +21,7 @@ from actors.web.console.alarms.records import FRESH_S, RecordStore
 from actors.web.console.alarms.rules import key_of
 from actors.web.console.watch import ClusterWatch
 from actors.web.portal.alarm_log import AlarmResult
-from cluster.conditions.alarms import ENDS, KEY_CHARACTERS, STARTS, AlarmId
+from cluster.conditions.alarms import KEY_CHARACTERS, AlarmId, alarm_effect
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.turns import in_turns
@@ -76,21 +76,21 @@ class AlarmLedger:
         """Record a result, which has this position in the durable session."""
         what, attributes, latest = result.what, result.attributes(), (result.accepted_s, result.sequence)
         result = result._replace(key=result.key[:KEY_CHARACTERS])
-        alarm = result.alarm
+        alarm, step = result.alarm, alarm_effect(what).step
         active = self._active.get(alarm)
         if may_repeat and latest <= self._stored_upto.get(alarm, (0, 0)):
             return  # it was stored, but not acknowledged, before this ledger was loaded
-        if what in STARTS and active is not None and active.first.occurrence == result.occurrence:
+        if step == "start" and active is not None and active.first.occurrence == result.occurrence:
             return  # an edit of the condition has kept the alarm
         new = RecordedAlarm(_shortened(result), len(result.payload) <= PAYLOAD_BYTES, latest)
-        if active is not None or what in ENDS:  # any other result ends the active alarm, even a new start
+        if active is not None or step == "end":  # any other result ends the active alarm, even a new start
             self._active.pop(alarm, None)
-            note = "" if what in ENDS else "the device was retired" if what == "retired" else "its end is unknown"
+            note = "" if step == "end" else "the device was retired" if what == "retired" else "its end is unknown"
             # Pages are requested by this time, so alarms that end together must differ by a few microseconds.
             ended_s = result.at_s + position % 10_000 / 1e6
             note = str(attributes.get(NOTE_ATTRIBUTE, note))
             self._record_change((active or new)._replace(latest=latest, ended_s=ended_s, note=note[:KEY_CHARACTERS]))
-        if what in STARTS:
+        if step == "start":
             self._record_change(new)
 
     def _record_change(self, record: RecordedAlarm) -> None:

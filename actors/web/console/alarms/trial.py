@@ -16,7 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cluster.client import Client, Notification, Subscription
-from cluster.conditions.alarms import ENDS, STARTS
+from cluster.conditions.alarms import STARTS, alarm_effect
 from cluster.conditions.definition import subscription_text
 from cluster.errors import FilterError, RefusedError
 from cluster.helpers.turns import in_turns
@@ -131,7 +131,7 @@ class Trial:
         async with await self._subscribe(client, self._text, run.period_s) as results:
             while notifications := await results.take():
                 async for one in in_turns(notifications):
-                    if one.what in STARTS and run.alarms >= ALARMS_MAX:
+                    if run.alarms >= ALARMS_MAX and alarm_effect(one.what).step == "start":
                         return
                     run.add(one)
                     run.reached_s = min(max(run.reached_s, one.time), run.until_s)
@@ -164,12 +164,13 @@ class _Run:
 
     def add(self, result: Notification) -> None:
         what, key = result.what, result.per
-        if what in STARTS:
-            span = self._open[key, STARTS[what]] = [result.at, None]
+        step, kind, _ = alarm_effect(what)
+        if step == "start":
+            span = self._open[key, kind] = [result.at, None]
             self.spans.setdefault(key, []).append(span)
             self.alarms += 1
-        elif what in ENDS and (key, ENDS[what]) in self._open:
-            self._open.pop((key, ENDS[what]))[1] = result.at
+        elif step == "end" and (key, kind) in self._open:
+            self._open.pop((key, kind))[1] = result.at
         elif what == "restarted":  # after a lost connection, the rule runs on the whole period again
             self.spans, self._open, self.alarms = {}, {}, 0
         elif what in ("full", "ended"):
