@@ -2,7 +2,7 @@
 
 A rule's keys hash into BUCKETS buckets (`cluster/rules/keys.py`). A *part* is a durable session that runs the rule for
 some of them. Part 0 is the session with which the condition started. All parts publish as `condition/NAME`, each with
-its own publisher instance. `connection_point/rules/divisions.py` has the protocol that creates a part.
+its own publisher instance. `connection_point/migration/divisions.py` has the protocol that creates a part.
 A set of buckets is an integer with one bit for each.
 """
 

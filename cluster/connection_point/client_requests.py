@@ -42,11 +42,7 @@ class ClientRequests:
         if isinstance(frame, (frames.Subscribe, frames.Unsubscribe)):
             session = connection.session
             # Only durable sessions are copied to another connection point, and the copy would miss this change.
-            if (
-                session
-                and session.durable is not None
-                and (parts.session_sender.moves(session) or parts.changes.is_gate_full)
-            ):
+            if session and session.durable is not None and (not session.may_change or parts.changes.is_gate_full):
                 return True
             if self._membership.recovering or parts.changes.full or (session and parts.contexts.is_locked(session)):
                 return True
@@ -73,7 +69,7 @@ class ClientRequests:
         if isinstance(frame, frames.RenewLease):  # changes of interest do not arrive during a recovery
             return self._membership.recovering
         if isinstance(frame, frames.SetAside):
-            return connection.session is not None and parts.session_sender.moves(connection.session)
+            return connection.session is not None and not connection.session.may_change
         if isinstance(frame, frames.Compressed):  # it can be decompressed only once, so its Publish must not wait
             # These are the conditions under which `handle` defers a Publish. Keep the two the same.
             after = connection.publishes_after
@@ -210,7 +206,7 @@ class ClientRequests:
                 parts.connections.remove(connection)
                 # An MQTT session that is moving expires instead, so that its will is neither lost nor early.
                 durable = session.durable
-                is_moving = durable is not None and (durable.frozen_to is not None or durable.will_hold_s)
+                is_moving = durable is not None and (durable.residence.is_cut or durable.will_hold_s)
                 if end_session and durable is not None and connection.is_mqtt and is_moving:
                     durable.keep_for(1)  # expires in one second
                 elif end_session and durable is not None:
@@ -223,11 +219,9 @@ class ClientRequests:
             case frames.HoldWill():
                 parts.held_wills.hold(connection)
             case frames.MoveOver(is_whole):
-                parts.rule_moves.move_over(session, is_whole=is_whole)
+                parts.memory_receiver.move_over(session, is_whole=is_whole)
             case frames.Moved(successor):
-                if parts.successors.accepts(session, successor):
-                    parts.rule_moves.moved(session, successor)
-                    parts.client_departure.moved(session)
+                parts.client_moves.moved(session, successor)
             case frames.Hello():
                 raise Refusal("malformed", "a second Hello")
 

@@ -30,16 +30,16 @@ from cluster.connection_point.login.availability import Availability
 from cluster.connection_point.login.login import Login
 from cluster.connection_point.login.older_logins import OlderLogins
 from cluster.connection_point.login.takeovers import Takeovers
+from cluster.connection_point.migration.barrier import Barrier
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.client_moves import ClientMoves
-from cluster.connection_point.migration.connection_sender import ConnectionSender
+from cluster.connection_point.migration.divisions import Divisions
+from cluster.connection_point.migration.handover import Handovers
 from cluster.connection_point.migration.key_hints import KeyHints
+from cluster.connection_point.migration.memory_receiver import MemoryReceiver
 from cluster.connection_point.migration.release import ConnectionRelease
-from cluster.connection_point.migration.rule_moves import RuleMoves
 from cluster.connection_point.migration.session_receiver import SessionReceiver
-from cluster.connection_point.migration.session_sender import SessionSender
 from cluster.connection_point.migration.shedding import Shedding
-from cluster.connection_point.migration.successors import Successors
 from cluster.connection_point.mqtt.births import Births
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
 from cluster.connection_point.mqtt.held_wills import HeldWills
@@ -54,7 +54,6 @@ from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.routing.changes import PendingChanges
 from cluster.connection_point.routing.client_names import ClientNames
 from cluster.connection_point.routing.forwarder import Forwarder
-from cluster.connection_point.rules.divisions import Divisions
 from cluster.connection_point.rules.retirement import Retirement
 from cluster.connection_point.rules.rule_resumption import RuleResumption
 from cluster.connection_point.rules.runner import RuleRunner
@@ -199,18 +198,21 @@ class Parts:
             report_deferred=publication_intake.report_deferred,
             gone=gone,
         )
+        flush = self.view_barrier = Barrier(membership, out)
+        handovers = self.handovers = Handovers(incarnation, clock, membership, channel, journal, flush, watermarks)
         divisions = self.divisions = Divisions(
             threshold=config.folding.divide_keys,
+            clock=clock,
             membership=membership,
             table=table,
             out=out,
-            channel=channel,
+            handovers=handovers,
             watermarks=watermarks,
             resident_sessions=resident_sessions,
             changes=changes,
             rule_runner=rule_runner,
         )
-        resumption = self.rule_resumption = RuleResumption(table, rule_runner, divisions)
+        resumption = self.rule_resumption = RuleResumption(table, rule_runner)
         departure = self.client_departure = ClientDeparture(
             clock=clock,
             membership=membership,
@@ -218,7 +220,8 @@ class Parts:
             out=out,
             changes=changes,
             retained=retained,
-            divisions=divisions,
+            barrier=flush,
+            handovers=handovers,
         )
         sessions = self.sessions = SessionFactory(
             config=config,
@@ -275,6 +278,7 @@ class Parts:
             publication_intake=publication_intake,
             changes=changes,
             client_departure=departure,
+            handovers=handovers,
             retained=retained,
             rule_runner=rule_runner,
             replays=replays,
@@ -295,29 +299,25 @@ class Parts:
             config, clock, out, gate, order, board, self.wills, finished, journal, mqtt_sessions
         )
         release = self.release = ConnectionRelease(
-            clock, membership, counters, connections, publication_intake, wills, clocks
+            clock, membership, table, counters, connections, publication_intake, wills, clocks
         )
-        self.session_sender = SessionSender(
+        departure.has_duties = lambda: wills.is_busy
+        self.memory_receiver = MemoryReceiver(membership, table, channel, connections, resumption, changes, retained)
+        self.client_moves = ClientMoves(
             clock=clock,
             membership=membership,
             table=table,
             channel=channel,
-            watermarks=watermarks,
-            incarnation=incarnation,
-            resident_sessions=resident_sessions,
-            connections=connections,
+            journal=journal,
+            divisions=divisions,
+            departure=departure,
             release=release,
+            barrier=flush,
+            handovers=handovers,
+            memory_receiver=self.memory_receiver,
+            lifetimes=rule_runner.lifetimes,
             counters=counters,
-            end=durable_sessions.end,
-        )
-        departure.with_sessions(self.session_sender)
-        sender = ConnectionSender(
-            clock, membership, counters, channel, departure, release, rule_runner.lifetimes, watermarks
-        )
-        self.connection_sender = sender
-        departure.has_duties = lambda: wills.is_busy or bool(sender.moves)
-        self.client_moves = ClientMoves(
-            clock, membership, table, channel, journal, divisions, departure, release, sender
+            end_durable=durable_sessions.end,
         )
         self.shedding = Shedding(
             clock, table, out, self.client_moves, KeyHints(membership, table, forwarder, divisions)
@@ -369,6 +369,7 @@ class Parts:
             durable_sessions=durable_sessions,
             held_wills=wills,
             client_departure=departure,
+            handovers=handovers,
         )
         board.handle = self.older_logins.handle
         self.login = Login(
@@ -413,7 +414,6 @@ class Parts:
             retained=retained,
             filter_work=self.filter_work,
             filter_parsing=parsing,
-            client_departure=departure,
             rule_runner=rule_runner,
         )
         self.subscription_checks = SubscriptionChecks(
@@ -454,10 +454,8 @@ class Parts:
             filter_parsing=self.filter_parsing,
             permissions=receive_permissions,
         )
-        self.groups = GroupRelay(
-            clock, table, out, self.resident_sessions, self.durable_sessions, self.client_departure.after_barrier
-        )
-        self.sink_barriers = SinkBarriers(self.journal, out, self.client_departure.after_barrier)
+        self.groups = GroupRelay(clock, table, out, self.resident_sessions, self.durable_sessions, flush.after)
+        self.sink_barriers = SinkBarriers(self.journal, out, flush.after)
         self.filter_checker = FilterChecker(clock, table, out)
         self.initial_delivery = InitialDelivery(
             config=config,
@@ -471,15 +469,6 @@ class Parts:
             rule_runner=rule_runner,
         )
         run_tokens = self.run_tokens = RunTokens(table, out, journal)
-        self.rule_moves = RuleMoves(
-            membership=membership,
-            table=table,
-            channel=channel,
-            resumption=resumption,
-            changes=changes,
-            retained=retained,
-        )
-        self.successors = Successors(membership, table, channel, connections)
         self.notification_writer = NotificationWriter(
             config=config,
             clock=clock,
@@ -491,7 +480,6 @@ class Parts:
             connections=connections,
             tokens=run_tokens,
             initial_delivery=self.initial_delivery,
-            rule_moves=self.rule_moves,
         )
         self.notification_intake = NotificationIntake(
             clock=clock,

@@ -14,6 +14,7 @@ from cluster.connection_point.endpoints.turns import Turns
 from cluster.connection_point.inspection.client_list import clients_listed
 from cluster.connection_point.inspection.user_usage import usage_listed
 from cluster.connection_point.inspection.why import explained, part_for
+from cluster.connection_point.migration.divisions import Division
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.state.records import Connection
 from cluster.connection_point.view_changes import ViewChanges
@@ -35,7 +36,6 @@ from cluster.messages import (
     ClientBegan,
     ClientsClosed,
     ClockSynced,
-    CloseSuccessor,
     Commit,
     ConditionAnswer,
     CutDone,
@@ -70,7 +70,6 @@ from cluster.messages import (
     Resume,
     Retire,
     RetireDevice,
-    RulesTaken,
     SeenLately,
     Send,
     Serve,
@@ -79,13 +78,12 @@ from cluster.messages import (
     TakeoverBarrier,
     ToClient,
     TraceClient,
-    TransferRules,
     TransferSession,
     Users,
 )
 from cluster.messages.conditions import DividePart
 from cluster.messages.groups import EndPartition, MovePartitions, ToMember
-from cluster.messages.handover import AboutOffer, ExpectClients, OfferClient
+from cluster.messages.handover import DurableCut, DurableOffer, ExpectClients, MemoryCut, MqttOffer, SdkOffer
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.interest import AboutInterest
 from cluster.messages.rebalancing import ChooseClients, MeasureLoad, ShedClients
@@ -132,6 +130,7 @@ class PeerMessages:
         self._arrivals = arrivals
         self._metrics = metrics
         self._reload = reload
+        self._finished: list[tuple[str, int]] = []  # the publishers whose watermarks are still to be deleted
 
     def handle(self, peer: Peer, message: Message) -> None:
         """Dispatch a message. The most frequent ones come first."""
@@ -159,9 +158,11 @@ class PeerMessages:
             case ClockSynced():
                 parts.clock_sync.answered(peer, message)
             case PublishersFinished(publishers):
-                # The receiver of a migrating session needs the watermarks to find the notifications that both queued.
-                if not (parts.session_sender.pending or parts.divisions.pending):
-                    parts.notification_intake.discard_publishers(publishers)
+                # A receiver needs the watermarks to find the notifications that both sides have queued.
+                self._finished += publishers
+                if not parts.client_departure.may_have_copies:
+                    finished, self._finished = self._finished, []
+                    parts.notification_intake.discard_publishers(finished)
             case SeenLately():
                 parts.filter_checker.receive_statistics(message)
             case Relay():
@@ -178,7 +179,7 @@ class PeerMessages:
                     parts.interest.place(message.definitions)
                 self._conditions.instructed(message)
             case DividePart():
-                if parts.login.takes_durable and not parts.session_sender.pending:
+                if parts.login.takes_durable:
                     parts.divisions.begin(message)
             case ShedClients() if parts.advertised is not None:
                 parts.shedding.handle(msgspec.structs.replace(message, address=parts.advertised))
@@ -239,7 +240,7 @@ class PeerMessages:
                 # A slow lane can deliver the marker of an interrupted view change during a later one. Notifications
                 # that the later one must wait for are then still behind it.
                 if epoch >= view_changes.recovered:
-                    parts.client_departure.epoch_end(peer.slot, epoch)
+                    parts.view_barrier.epoch_end(peer.slot, epoch)
                 self._out.append(Send(peer, EpochEnded(epoch)))
             case Recover():
                 view_changes.recover(view_of(message))
@@ -254,6 +255,7 @@ class PeerMessages:
         match message:
             case MoveClients(addresses, number, staying):
                 addresses = addresses if parts.advertised is None else [parts.advertised]
+                parts.handovers.cancel_all(Division)
                 parts.client_departure.move_clients(addresses, number, staying)
                 parts.availability.update()
                 self._forwarded.leave(addresses)
@@ -265,8 +267,7 @@ class PeerMessages:
                 parts.publication_intake.credit.is_cluster_starting = message.holds_publishers
                 self._membership.cluster, parts.replays.stored = message.cluster, message.stored
                 self._membership.lineage = message.lineage
-                parts.client_departure.stay()
-                parts.connection_sender.cancel()
+                parts.client_moves.stay()
                 parts.login.stops = False
                 # The restored sessions get their subscriptions and permissions before the last two calls admit clients.
                 parts.durable_sessions.register()
@@ -353,29 +354,36 @@ class PeerMessages:
                 parts.notice_board.received(sender, content)
             case BirthsDeclared():
                 parts.births.received(content)
-            case OfferClient():
-                self._arrivals.offered(sender, content)
-            case AboutOffer():
-                parts.connection_sender.received(content)
             case ExpectClients(slot, addresses):
                 if self._membership.is_beside(slot):
                     self._out.append(DivertClients(slot, addresses))
-            case TransferRules():
-                parts.rule_moves.receive(sender, content)
-            case CloseSuccessor():
-                parts.successors.received(content)
-            case RulesTaken():
-                parts.rule_moves.taken(content)
             case AboutHandover():
-                if not parts.divisions.received(content):
-                    parts.session_sender.received(sender, content)
+                parts.handovers.received(sender, content)
             case PrepareMove() | TransferSession() | CancelMove():
-                parts.session_receiver.received(sender, content)
+                self._receive_handover(sender, content)
             case CancelSocket(client_id):
                 parts.session_receiver.cancel_socket(client_id, parts.held_wills.hold_s)
             case _:
                 parts.retained.received(sender, content, leaving=parts.client_departure.is_closed)
         parts.client_departure.schedule_check()
+
+    def _receive_handover(self, sender: int, content: PrepareMove | TransferSession | CancelMove) -> None:
+        """Pass a donor's message to the receiver of its kind of state."""
+        parts = self._parts
+        match content:
+            case PrepareMove(handover, client_id, is_cut, DurableOffer() as durable_offer):
+                parts.session_receiver.offered(sender, handover, client_id, durable_offer, is_cut=is_cut)
+            case PrepareMove(handover, _, _, MqttOffer() as mqtt_offer):
+                self._arrivals.offered(sender, handover, mqtt_offer)
+            case PrepareMove(handover, client_id, _, SdkOffer() as sdk_offer):
+                parts.memory_receiver.offered(sender, handover, client_id, sdk_offer)
+            case TransferSession(handover, client_id, DurableCut() as durable_cut):
+                parts.session_receiver.transferred(sender, handover, client_id, durable_cut)
+            case TransferSession(handover, client_id, MemoryCut() as memory_cut):
+                parts.memory_receiver.transferred(sender, handover, client_id, memory_cut)
+            case CancelMove():
+                for receiver in (parts.session_receiver, self._arrivals, parts.memory_receiver):
+                    receiver.cancelled(sender, content)
 
     def _explained(self, request: Explain) -> Explained:
         session = self._table.sessions.get(request.client & SESSION_MASK)

@@ -12,6 +12,7 @@ changes, then the publications. The resulting duplicate notifications are filter
 from __future__ import annotations
 
 from cluster.connection_point.parts import Parts
+from cluster.connection_point.queue.deduplication import restart_mark_expiry
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -52,7 +53,7 @@ class ViewChanges:
         self._membership.next = view
         self._parts.channel.view_changed()
         self._view_changed()
-        self._parts.client_departure.begin_barrier()
+        self._parts.view_barrier.begin()
 
     def commit(self, epoch: int) -> None:
         """Switch to the prepared cluster view, and reroute client traffic if its routes differ."""
@@ -73,6 +74,7 @@ class ViewChanges:
     def abort(self, epoch: int) -> None:
         """Discard the prepared cluster view, because the coordinator has aborted the change."""
         self._membership.next = None
+        self._parts.view_barrier.abort()
         self._view_changed()
         self._out.append(Send(COORDINATOR_PEER, Settled(epoch)))
 
@@ -98,13 +100,15 @@ class ViewChanges:
         self._membership.view, self._membership.next = view, None
         self.recovered = view.epoch
         self._membership.recovering = True
-        parts.resident_sessions.restart_mark_expiry()
+        for session in self._table.sessions.values():
+            restart_mark_expiry(session.queue)
+            if session.arrival is not None:
+                session.arrival.is_doubtful = True
         parts.forwarder.discard()
         parts.changes.abandon_replay()
         parts.barrier.former = None
-        parts.client_departure.recover()
-        parts.connection_sender.cancel()
-        parts.successors.recover()
+        parts.view_barrier.recover()
+        parts.handovers.recover()
         parts.publication_intake.start_recovery()
         parts.run_tokens.reset()
         parts.replays.recover()

@@ -13,7 +13,6 @@ coordinator restart resets them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Literal, NamedTuple
 
 import msgspec
@@ -89,14 +88,10 @@ class ConditionKeeper:
     """Sends the condition list to the connection points, starts conditions, and expires unused shared rules.
 
     Args:
-        flush: Starts a view change that changes no slices.
     """
 
-    def __init__(
-        self, shared: SharedState, config: Config, roster: Roster, operations: Operations, flush: Callable[[], None]
-    ) -> None:
+    def __init__(self, shared: SharedState, config: Config, roster: Roster, operations: Operations) -> None:
         self._operations = operations
-        self._flush = flush
         self._planner = DivisionPlanner(shared, self._new_part_number)
         self._divide_keys = config.folding.divide_keys
         self._shared = shared
@@ -153,9 +148,6 @@ class ConditionKeeper:
                     self._send(peer, ConditionAnswer(message.number, [], error.code, error.reason, error.limit))
             case ConditionReport():
                 self._list.reported(message)
-            case PartReport(event="held"):  # a division waits for a view change as its barrier
-                if self._operations.is_idle:
-                    self._flush()
             case PartReport():
                 self._list.divided(message)
             case DeviceRetired():

@@ -2,8 +2,8 @@
 
 Keys are hashed to buckets. A divided condition runs as several *parts*, each with a bitmask of the buckets it owns.
 The coordinator only proposes a division, and repeats the proposal until the condition's list of parts has changed. The
-connection point that gives keys away decides, and reports what it has done (`connection_point/rules/divisions.py`). So
-a proposal needs no persistence, except that its part number must never be used again.
+connection point that gives keys away decides, and reports what it has done (`connection_point/migration/divisions.py`).
+So a proposal needs no persistence, except that its part number must never be used again.
 """
 
 from __future__ import annotations

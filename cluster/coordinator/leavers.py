@@ -55,15 +55,16 @@ class Leavers:
             record.needs_flush = False
         return True
 
-    def moved(self, peer: Peer, number: int) -> None:
-        """Record that a client has migrated to another connection point.
+    def moved(self, peer: Peer, number: int, epoch: int | None) -> None:
+        """Record that a connection point needs a barrier, unless a view change has begun since its `epoch`.
 
         `number` identifies the MoveClients request, and is 0 if the connection point is not leaving. A leaver's
         progress restarts the deadline, because a connection point migrates only a few clients at a time.
         """
         record = self._shared.records[peer]
         if record.move_request == number and not record.needs_flush:
-            record.needs_flush = True
+            step = self._shared.transition
+            record.needs_flush = epoch is None or step is None or step.after.epoch <= epoch
             if record.moving and self._deadline_ms is not None:
                 self._deadline_ms = self._shared.now_ms + self._shared.settings.move_clients_ms
 

@@ -169,7 +169,7 @@ class Coordinator:
         scaling = ScaleRequests(shared, operations, waves, steps, config)
         budgets = self._budgets = scaling.budgets
         self._partition_homes = PartitionHomes(shared, operations, budgets) if config.rebalancing.automatic else None
-        conditions = self._conditions = ConditionKeeper(shared, config, roster, operations, steps.flush)
+        conditions = self._conditions = ConditionKeeper(shared, config, roster, operations)
         users = self._users = UserDistribution(shared, roster, conditions)
         repairs = self._repairs = Repairs(shared, operations, scaling)
         recoveries = self._recoveries = Recoveries(shared, config, roster, queries, leavers, steps, scaling, repairs)
@@ -390,8 +390,8 @@ class Coordinator:
                 self._steps.advance()
             case ClientsClosed():
                 record.is_closing = False
-            case ClientsMoved(number):
-                self._leavers.moved(peer, number)
+            case ClientsMoved(number, epoch):
+                self._leavers.moved(peer, number, epoch)
                 self._steps.advance()
             case LoadMeasured() | ClientsChosen():
                 self._rebalancing.handle(peer.slot, message)

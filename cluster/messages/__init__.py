@@ -8,7 +8,7 @@
     retained        queries for retained messages
     forwarded       frames of a client whose durable session is at another connection point
     broker_metrics  per-connection-point statistics for MQTT's $SYS topics
-    handover        migration of durable sessions and rule state
+    handover        moves of sessions between connection points
     matched         the records that exit points write to the matched output
     past            cuts and reads of the matched output, for subscriptions with `since`
     interest        announced sources, and whether subscriptions want them
@@ -121,16 +121,11 @@ from cluster.messages.groups import PartitionsStored as PartitionsStored
 from cluster.messages.groups import StoredPartition as StoredPartition
 from cluster.messages.groups import ToMember as ToMember
 from cluster.messages.handover import AboutHandover as AboutHandover
-from cluster.messages.handover import AboutOffer as AboutOffer
 from cluster.messages.handover import AboutSession as AboutSession
 from cluster.messages.handover import CancelMove as CancelMove
 from cluster.messages.handover import CancelSocket as CancelSocket
-from cluster.messages.handover import CloseSuccessor as CloseSuccessor
 from cluster.messages.handover import ExpectClients as ExpectClients
-from cluster.messages.handover import OfferClient as OfferClient
 from cluster.messages.handover import PrepareMove as PrepareMove
-from cluster.messages.handover import RulesTaken as RulesTaken
-from cluster.messages.handover import TransferRules as TransferRules
 from cluster.messages.handover import TransferSession as TransferSession
 from cluster.messages.ids import ACCESS_POINT as ACCESS_POINT
 from cluster.messages.ids import CONNECTION_POINT as CONNECTION_POINT

@@ -226,11 +226,10 @@ class PartReport(Message, frozen=True, array_like=True, tag=119, gc=False):
 
     name: str
     generation: int
-    event: Literal["large", "held", "given", "published"]
+    event: Literal["large", "given", "published"]
     """What has happened.
 
     large      the condition has enough keys to be divided
-    held       the new part has subscribed, and the donor needs a view change as a barrier
     given      the new part has its state
     published  the donor's results from before the division are acknowledged
     """

@@ -110,13 +110,12 @@ class Emptied(Message, frozen=True, array_like=True, tag=63, gc=False):
 
 
 class ClientsMoved(Message, frozen=True, array_like=True, tag=66, gc=False):
-    """Connection point to coordinator: a client has migrated to another connection point.
-
-    The client has resubscribed there, and waits for the notifications still in flight to the sender.
-    """
+    """Connection point to coordinator: asks for a barrier, which flushes the notifications in flight to the sender."""
 
     number: int
-    """The number of the MoveClients request, or 0 if the sender's removal has been cancelled since."""
+    """The number of the MoveClients request, or 0 if the sender is not leaving."""
+    epoch: int | None = None
+    """The latest view that the sender knows. A later view change serves as the barrier."""
 
 
 class DisconnectClients(Message, frozen=True, array_like=True, tag=30, gc=False):

@@ -7,7 +7,7 @@ import msgspec
 from cluster.messages.base import Message
 from cluster.messages.broker_metrics import AboutMetrics
 from cluster.messages.forwarded import AboutClient
-from cluster.messages.handover import AboutOffer, AboutSession, CloseSuccessor, ExpectClients, OfferClient
+from cluster.messages.handover import AboutSession, ExpectClients
 from cluster.messages.interest import AboutInterest
 from cluster.messages.retained import AboutRetained
 from cluster.messages.sessions import LoginNotices
@@ -57,9 +57,6 @@ Relayed = (
     | AboutInterest
     | AboutRules
     | BirthsDeclared
-    | CloseSuccessor
-    | OfferClient
-    | AboutOffer
     | ExpectClients
     | LoginNotices
 )

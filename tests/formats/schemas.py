@@ -42,8 +42,8 @@ from autoscaler.controller import Memory
 from autoscaler.inputs import recording
 from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable.state import SavedState
+from cluster.connection_point.migration.divisions import DivisionCut
 from cluster.connection_point.notes import DueWill, OlderValues
-from cluster.connection_point.rules.divisions import DivisionCut
 from cluster.connection_point.state import replay
 from cluster.connection_point.state.rule_subscription import RuleStatus
 from cluster.coordinator.stored_state import Operation, StoredState

@@ -76,8 +76,6 @@ BOUNDED = {
     "RecentValues._by_key",  # flow.publish_window
     "Recoveries.recoveries",
     "ServedInContext._had",
-    "SessionRules._earlier",
-    "SessionRules._lately",
     "SourceDirectory._latest",
     "SourceDirectory._log",
     "Waits.acknowledged",  # TIMED_MAX; only a real shell empties it

@@ -63,7 +63,7 @@ def context_not_restored(replace: Replace) -> None:
 @mutant("a durable session moves without its context", seeds=40, scenario="context_moves")
 def context_left_at_the_former_home(replace: Replace) -> None:
     original = SessionReceiver._open
-    replace(SessionReceiver, "_open", lambda self, slot, one: original(self, slot, structs.replace(one, context={})))
+    replace(SessionReceiver, "_open", lambda *given: original(*given[:-1], structs.replace(given[-1], context={})))
 
 
 @mutant("a change of context brings nothing that is valid", seeds=40, scenario="context")

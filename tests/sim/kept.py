@@ -64,9 +64,9 @@ def check_gone(world: World) -> None:
             "publishers with durable sessions": machine.parts.publication_intake._registered,
             "publishers to be told of acknowledgements": machine.parts.publication_intake._deferred,
             "durable sessions": machine.parts.resident_sessions._sessions,
-            "sessions that are to come": machine.parts.session_receiver._arrivals,
+            "sessions that are to come": machine.parts.session_receiver._copies,
             "sessions that have come": machine.parts.session_receiver._owed_replies,
-            "sessions that are to go": machine.parts.session_sender._batch,
+            "sessions that are to go": machine.parts.handovers.pending,
             "questions about homes": machine.parts.login._lookups,
         }.items():
             require(not kept, f"{len(kept)} {name} are left at {peer}: {list(kept)[:3]}")

@@ -17,14 +17,15 @@ from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.login.login import Login
-from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.migration.barrier import Barrier
+from cluster.connection_point.migration.memory_cargo import SdkCargo
 from cluster.connection_point.migration.session_receiver import SessionReceiver
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.routing.changes import PendingChanges
 from cluster.connection_point.routing.client_names import ClientNames
 from cluster.connection_point.state.records import PendingChange, Session
 from cluster.connection_point.state.resident_sessions import ResidentSessions
-from cluster.messages import DurableHomes, PrepareMove, Send
+from cluster.messages import DurableHomes, Send
 from tests.sim.mutants import Replace, mutant
 
 # Moves --------------------------------------------------------------------------------------------------------------
@@ -32,27 +33,18 @@ from tests.sim.mutants import Replace, mutant
 
 @mutant("a client that has moved is let go when the first exit point has sent everything", seeds=200, scenario="moves")
 def let_go_by_the_first(replace: Replace) -> None:
-    original = ClientDeparture.epoch_end
+    original = Barrier.epoch_end
 
-    def epoch_end(self: ClientDeparture, exit_point: int, epoch: int) -> None:
-        for slot in self._old_exit_points:
+    def epoch_end(self: Barrier, exit_point: int, epoch: int) -> None:
+        for slot in self._exit_points:
             original(self, slot, epoch)
 
-    replace(ClientDeparture, "epoch_end", epoch_end)
+    replace(Barrier, "epoch_end", epoch_end)
 
 
 @mutant("a client that has moved is let go at once", seeds=40, scenario="moves")
 def let_go_at_once(replace: Replace) -> None:
-    original = ClientDeparture.schedule_check
-
-    def schedule_check(self: ClientDeparture) -> None:
-        for number, session in self._table.sessions.items():
-            if session.moved and not session.arrived:
-                session.arrived = True
-                self._table.touched[number] = session
-        original(self)
-
-    replace(ClientDeparture, "schedule_check", schedule_check)
+    replace(SdkCargo, "needs_barrier", False)
 
 
 # Durable sessions over connections and restarts ---------------------------------------------------------------------
@@ -115,16 +107,7 @@ def owed_stays_behind(replace: Replace) -> None:
 
 @mutant("a session that can go nowhere else is refused by one that is to leave", seeds=0, scenario="moves")
 def refused_by_the_last(replace: Replace) -> None:
-    original = SessionReceiver._prepare
-
-    def bring(self: SessionReceiver, sender: int, message: PrepareMove) -> None:
-        known = self._arrivals.get(message.client_id)
-        original(self, sender, message)
-        arrival = self._arrivals.get(message.client_id)
-        if arrival is not None and known is None:
-            arrival.frozen = False
-
-    replace(SessionReceiver, "_prepare", bring)
+    replace(SessionReceiver, "_must_refuse", lambda self, _: self._client_departure.is_closed)
 
 
 @mutant("a new coordinator is not asked again where sessions live", seeds=0, scenario="moves_crash")
@@ -194,7 +177,7 @@ def given_is_kept(replace: Replace) -> None:
 
 @mutant("what was given as valid is delivered when its publisher sends it again", seeds=0, scenario="valid_crash")
 def given_comes_again(replace: Replace) -> None:
-    replace(InitialDelivery, "_raise_watermarks", lambda *_: {})
+    replace(InitialDelivery, "_mark", lambda *_: {})
 
 
 @mutant("a durable session that has ended stays in its file", seeds=5, scenario="moves")

@@ -14,10 +14,11 @@ from cluster.connection_point.delivery import notification_intake
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.journal import SaveWatermarks
+from cluster.connection_point.migration import memory_cargo
+from cluster.connection_point.queue.marks import SessionMarks
 from cluster.connection_point.rules.rule_resumption import RuleResumption
 from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.rule_subscription import Backlog
-from cluster.connection_point.state.session_rules import SessionRules
 from cluster.rules import running as fold_module
 from cluster.rules.condition import ConditionRule
 from cluster.rules.periods import PeriodRule
@@ -178,12 +179,12 @@ def move_forgets_the_numbers(replace: Replace) -> None:
 @mutant("the new home folds again what the former one took", seeds=40, scenario="folds_moves")
 def backlog_folded_again(replace: Replace) -> None:
     original = RuleResumption.take_over
-    replace(RuleResumption, "take_over", lambda self, session, encoded, _: original(self, session, encoded, {}))
+    replace(RuleResumption, "take_over", lambda *given: original(*given[:3], SessionMarks(), *given[4:]))
 
 
 @mutant("a client's new session folds again what its former one took", seeds=40, scenario="folds_moves")
 def rules_move_without_marks(replace: Replace) -> None:
-    replace(SessionRules, "marks", lambda _: {})
+    replace(memory_cargo, "marks_to_send", lambda _: [])
 
 
 @mutant("what matches while the state is underway is not kept", seeds=40, scenario="folds_moves")

@@ -23,6 +23,7 @@ FOUND_BY = {
     "window-stays-full": (f"{SCALE_IN} --clients slow-sdk --one-in 1000", "crash", "hole"),
     "retained-come-again": (f"{SCALE_IN} --clients retained-sdk --one-in 1000", "crash", "duplicate"),
     "frozen-session-forgotten": ("--operation balance --clients idle-persistent", "crash", "lost|liveness|hole"),
+    "receiver-sends-early": (f"{SCALE_IN} --clients idle-clean --one-in 1000", "crash", "duplicate|order|hole|lost"),
     "copy-survives-recovery": (f"{SCALE_IN} --clients idle-durable", "held", "lost|hole"),
     "successor-survives-recovery": (f"{SCALE_IN} --clients idle-sdk", "held", "lost|hole"),
     "retained-copy-follows": (f"{SCALE_IN} --clients joining-clean", "held", "duplicate"),

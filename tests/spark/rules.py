@@ -94,7 +94,7 @@ async def spread(cluster):
         while True:
             parts = [role.machine.parts for peer, role in cluster.roles.items() if peer.layer == CONNECTION_POINT]
             sessions = [one for own in parts for one in own.table.sessions.values() if one.is_condition]
-            is_done = not any(one.durable.unsettled or one.durable.arriving for one in sessions)
+            is_done = not any(one.durable.unsettled or one.residence.is_arriving for one in sessions)
             shares = [[part["share"] for part in one["spread"]] for one in await cluster.admin.conditions()]
             if is_done and all(one == [1 / len(parts)] * len(parts) for one in shares):
                 return

@@ -9,6 +9,7 @@ from cluster.config import Config
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.queue.outbox import MemoryQueue
 from cluster.connection_point.queue.recent import Recent
+from cluster.connection_point.state.arrival import Arrival
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
@@ -77,7 +78,7 @@ class SessionFactory:
             publications=ClientPublications(key),
         )
         if hello.moving and not hello.durable:
-            self._table.expect_move(session, buffers=hello.folds)  # a client without rules need not send MoveOver
+            session.expect_move(Arrival([] if hello.folds else None))  # a client without rules need not send MoveOver
         session.outbox.drops.on_drop = self._recent.watcher(key)
         return session
 
@@ -128,7 +129,7 @@ class SessionFactory:
                 client_id=session.client_id if is_renamed else "",
                 replaces=True,
                 context=session.context,
-                successor=None if session.rules.coming is None else session.key,
+                successor=None if session.arrival is None else session.key,
                 defines=True,
                 retires=True,
                 revises=True,

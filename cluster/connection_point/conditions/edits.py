@@ -17,7 +17,6 @@ that was stopped instead would not know afterwards which devices have died or re
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import lru_cache, partial
 
 from cluster.conditions.asking import accepted_tree
@@ -95,7 +94,7 @@ def _subscription_of(definition: Definition) -> tuple[str, ParsedRule | None]:
 
 
 class ConditionEdits:
-    """Brings the conditions of one connection point up to date. `moves` returns whether a session is leaving."""
+    """Brings the conditions of one connection point up to date."""
 
     def __init__(
         self,
@@ -103,13 +102,11 @@ class ConditionEdits:
         clock: Clock,
         rule_runner: RuleRunner,
         changes: PendingChanges,
-        moves: Callable[[Session], bool],
     ) -> None:
         self._limits = limits
         self._clock = clock
         self._rule_runner = rule_runner
         self._changes = changes
-        self._moves = moves
         self._converted: dict[int, int] = {}
         """The number of keys converted in the latest round, by its time."""
 
@@ -132,7 +129,7 @@ class ConditionEdits:
         running = subscription.filter, rule.parsed.text, receives_at(session, definition, NEVER)
         converts = running != (filter, parsed.text, _audience_of(definition)) and can_carry(rule.parsed, parsed)
         if converts or severity_at(session, definition, NEVER) != definition.severity:
-            if not may_change or self._rule_runner.away_since_us or is_migrating(subscription) or self._moves(session):
+            if not (may_change and session.may_change) or self._rule_runner.away_since_us or is_migrating(subscription):
                 return False
             if converts and len(rule.rows) > KEYS_AT_ONCE:
                 raise RefusedError(f"an edit keeps the state of at most {KEYS_AT_ONCE:,} keys in each part")

@@ -23,8 +23,8 @@ from cluster.connection_point.durable_lifecycle.durable_sessions import DurableS
 from cluster.connection_point.endpoints.turns import Turns
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.login.login import Login
+from cluster.connection_point.migration.divisions import Divisions, buckets_of
 from cluster.connection_point.retained.service import RetainedService
-from cluster.connection_point.rules.divisions import Divisions, buckets_of
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.endpoint import ClientEndpoint
 from cluster.connection_point.state.output import Output
@@ -203,7 +203,7 @@ class RunningConditions:
                 durable = self._resident_sessions.find_any(client_id)
                 if durable is None:
                     continue
-                if durable.arriving is not None or generation_of(durable.instance) == definition.generation:
+                if durable.residence.is_arriving or generation_of(durable.instance) == definition.generation:
                     yield self._table.sessions[durable.number], definition
 
     def _is_up_to_date(self, session: Session, definition: Definition) -> bool:
@@ -250,7 +250,7 @@ class RunningConditions:
                     self._turns.submit(connection, endpoint.runner.publish())
         connected = self._connected()
         for client_id, durable in list(self._resident_sessions.conditions.items()):
-            if client_id in connected or durable.frozen_to is not None or not durable.is_known_here:
+            if client_id in connected or not durable.residence.may_end:
                 continue
             name, session = part_of(client_id)[0], self._table.sessions[durable.number]
             if self._is_gone(name, generation_of(durable.instance)) or self._is_used_up(session):

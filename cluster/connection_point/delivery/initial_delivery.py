@@ -9,16 +9,17 @@ An `Initial` (`retained/initial.py`) is one subscription's progress. The methods
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from itertools import islice
 
 from cluster.config import Config
 from cluster.connection_point.clients.sweep import Sweep
 from cluster.connection_point.delivery.split_messages import is_mqtt_subscriber
-from cluster.connection_point.durable import deduplication
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import Journal, SaveWatermarks
+from cluster.connection_point.queue import deduplication
+from cluster.connection_point.queue.interface import SessionQueue
 from cluster.connection_point.retained.initial import Initial, frame_of
 from cluster.connection_point.retained.searches import PAGE_MESSAGES
 from cluster.connection_point.retained.service import RetainedService
@@ -102,8 +103,7 @@ class InitialDelivery:
                 if self._write_some(session, initial, credit):
                     self._retained.searches.forget(number, initial)
                     del session.subscriptions.serving[initial.number]
-                    if initial.number not in session.rule_subscriptions:
-                        session.rules.remember(initial.unsettled())
+                    session.subscriptions.remember_retained(initial.unsettled())
                     if not initial.prune(self._last_live(session)):
                         _end(session, initial.number)
                     break
@@ -112,12 +112,7 @@ class InitialDelivery:
     def _write_some(self, session: Session, initial: Initial, credit: int) -> bool:
         """Write one frame of buffered retained messages; return whether the subscription now has all of them."""
         batch, skipped = self._take(session, initial, min(credit, PAGE_MESSAGES))
-        self._raise_watermarks((*batch, *skipped), marks := self._watermarks)
-        if session.marks is not None:
-            self._raise_watermarks((*batch, *skipped), marks := session.marks)
-        # After a crash, the search of the client's next session would not find these, and so not raise its marks.
-        if storing := [(one.publisher, one.instance, one.time_us) for one in batch if one.is_storing]:
-            session.rules.note(storing, marks, self._retained.now_ms)
+        self._mark(session.queue, (*batch, *skipped))
         if session.guard is not None:
             batch = session.guard.admitted_retained(batch)
         batch = addressed_retained(session, initial.number, batch)
@@ -157,13 +152,9 @@ class InitialDelivery:
             batch, skipped = self._take(session, initial, PAGE_MESSAGES)
             if not batch and not skipped:
                 break
-            for key in self._raise_watermarks((*batch, *skipped), self._watermarks):
+            for key in self._mark(durable, (*batch, *skipped)):
                 # Save the watermark, so that duplicates are detected after a restart.
                 self._journal.write(SaveWatermarks({key: self._watermarks.upto(key)}))
-            deduplication.received_from(durable, (one.publisher for one in (*batch, *skipped) if not one.is_final))
-            for one in (*batch, *skipped):
-                if one.settled and not one.is_final:
-                    deduplication.mark(durable, (one.publisher, one.instance), one.sequence)
             batch = addressed_retained(session, initial.number, batch)
             if session.guard is not None:
                 batch = session.guard.admitted_retained(batch)
@@ -184,22 +175,23 @@ class InitialDelivery:
         limits, wanted = self._limits, _wanted(session, initial)
         return initial.take(most, limits.frame_bytes // 2, wanted, takes_original, limits.string_bytes)
 
-    @staticmethod
-    def _raise_watermarks(publications: Iterable[RetainedPublication], marks: Watermarks) -> dict[Key, None]:
+    def _mark(self, queue: SessionQueue, publications: Collection[RetainedPublication]) -> dict[Key, None]:
         """Advance the deduplication watermarks past the fully delivered publications, and return their publishers.
 
         Retransmissions of these publications are then dropped.
         """
         origins: dict[Key, None] = {}
+        deduplication.received_from(queue, (one.publisher for one in publications if not one.is_final))
         for one in publications:
             if one.settled and not one.is_final:
-                marks.raise_to((one.publisher, one.instance), one.sequence)
+                self._watermarks.raise_to((one.publisher, one.instance), one.sequence)
+                deduplication.mark(queue, (one.publisher, one.instance), one.sequence)
                 origins[one.publisher, one.instance] = None
         return origins
 
     def _last_live(self, session: Session) -> Callable[[tuple[str, int]], int]:
         """Return a lookup from (publisher, instance) to the last sequence number seen live for this session."""
-        marks = session.marks
+        marks = session.queue.marks
         return self._watermarks.upto if marks is None else marks.upto
 
     def forget_given(self, elapsed_ms: int) -> None:

@@ -18,10 +18,11 @@ from cluster.connection_point.delivery.notification_shares import can_merge, mer
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
 from cluster.connection_point.delivery.run_tokens import RunTokens, Token, tokens_of
 from cluster.connection_point.delivery.split_messages import SplitMessages, is_mqtt_subscriber
-from cluster.connection_point.durable import deduplication
 from cluster.connection_point.journal import Journal, RemovePublisher, SaveWatermarks
 from cluster.connection_point.past.replays import Replays
+from cluster.connection_point.queue import deduplication
 from cluster.connection_point.queue.outbox import Chunk
+from cluster.connection_point.queue.recent_publishers import digest_of
 from cluster.connection_point.retained.initial import admitted
 from cluster.connection_point.routing.shared_groups import GroupDeliveries, shared_numbers
 from cluster.connection_point.rules.audience import (
@@ -131,6 +132,7 @@ class NotificationIntake:
         unstored: list[int] = []  # the runs whose acknowledgement waits for the disk
         taken: list[int] = []  # those whose watermarks are saved, to detect duplicates after a restart
         summaries = SummaryAudience(message, self._table.placed) if message.summaries else None
+        sole_digest = digest_of(names[0][0]) if len(names) == 1 else None  # computed once for all subscribers
         for number, chunk, runs, chosen in shares(message, names):
             session = sessions.get(number)
             if session is None:
@@ -146,7 +148,12 @@ class NotificationIntake:
                 for_replays = chunk if summaries is None else summaries.addressed(session, chunk)
                 self._replays.collect(session, for_replays, message.written)
             repeated_splits: Collection[int | None] = ()
-            if duplicates or session.durable is not None or session.subscriptions.shared_any or session.overlap:
+            if (
+                duplicates
+                or session.durable is not None
+                or session.subscriptions.shared_any
+                or session.queue.marks is not None
+            ):
                 # A duplicate is not queued, but its first copy may still be beyond the queue's limit. Acknowledging the
                 # duplicate at once would unblock the publisher too early.
                 new, duplicate_runs = self._deduplicate(session, chunk, runs, chosen, run_of, duplicates)
@@ -162,6 +169,9 @@ class NotificationIntake:
             chunk = self._permitted(session, chunk)
             if session.durable is not None and chunk.run:
                 taken += runs  # even if nothing is queued: a rule often consumes a reading silently
+            listed = session.queue.publishers.current
+            if chunk.run and listed is not None and (sole_digest is None or sole_digest not in listed):
+                deduplication.received_from(session.queue, map(_publisher, chunk.runs))
             chunk = self._filter(session, chunk, is_addressed)
             if session.rule_subscriptions and len(chunk):
                 chunk, results = self._rule_runner.take(session, chunk)
@@ -171,11 +181,11 @@ class NotificationIntake:
                     self._enqueue(session, results, tokens, runs)
             if splits is not None and chunk.run and is_mqtt_subscriber(self._table, session):
                 chunk = splits.restored(session, chunk, repeated_splits)
-            if (overlap := session.overlap) is not None and chunk.run and overlap.keeps(chunk):
-                if session.awaits_socket or session.outbox.half_fits(overlap.buffered, overlap.buffered_bytes):
+            if (arrival := session.arrival) is not None and chunk.run and arrival.keeps(chunk):
+                if self._table.is_mqtt(session) or session.outbox.half_fits(arrival.count, arrival.size):
                     continue
                 # The SDK buffers them from now on, within its window. It discards them if the move restarts.
-                for chunk in overlap.release(session.guard):
+                for chunk in arrival.release(session.guard):
                     self._enqueue(session, chunk, tokens, runs)
                 continue
             if chunk.run and (session.durable is not None or not self._writer.send_directly(session, chunk)):
@@ -217,18 +227,13 @@ class NotificationIntake:
             run_of: The run of each publication in the message.
             duplicates: The indexes of the publications that this connection point has received before.
         """
-        if session.queue.frozen:
-            return chunk.select(np.arange(0)), []  # the session's next home receives them too
-        if session.marks is not None:  # a migrated session has its own watermarks
-            if session.overlap is not None:
-                new = session.overlap.deduplicate(chunk, shared_numbers(session))
-            else:
-                new = deduplication.deduplicate(session.as_durable, chunk, shared_numbers(session))
+        if session.queue.marks is not None:  # it is moving or has moved, so the watermarks may be ahead or behind
+            if session.residence.is_frozen:
+                return chunk.select(np.arange(0)), []  # the receiver gets them too
+            new = deduplication.deduplicate(session.queue, chunk, shared_numbers(session))
             if session.subscriptions.shared_any:
                 new = self._groups.deduplicate(session, new, None)
             return new, runs if len(new) < len(chunk) else []
-        if session.overlap is not None:  # it is moving away, so record what its next connection point must skip
-            session.overlap.deduplicate(chunk, ())
         if session.subscriptions.shared_any:
             return self._groups.deduplicate(session, chunk, [index in duplicates for index in chosen]), []
         repeated = sorted({run_of[index] for index in chosen if index in duplicates}) if duplicates else []
@@ -248,13 +253,8 @@ class NotificationIntake:
         return chunk
 
     def _filter(self, session: Session, chunk: Chunk, is_addressed: bool) -> Chunk:
-        """Record the publishers of the notifications, and return those that the session still wants."""
+        """Return the notifications that the session still wants."""
         subscriptions = session.subscriptions
-        if session.durable is not None and chunk.run:
-            deduplication.received_from(session.durable, map(_publisher, chunk.runs))
-        elif session.rule_subscriptions or session.was_asked_to_move:
-            marks = session.marks
-            session.rules.note(chunk.runs, self._watermarks if marks is None else marks, self._clock.now_ms)
         if is_addressed and len(chunk):
             chunk = without_internal(session, chunk)  # before any test that could probe those attributes
         if session.context_filters is not None and len(chunk):

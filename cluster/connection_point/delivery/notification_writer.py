@@ -18,7 +18,6 @@ from cluster.connection_point.clients.drop_reports import DropReports
 from cluster.connection_point.delivery.initial_delivery import InitialDelivery
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable.session import DurableSession
-from cluster.connection_point.migration.rule_moves import RuleMoves
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.queue.recent import Recent
 from cluster.connection_point.state.clock import Clock
@@ -27,7 +26,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.helpers import fast_paths
-from cluster.wire.frames import DRAINED, Bye
+from cluster.wire.frames import Bye
 
 DROP_REPORT_MS = 100
 """The minimum interval between drop reports to a client that is sent nothing else."""
@@ -50,9 +49,7 @@ class NotificationWriter:
         connections: Connections,
         tokens: RunTokens,
         initial_delivery: InitialDelivery,
-        rule_moves: RuleMoves,
     ) -> None:
-        self._rule_moves = rule_moves
         self._flow = config.flow
         self._clock = clock
         self._table = table
@@ -83,7 +80,6 @@ class NotificationWriter:
             or connection.traces
             or connection.full_ms is not None
             or session.subscriptions.serving
-            or session.arrived
             or not outbox.is_idle
             or not connection.endpoint.send_unacknowledged(chunk.payload, chunk.matches, chunk.numbers)
         ):
@@ -147,10 +143,6 @@ class NotificationWriter:
                 continue
             if session.holds:
                 self._tokens.release(session)
-            # A client that has connected elsewhere (`arrived`) is disconnected here once its queue is drained.
-            is_drained = session.arrived and not (session.outbox.queued or session.holds or subscriptions.serving)
-            if is_drained and self._rule_moves.hand_over(session):
-                self._connections.refuse(self._table.connections[session.connection], DRAINED)
 
     def _apply_overflow(self, number: int, session: Session) -> None:
         """Apply the overflow policies to unsent notifications, count the drops, and send or schedule a report."""

@@ -28,11 +28,8 @@ Each file uses only those above it:
     reservations       positions reserved for a new subscription's retained messages
     paused_queue       the notifications of subscriptions that the client has set aside
     unread             moves notifications between the queue and the paused queue
-    marks              deduplication for a session that has moved to another home
-    recent_publishers  the publishers whose marks a session takes along when it moves
     state              the serialised session state
     session            `DurableSession`, which owns the parts above
     restoring          rebuilds a session from disk
-    deduplication      updates and stores a session's marks and recent publishers
     moving             exports a session, and imports it at another home
 """

@@ -12,15 +12,14 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from cluster.config.sinks import sink_of
-from cluster.connection_point.durable.deduplication import mark
 from cluster.connection_point.durable.entries import StoredNotification
-from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.reservations import RESERVED
 from cluster.connection_point.durable.restoring import resume_retained
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable.state import decode_deliveries, decode_state
+from cluster.connection_point.queue.deduplication import adopt_marks
 from cluster.connection_point.queue.interface import HeldSubscription
-from cluster.messages.handover import SharedMatch
+from cluster.connection_point.queue.marks import SessionMarks
 from cluster.wire import columns
 from cluster.wire.results import PUBLISHER_PREFIX
 
@@ -50,7 +49,7 @@ def arrive(
 
     `source` is the slot of the connection point that it comes from, and `after` is the first queue position to use.
     """
-    session.arriving = source, handover
+    session.residence.arrive(source, handover)
     session.marks = SessionMarks()
     session.queue.next = after
     session.queue.stored = after - 1
@@ -59,9 +58,8 @@ def arrive(
     session.save()
 
 
-def freeze(session: DurableSession, to: int) -> None:
-    """Start moving the session to the slot `to`. It stops accepting notifications once that is on disk."""
-    session.frozen_to = to
+def freeze(session: DurableSession) -> None:
+    """Save a session whose residence has become CUTTING. It stops accepting notifications once that is on disk."""
     session.usage.carry(session.usage.bytes)  # exempts the whole queue from the limits
     session.resume_all()
     session.save()
@@ -83,10 +81,10 @@ def take_over(
     encoded: bytes,
     deliveries: bytes,
     entries: Iterable[tuple[int, StoredNotification]],
-    marks: Iterable[tuple[str, int, int]],
+    marks: Collection[tuple[str, int, int]],
     *,
     shared: Collection[int] = (),
-    given: Collection[SharedMatch] = (),
+    awaits_socket: bool = False,
 ) -> None:
     """Complete a migration by importing the session's state and notifications from its previous connection point.
 
@@ -95,11 +93,10 @@ def take_over(
     Args:
         marks: (publisher, instance, last sequence) of what the former home has received.
         shared: The numbers of the shared subscriptions. Marks do not apply to them, as each gets only some matches.
-        given: The matches that those subscriptions received at the former home during the move.
     """
-    assert session.arriving is not None, f"{session.client_id} is at home"
+    session.residence.take_over(awaits_socket=awaits_socket)
     state = decode_state(encoded)
-    session.arriving = None
+    given = set(state.shared_matches or ())
     session.settlement.trim_above = ARRIVAL_RESULTS_MAX if session.client_id.startswith(PUBLISHER_PREFIX) else 0
     session.instance, session.expires_s = state.instance, state.expires_s
     session.settlement.max_deliver = state.max_deliver
@@ -116,10 +113,7 @@ def take_over(
     progress.inherited_upto = state.next_position - 1
     resume_retained(session, state)
     former_marks = {(publisher, instance): sequence for publisher, instance, sequence in marks}
-    for origin, sequence in former_marks.items():
-        mark(session, origin, sequence)
-    if session.marks is not None:
-        session.marks.given = given
+    adopt_marks(session, marks, given)
     for entry in queued_here:
         numbers = columns.unpack(columns.UINT32, entry.numbers)
         origin = entry.run[:2]  # (publisher, instance)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from cluster.config import Durable, Flow
 from cluster.connection_point.durable.entries import OwedNotification, decode_entries
-from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.queue import SharedUsage
 from cluster.connection_point.durable.session import CARRIED, DurableSession
 from cluster.connection_point.durable.state import SavedState, decode_deliveries, decode_state
 from cluster.connection_point.journal import ASIDE, Journal, SavedSession
 from cluster.connection_point.queue.interface import HeldSubscription
+from cluster.connection_point.queue.marks import SessionMarks
 from cluster.connection_point.stored_policy import parse_policy
 from cluster.wire.sequences import Ranges
 
@@ -27,8 +27,10 @@ def restore_session(
     session.usage.is_owned, session.identity, session.receives = state.owned, state.identity, state.receives
     session.mqtt = state.mqtt
     session.context = state.context
-    session.arriving, session.frozen_to = state.arriving, state.frozen_to
-    session.frozen = state.frozen_to is not None
+    if state.arriving is not None:
+        session.residence.arrive(*state.arriving)
+    elif state.frozen_to is not None:
+        session.residence.restore_cut(state.frozen_to, state.shared_matches or [])
     session.publishers.inherit(state.recent_digests)
     if state.moved:
         session.marks = SessionMarks(saved.marks)

@@ -17,18 +17,18 @@ from cluster.config import Durable, Flow
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress, Freed
 from cluster.connection_point.durable.entries import NotifyBatch, OwedNotification
 from cluster.connection_point.durable.losses import Losses
-from cluster.connection_point.durable.marks import SessionMarks
 from cluster.connection_point.durable.paused_queue import PausedQueue
 from cluster.connection_point.durable.queue import SessionUsage, SharedUsage, UnsettledQueue
-from cluster.connection_point.durable.recent_publishers import RecentPublishers
 from cluster.connection_point.durable.reservations import Reservations
 from cluster.connection_point.durable.settlement import Settlement
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.durable.unread import UnreadSubscriptions
 from cluster.connection_point.journal import (
+    ForgetMarks,
     Journal,
     RemoveSubscription,
     SaveDeliveries,
+    SaveMarks,
     SaveSession,
     SaveSubscription,
     Write,
@@ -84,23 +84,16 @@ class DurableSession(SessionQueue):
         flow: Flow,
         frame_bytes: int,
     ) -> None:
+        super().__init__()
         self.number = number
         self.name = number
         """The session id that the client knows: the number under which the session was first created."""
         self.client_id = client_id
-        self.arriving: tuple[int, int] | None = None  # while it moves here: (former home's slot, handover's number)
-        self.frozen_to: int | None = None
-        """The slot of the connection point that the session is moving to. `frozen` is set once this is on disk."""
-        self.frozen = False
-        self.marks: SessionMarks | None = None  # its own deduplication watermarks, for a time after a move
-        self.publishers = RecentPublishers()
         self.identity = ""
         """The `Permission.identity` of the session's user."""
         self.usage = SessionUsage(usage, client_id)
         self.receives: str | None = None
         """The user's receive permission when the session's rules built their state; None if it never had a rule."""
-        self.is_known_here = True
-        """False after a migration, until the coordinator confirms that the session is now stored here."""
         self.mqtt: MqttState | None = None
         """The packet identifiers and will message, if an MQTT client has used the session."""
         self.instance = 0  # of the client that connected last
@@ -137,6 +130,9 @@ class DurableSession(SessionQueue):
     def save(self, *, can_wait: bool = False) -> None:
         self._is_outdated = True
         self.journal.changed(self, can_wait=can_wait)
+
+    def save_marks(self, marks: dict[tuple[str, int], int] | None) -> None:
+        self.journal.write(ForgetMarks(self.number) if marks is None else SaveMarks(self.number, marks))
 
     # The queue --------------------------------------------------------------------------------------------------------
 
@@ -241,7 +237,7 @@ class DurableSession(SessionQueue):
     def _is_carrying(self) -> bool:
         """Return whether new notifications are exempt from the limits because of a migration."""
         config, usage = self._config, self.usage
-        if self.arriving is not None or self.frozen_to is not None:
+        if self.residence.is_in_transit:
             return usage.bytes <= 2 * config.queue_bytes  # bounds a migration that is stuck
         is_offline_after_move = self.marks is not None and not self.is_connected
         if not usage.carried and not is_offline_after_move:
@@ -487,7 +483,9 @@ class DurableSession(SessionQueue):
         return writes, _Receipt(queue.next - 1, self.progress.gather(), out_of_order, list(self.reservations.closed))
 
     def state(self, upto: int) -> SavedState:
-        queue, reservations = self.queue, self.reservations
+        queue, reservations, residence = self.queue, self.reservations, self.residence
+        peer = residence.peer
+        is_cut = peer is not None and residence.is_cut  # most sessions have no peer, which saves the calls
         return SavedState(
             self.client_id,
             self.instance,
@@ -501,8 +499,8 @@ class DurableSession(SessionQueue):
             reservations.saved_ranges() if reservations.serving else [],  # places
             reservations.given() if reservations.initials else [],
             self.name,
-            self.arriving,
-            self.frozen_to,
+            (peer, residence.handover) if peer is not None and residence.is_arriving else None,
+            peer if is_cut else None,  # frozen_to
             self.marks is not None,  # moved
             sorted(self.paused.numbers),  # aside
             self.unread is not None and self.unread.has_set_aside,
@@ -514,6 +512,7 @@ class DurableSession(SessionQueue):
             identity=self.identity,
             digests=self.publishers.digests,
             reported=self.losses.reported,
+            shared_matches=residence.shared_matches if is_cut else None,
         )
 
     def on_disk(self, receipt: Any) -> None:

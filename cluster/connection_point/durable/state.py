@@ -5,8 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from cluster.connection_point.durable.losses import Unreported
-from cluster.connection_point.durable.recent_publishers import digest_of
 from cluster.connection_point.durable.reservations import Given, SavedRange
+from cluster.connection_point.queue.recent_publishers import digest_of
+from cluster.messages.handover import Match
 from cluster.wire.mqtt_state import MqttState
 
 
@@ -47,6 +48,7 @@ class SavedState(msgspec.Struct, array_like=True):
     identity: str = ""  # the `Permission.identity` of the session's user
     digests: bytes | None = None  # hashes of the recent publishers' names (`RecentPublishers.digests`)
     reported: Unreported = {}  # the totals of the drops that were sent to `instance`, which may have missed the last
+    shared_matches: list[Match] | None = None  # with `frozen_to`: `Residence.shared_matches`
 
     @property
     def recent_digests(self) -> bytes | None:

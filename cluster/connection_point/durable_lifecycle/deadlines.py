@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from cluster.connection_point.clients.sweep import Sweep
-from cluster.connection_point.durable import deduplication
 from cluster.connection_point.durable.session import DurableSession
+from cluster.connection_point.queue import deduplication
+from cluster.connection_point.queue.interface import SessionQueue
 from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.state.table import ClientTable
 from cluster.users.gate import Gate
@@ -29,6 +30,7 @@ class Deadlines:
     def __init__(self, table: ClientTable, resident_sessions: ResidentSessions) -> None:
         self._resident_sessions = resident_sessions
         self._sweep = Sweep(table.sessions, PASS_MS)
+        self._swept: list[SessionQueue] = []
         self._watched: dict[int, DurableSession] = {}
         self._selected: dict[int, DurableSession] = {}
         self._checked_ms = 0  # when `expired` last checked the sessions
@@ -39,8 +41,8 @@ class Deadlines:
 
     def select(self, now_ms: int) -> None:
         """Choose the sessions for the next second."""
-        swept = (session.durable for session in self._sweep.batch(CHECK_MS))
-        self._selected = {durable.number: durable for durable in swept if durable is not None} | self._watched
+        self._swept = [session.queue for session in self._sweep.batch(CHECK_MS)]
+        self._selected = {one.number: one for one in self._swept if isinstance(one, DurableSession)} | self._watched
         self._watched = {session.number: session for session in self if _is_near(session, now_ms)}
 
     def __iter__(self) -> Iterator[DurableSession]:
@@ -48,9 +50,12 @@ class Deadlines:
         return (one for one in self._selected.values() if self._resident_sessions.find(one.client_id) is one)
 
     def expire_marks(self, now_ms: int) -> None:
-        """Delete expired deduplication state. Must not be called during a recovery or a migration."""
-        for session in self:
+        """Delete expired deduplication state, also of sessions without a disk. Do not call this during a recovery."""
+        in_use = [one for one in self._swept if one.marks is not None or one.publishers.digests != b""]
+        in_memory = [one for one in in_use if not isinstance(one, DurableSession)]
+        for session in (*self, *in_memory):
             deduplication.expire_marks(session, now_ms, self._resident_sessions.publisher_away_ms)
+        self._swept = []
 
     def expired(self, now_ms: int, gate: Gate) -> list[DurableSession]:
         """Return the disconnected sessions that have expired or whose user was removed.
@@ -62,9 +67,9 @@ class Deadlines:
         self._checked_ms = now_ms
         out = []
         for session in self:
-            if session.is_connected or session.frozen_to is not None:  # a frozen session is moving away
+            if session.is_connected or not session.residence.may_end:
                 continue
-            if session.is_known_here and session.has_lost_owner(gate):
+            if session.has_lost_owner(gate):
                 out.append(session)
             elif session.detached_ms is None:
                 session.detached_ms = now_ms

@@ -18,6 +18,7 @@ from cluster.connection_point.durable_lifecycle.deadlines import Deadlines
 from cluster.connection_point.filters.context_filters import ContextFilters
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.migration.handover import Handovers
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
@@ -67,6 +68,7 @@ class DurableSessions:
         publication_intake: PublicationIntake,
         changes: PendingChanges,
         client_departure: ClientDeparture,
+        handovers: Handovers,
         retained: RetainedService,
         rule_runner: RuleRunner,
         replays: Replays,
@@ -88,6 +90,7 @@ class DurableSessions:
         self._publication_intake = publication_intake
         self._changes = changes
         self._client_departure = client_departure
+        self._handovers = handovers
         self._retained = retained
         self._unregistered: dict[int, Session] = {}
         """Restored sessions, by number, whose subscriptions have not been sent to the matchers yet."""
@@ -215,12 +218,13 @@ class DurableSessions:
         self._mqtt_sessions.publish_will(session)
         self.discard(session)
         self._out.append(Send(COORDINATOR_PEER, DurableEnded(session.client_id)))
-        self._client_departure.ended(session)
+        self._handovers.cancel(session.residence)
+        self._client_departure.schedule_check()
 
     def end_orphans(self, sessions: Iterable[DurableSession]) -> None:
         """End those of the sessions whose user was removed, before a new user with the same name can resume them."""
         for durable in list(sessions) if self._membership.view is not None else ():
-            if durable.is_known_here and durable.frozen_to is None and durable.has_lost_owner(self._gate):
+            if durable.residence.may_end and durable.has_lost_owner(self._gate):
                 session = self._table.sessions[durable.number]
                 if session.connection is None:
                     self.end(session)

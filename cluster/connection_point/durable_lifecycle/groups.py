@@ -63,8 +63,7 @@ class GroupRelay:
                 self._out.write(session, decode(message.assignment, type=GroupAssignment))
         elif (durable := self._resident.find(message.client_id)) is not None:
             session = self._table.sessions[durable.number]
-            is_settled = durable.is_known_here and durable.frozen_to is None and not self._sessions.awaits(session)
-            if is_settled and not durable.is_connected:
+            if durable.residence.may_end and not (durable.is_connected or self._sessions.awaits(session)):
                 self._sessions.end(session)
 
     def sessions_for(self, slots: Mapping[str, int]) -> list[tuple[Session, int]]:

@@ -13,19 +13,20 @@ from typing import Any
 import msgspec
 
 from cluster.config.sinks import SESSION_VARIABLE, sink_of
-from cluster.connection_point.durable.deduplication import inherit_marks
 from cluster.connection_point.durable.entries import OwedNotification
-from cluster.connection_point.durable.marks import PUBLISHERS_MAX
-from cluster.connection_point.durable.recent_publishers import Mark, digest_of
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.journal import DeadLetter
+from cluster.connection_point.queue.deduplication import inherit_marks
 from cluster.connection_point.queue.guard import fingerprint
+from cluster.connection_point.queue.marks import PUBLISHERS_MAX
+from cluster.connection_point.queue.recent_publishers import digest_of
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages import COORDINATOR_PEER, ChangeSessions, Explained, Send
+from cluster.messages.handover import Mark
 from cluster.wire import columns
 from cluster.wire.dead_letters import ResentLetter, resent_line
 from cluster.wire.sequences import Watermarks
@@ -82,7 +83,7 @@ def _queue_again(session: Session, letter: ResentLetter) -> str:
     if letter.successor:
         numbers = list(durable.subscriptions)[-1:]
     payload = msgspec.msgpack.encode(letter.attributes)
-    if durable.frozen_to is not None or RETIRING_VARIABLE in durable.context or PROVISIONAL_VARIABLE in durable.context:
+    if durable.residence.is_cut or RETIRING_VARIABLE in durable.context or PROVISIONAL_VARIABLE in durable.context:
         return "moving"
     if not numbers:
         return "unsubscribed"
@@ -101,7 +102,7 @@ def _queue_again(session: Session, letter: ResentLetter) -> str:
 def _sink_marks(arguments: bytes, resident: ResidentSessions, watermarks: Watermarks, reply: Reply) -> None:
     client_id, inherited = msgspec.json.decode(arguments, type=MarksRequest)
     durable, marks = resident.find(client_id), list[Mark]()
-    if durable is None or durable.frozen_to is not None:
+    if durable is None or durable.residence.is_cut:
         reply({})
         return
     if inherited is not None:
@@ -122,7 +123,7 @@ def _end_sink_sessions(
     kept = msgspec.json.decode(arguments, type=set[str])
     sinks = (one for one in resident if sink_of(one.client_id) and SESSION_VARIABLE in one.context)
     removed = [one for one in sinks if sink_id_of(one.client_id) not in kept]
-    idle = [one for one in removed if not one.is_connected and one.frozen_to is None]
+    idle = [one for one in removed if not one.is_connected and one.residence.may_end]
     ended = {one.client_id: one.unsettled for one in idle}
     for one in idle:
         sessions.end(table.sessions[one.number])

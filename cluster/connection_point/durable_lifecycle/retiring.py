@@ -55,7 +55,7 @@ class RetiringQueue:
             self._after_barrier(self._pass_barrier)  # asked again each time, because a recovery drops the request
             return False
         behind = [one for one in self._session.subscriptions.replays.values() if one.is_behind and one.failure is None]
-        if durable.paused.entries or durable.frozen_to is not None:  # its notifications will get other positions
+        if durable.paused.entries or durable.residence.is_cut:  # its notifications will get other positions
             self._end = None
         elif self._end is None and all(one.cursor.time_us > self._barrier_us + SKEW_US for one in behind):
             self._end = durable.queue.next

@@ -16,15 +16,14 @@ import msgspec
 
 from cluster.connection_point.endpoints.mqtt_clients import MovedConnection, MqttEndpoint
 from cluster.connection_point.endpoints.turns import Turns
-from cluster.connection_point.migration.connection_sender import CleanSession, Offer
-from cluster.connection_point.migration.release import STEP_MS
+from cluster.connection_point.migration.handover import STEP_MS
+from cluster.connection_point.migration.memory_cargo import CleanSession, OfferedSession
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.routing.shared_groups import shared_numbers
+from cluster.connection_point.state.arrival import Arrival
 from cluster.connection_point.state.endpoint import ClientEndpoint
 from cluster.connection_point.state.records import Connection, Refusal
-from cluster.connection_point.state.session_rules import ComingState, Sequences
-from cluster.helpers.empty import NO_DICT
-from cluster.messages.handover import AboutOffer, CancelSocket, OfferClient
+from cluster.messages.handover import AboutHandover, CancelMove, CancelSocket, MqttOffer
 from cluster.wire.frames import Done, Refused, ServerFrame
 
 BUFFERED_BYTES = 256 << 20
@@ -37,7 +36,7 @@ class _StandIn(ClientEndpoint):
     def __init__(self, unanswered: int) -> None:
         self.unanswered = unanswered  # the subscriptions that the matchers have yet to confirm
         self.has_failed = False  # a subscription was refused, or the connection was closed
-        self.is_accepted = self.is_declined = False  # whether the donor was sent an acceptance, or a refusal
+        self.reply = ""  # the latest to the donor
 
     def send(self, frame: ServerFrame) -> None:
         self.unanswered -= isinstance(frame, Done)
@@ -65,22 +64,16 @@ class ConnectionArrivals:
         self._new_number = new_number
         self.stand_ins: dict[tuple[int, int], tuple[Connection, _StandIn]] = {}
         """By the donor's slot and its number for the move."""
-        self._earlier: dict[tuple[int, int], Sequences] = {}
-        """The last sequence that a donor had received from each publisher, by the key of the offer with that list."""
         parts.channel.on_restart.append(self._donor_restarted)
 
-    def offered(self, donor: int, message: OfferClient) -> None:
-        """Open the session that a donor offers, or close it because the offer is withdrawn."""
-        parts, key = self._parts, (donor, message.number)
-        if not message.offer:
-            self._close(key)
-            return
-        offer = msgspec.msgpack.decode(message.offer, type=Offer)
-        if offer.earlier_in == message.number:
-            self._earlier[key] = {(publisher, instance): upto for publisher, instance, upto in offer.earlier}
+    def offered(self, donor: int, handover: int, message: MqttOffer) -> None:
+        """Open the session that a donor offers."""
+        parts, key = self._parts, (donor, handover)
+        offer = msgspec.msgpack.decode(message.session, type=OfferedSession)
         stand_in, hello = _StandIn(len(offer.subscriptions)), offer.login.hello
         connection = parts.connections.new(self._new_number(), stand_in)
         connection.is_mqtt = connection.is_translated = connection.is_relocating = True
+        connection.client_id = hello.client_id
         self.stand_ins[key] = connection, stand_in
         if parts.login.is_closed or not parts.availability.may_serve or hello.client_id in self._table.by_client_id:
             self._close(key)
@@ -93,20 +86,24 @@ class ConnectionArrivals:
         parts.connections.add(connection)
         session = parts.login.attach(connection, hello)
         session.greeting = False, []  # nothing is sent to a session whose Welcome is pending
-        session.awaits_socket = True
-        self._table.expect_move(session, buffers=True).earlier = self._earlier.get((donor, offer.earlier_in), NO_DICT)
+        session.expect_move(Arrival(), *key)
         self._turns.submit(connection, offer.subscriptions)
 
-    def _close(self, key: tuple[int, int]) -> None:
+    def cancelled(self, donor: int, message: CancelMove) -> None:
+        self._close((donor, message.handover))
+
+    def _close(self, key: tuple[int, int], word: str = "refused") -> None:
         if key in self.stand_ins:
+            self._answer(key, word)
             connection, _ = self.stand_ins.pop(key)
             if connection.session is not None:
                 self._parts.connections.remove(connection)
-            self._answer(key, is_held=False)
 
-    def _answer(self, key: tuple[int, int], *, is_held: bool) -> None:
-        donor, number = key
-        self._parts.channel.send(donor, AboutOffer(number, is_held))
+    def _answer(self, key: tuple[int, int], word: str) -> None:
+        (donor, handover), (connection, stand_in) = key, self.stand_ins[key]
+        if stand_in.reply != word:
+            stand_in.reply = word
+            self._parts.channel.send(donor, AboutHandover(handover, connection.client_id, word))
 
     def _donor_restarted(self, slot: int) -> None:
         for key in [(donor, number) for donor, number in self.stand_ins if donor == slot]:
@@ -131,8 +128,8 @@ class ConnectionArrivals:
     def _report_return(self, endpoint: MqttEndpoint, arrival: MovedConnection) -> None:
         """End the receiver's wait for a socket that could not be passed. Logins and further moves wait behind it."""
         if arrival.session:
-            _, number = msgspec.msgpack.decode(arrival.session, type=CleanSession).offer
-            self._parts.channel.send(arrival.slot, OfferClient(number, b""))
+            handover = msgspec.msgpack.decode(arrival.session, type=CleanSession).handover
+            self._parts.channel.send(arrival.slot, CancelMove(handover, arrival.login.hello.client_id))
         elif endpoint.mqtt.login.is_in:
             self._parts.channel.send(arrival.slot, CancelSocket(arrival.login.hello.client_id))
 
@@ -140,27 +137,25 @@ class ConnectionArrivals:
         """Answer the offers. A socket may be on its way, so a stand-in is closed only at twice the usual limits."""
         buffered = 0
         for key, (connection, stand_in) in list(self.stand_ins.items()):
-            if connection.session is not None and connection.session.overlap is not None:
-                buffered += connection.session.overlap.buffered_bytes
+            if connection.session is not None and connection.session.arrival is not None:
+                buffered += connection.session.arrival.size
             is_late = self._parts.clock.now_ms - connection.since_ms > 2 * STEP_MS
             if stand_in.has_failed or is_late or buffered > 2 * BUFFERED_BYTES:
                 self._close(key)
-            elif buffered > BUFFERED_BYTES and not stand_in.is_declined:
-                stand_in.is_declined = True  # the donor withdraws the offer, unless the socket is on its way
-                self._answer(key, is_held=False)
-            elif not stand_in.unanswered and not stand_in.is_accepted:
-                stand_in.is_accepted = True
-                self._answer(key, is_held=True)
+            elif buffered > BUFFERED_BYTES:
+                self._answer(key, "refused")  # the donor cancels the move, unless the socket is on its way
+            elif not stand_in.unanswered and not stand_in.reply:
+                self._answer(key, "held")
 
     def _join(self, endpoint: MqttEndpoint, arrival: MovedConnection) -> bool:
         """Continue or close a connection. Return False if it must wait. Raises Refusal."""
         parts, connection, hello = self._parts, endpoint.connection, arrival.login.hello
         login, durable = endpoint.mqtt.login, parts.resident_sessions.find(hello.client_id)
         is_expected = arrival.slot == parts.membership.slot and parts.clock.now_ms - connection.since_ms <= STEP_MS
-        if login.is_in and hello.durable and is_expected and (durable is None or durable.frozen_to is not None):
+        if login.is_in and hello.durable and is_expected and (durable is None or durable.residence.is_cut):
             return False  # the persistent session has not arrived yet
         if login.is_in and durable is not None:  # also if the connection is refused
-            self._table.sessions[durable.number].awaits_socket = False
+            durable.residence.socket_settled()
         arrival.login.apply(connection, parts.gate, parts.clock)
         if not login.is_in:  # the socket was passed during its login
             parts.login.enter(connection, hello)
@@ -178,28 +173,21 @@ class ConnectionArrivals:
 
     def _join_clean(self, endpoint: MqttEndpoint, state: CleanSession) -> None:
         """Move a clean session from its stand-in to the connection that has arrived, and queue its notifications."""
-        parts, connection = self._parts, endpoint.connection
-        former, _ = self.stand_ins.get(state.offer, (None, None))
+        parts, connection, key = self._parts, endpoint.connection, (state.donor, state.handover)
+        former, _ = self.stand_ins.get(key, (None, None))
         session = None if former is None else former.session
-        if former is None or session is None or session.overlap is None or session.client_id != connection.client_id:
+        if former is None or session is None or session.arrival is None or session.client_id != connection.client_id:
             parts.release.disconnect(connection)
             return
         connection.session, connection.counted_user = session, former.counted_user
         former.session, former.counted_user = None, ""  # so that removing the stand-in does not end the session
-        session.connection, session.greeting, session.awaits_socket = connection.number, None, False
+        session.connection, session.greeting = connection.number, None
         parts.connections.remove(former)
         parts.connections.traces.attach(connection)
-        self._close(state.offer)
+        self._close(key, "taken")
         parts.sessions.welcome(session, False, [])
-        session.overlap.take_over(state.marks, state.given, shared_numbers(session))
         for chunk in filter(len, state.unsent):
             session.outbox.push(chunk)
         if session.guard is not None:  # the permission has changed during the move
             session.outbox.sift(session.guard.admitted)
-        session.rules.coming = ComingState(state.rules)
-        parts.rule_moves.move_over(session, is_whole=True)
-
-    def expire_offers(self) -> None:
-        """Release the donors' watermarks, once no further offer can refer to them."""
-        if not self.stand_ins:
-            self._earlier.clear()
+        parts.memory_receiver.take_over(session, state.cut, shared_numbers(session))

@@ -74,6 +74,7 @@ class ForwardedClients:
         """Messages that arrived before this connection point was serving, each with its sender's slot."""
         self.endpoints: dict[tuple[int, int], ForwardedEndpoint] = {}
         """Clients forwarded to this connection point, by the sender's slot and its connection number."""
+        self.messages = 0  # how many have been relayed from or to those
         self.homes: dict[int, HomeChannel] = {}
         """The links of the clients that this connection point forwards, by connection number."""
         self.timers: dict[int, Callable[[], None]] = {}
@@ -145,6 +146,7 @@ class ForwardedClients:
 
     def _from_client(self, sender: int, message: FromClient) -> None:
         key = sender, message.client
+        self.messages += 1
         if message.identity is not None:  # only a client's first message has it
             kind = ForwardedSdkEndpoint if message.is_sdk else ForwardedEndpoint
             self.endpoints[key] = kind(self, self._connections, self.new_number(), key, message.identity)
@@ -212,6 +214,7 @@ class ForwardedEndpoint(ClientEndpoint):
 
     def _relay(self, data: bytes, *, ended: bool = False, taken: int = 0) -> None:
         if self._owner.endpoints.get(self._key) is self:
+            self._owner.messages += 1
             self._owner.channel.send(self._forwarder, ToClient(self._remote_number, data, ended, taken))
 
 

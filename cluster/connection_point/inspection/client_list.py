@@ -29,7 +29,7 @@ def clients_listed(request: ListClients, slot: int, table: ClientTable, now_ms: 
     `Admin.clients`. The cost is linear in the number of sessions at this connection point.
     """
     prefix = request.prefix
-    fitting = [one for one in table.sessions.values() if one.client_id.startswith(prefix) and not one.moved]
+    fitting = [one for one in table.sessions.values() if one.client_id.startswith(prefix) and not one.has_successor]
     for session in fitting:
         measure_rates(session, now_ms)
     amount = _AMOUNTS[request.order]

@@ -119,6 +119,6 @@ def _sum_queues(sessions: Iterable[Session]) -> dict[str, int]:
     for session in sessions:
         if session.durable is None:
             queued += session.outbox.queued
-        elif session.durable.arriving is None:
+        elif not session.residence.is_arriving:
             durable_queued += session.durable.queued
     return {"queued": queued, "durable_queued": durable_queued}

@@ -19,7 +19,7 @@ def usage_listed(request: ListUsage, table: ClientTable, filter_work: FilterWork
     """Return a Usage for each user that has a session here. The cost is linear in the number of sessions."""
     users: dict[str, Usage] = defaultdict(Usage)
     for session in table.sessions.values():
-        if not session.permission.user or session.moved:
+        if not session.permission.user or session.has_successor:
             continue
         measure_rates(session, now_ms)
         usage = users[session.permission.user]

@@ -83,7 +83,7 @@ def _subscriber(
         "sent": outbox.flight.sent,
         "consumed": outbox.flight.consumed,
         "held_runs": len(session.holds),
-        "moved": session.moved,
+        "moved": session.has_successor,
         "subscriptions": len(session.subscriptions.held),
         "subscription": None,
         "notification": None,

@@ -278,7 +278,8 @@ class Login:
         """Create or resume the session of a client that has been admitted, here or before a move."""
         window = min(hello.receive_window, self._flow.receive_window)
         session = self._durable_sessions.attach(hello, window) if hello.durable else self._sessions.new(hello, window)
-        session.connection, session.awaits_socket = connection.number, False
+        session.connection = connection.number
+        session.residence.socket_settled()
         session.instance, session.login_us = hello.instance, connection.login_us
         self._order.observe(session.login_us)
         if connection.is_mqtt and session.durable and (stored := session.durable.mqtt) and stored.will is None:
@@ -286,7 +287,7 @@ class Login:
         session.knows_past = hello.past
         session.supports_rules = hello.durable_folds if hello.durable else hello.folds
         session.knows_shared_rules = hello.shared_rules
-        session.rules.takes_notices = hello.skips
+        session.takes_notices = hello.skips
         session.guest = connection.guest
         connection.session = session
         connection.reports_progress = hello.reports_progress
@@ -502,7 +503,7 @@ class Login:
 
     def _is_frozen(self, client_id: str) -> bool:
         durable = self._resident_sessions.find(client_id)
-        return durable is not None and durable.frozen_to is not None
+        return durable is not None and durable.residence.is_cut
 
     def _release_unused_home(self, client_id: str) -> None:
         """Notify the coordinator that a durable session assigned to this connection point was never created.

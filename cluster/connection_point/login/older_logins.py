@@ -16,6 +16,7 @@ from cluster.connection_point.clients.notice_board import NoticeBoard
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.login.takeovers import Takeovers
 from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.migration.handover import Handovers
 from cluster.connection_point.mqtt.held_wills import HeldWills
 from cluster.connection_point.mqtt.wills import WillWatch
 from cluster.connection_point.state.output import Output
@@ -47,6 +48,7 @@ class OlderLogins:
         durable_sessions: DurableSessions,
         held_wills: HeldWills,
         client_departure: ClientDeparture,
+        handovers: Handovers,
     ) -> None:
         self._table = table
         self._out = out
@@ -59,6 +61,7 @@ class OlderLogins:
         self._durable_sessions = durable_sessions
         self._held_wills = held_wills
         self._client_departure = client_departure
+        self._handovers = handovers
 
     def take_over(self, older: Session, *, same_instance: bool = False) -> None:
         """Close a client's older connection because the client has logged in again."""
@@ -97,10 +100,10 @@ class OlderLogins:
         session = self._table.sessions[durable.number]
         if session.connection is not None or last_login_of(session) > login_us:
             return
-        if durable.frozen_to is not None:  # the receiver may have the session already
+        if durable.residence.is_cut:  # the receiver may have the session already
             self._takeovers.hold_barriers(session)
             ended = Send(COORDINATOR_PEER, ClientBegan(client_id, login_us))
-            self._client_departure.session_sender.when_taken(client_id, partial(self._out.append, ended))
+            self._handovers.when_ended(durable.residence, partial(self._out.append, ended))
         else:
             self._held_wills.adopt(session)
             self._durable_sessions.end(session)

@@ -114,7 +114,7 @@ class Takeovers:
 
         def finish() -> None:
             decrement(self._closing, older.client_id)
-            is_same = older.connection == number or older.has_moved_here  # a move changes the connection number
+            is_same = older.connection == number or older.durable is None  # only a move changes its connection number
             if is_same and older.connection in self._table.connections:
                 close()
 
@@ -192,13 +192,13 @@ class Takeovers:
 
     def _delays_login(self, session: Session, time_ms: int) -> bool:
         durable = session.durable
-        if durable is not None and (durable.frozen_to is not None or durable.arriving is not None):
+        if durable is not None and durable.residence.is_in_transit:
             return self._table.sessions.get(durable.number) is session  # it is moving, and has not left yet
         return self._has_unhandled_packets(session, time_ms)
 
     def _has_unhandled_packets(self, session: Session, time_ms: int) -> bool:
         """Return whether a packet that the socket had received by `time_ms` may be unhandled, and ask for it."""
-        if session.awaits_socket:
+        if session.residence.awaits_socket or (session.arrival is not None and self._table.is_mqtt(session)):
             return True
         connection = None if session.connection is None else self._table.connections.get(session.connection)
         if connection is None or not connection.is_mqtt:

@@ -17,8 +17,8 @@ from typing import Any
 import msgspec
 
 from cluster.conditions.definition import input_tree
+from cluster.connection_point.migration.divisions import Divisions
 from cluster.connection_point.routing.forwarder import Forwarder, Taken
-from cluster.connection_point.rules.divisions import Divisions
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable

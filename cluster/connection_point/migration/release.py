@@ -15,17 +15,16 @@ from typing import Protocol
 
 from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.migration.handover import STEP_MS
 from cluster.connection_point.mqtt.held_wills import HeldWills
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters, count_drops
 from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.state.records import Connection
+from cluster.connection_point.state.records import Connection, Session
+from cluster.connection_point.state.table import ClientTable
 from cluster.language.queue_policy import DROP_OLDEST
 from cluster.wire.frames import Bye, Move, Relocate, Subscribe, Suspend, Unsubscribe
-
-STEP_MS = 20_000
-"""How long one step of a move may take, before the move is cancelled or the client is disconnected."""
 
 
 class Mover(Protocol):
@@ -52,6 +51,7 @@ class ConnectionRelease:
         self,
         clock: Clock,
         membership: Membership,
+        table: ClientTable,
         counters: Counters,
         connections: Connections,
         intake: PublicationIntake,
@@ -60,11 +60,24 @@ class ConnectionRelease:
     ) -> None:
         self._clock = clock
         self._membership = membership
+        self._table = table
+        self.slot = membership.slot
         self._counters = counters
         self._connections = connections
         self._intake = intake
         self._wills = wills
         self._clocks = clocks
+
+    @property
+    def now_ms(self) -> int:
+        return self._clock.now_ms
+
+    def connection_of(self, session: Session) -> Connection | None:
+        return None if session.connection is None else self._table.connections.get(session.connection)
+
+    def dismiss(self, connection: Connection, bye: Bye) -> None:
+        """Disconnect an SDK client, which needs no suspension because it retransmits."""
+        self._connections.refuse(connection, bye)
 
     def can_follow(self, connection: Connection, slot: int) -> bool:
         """Return whether the client stays connected if its session moves to the connection point `slot`."""
@@ -106,6 +119,8 @@ class ConnectionRelease:
         assert session is not None, "a move before the login"
         if session.durable is not None:  # the session may arrive before the socket
             self._wills.hold(connection, STEP_MS // 1000)
+        else:
+            self._counters["clients_moved"] += 1
         self._intake.report_acknowledged(session)
         connection.is_relocating = True
         self._connections.remove(connection, "moved", f"continues at connection point {slot}")

@@ -1,23 +1,26 @@
-"""Receives durable sessions from another connection point, the source (`session_sender.py`).
+"""Receives durable sessions and parts of conditions from another connection point, the donor (`handover.py`).
 
-    opening    PrepareMove has arrived. The subscriptions are persisted and registered with the matchers.
-    held       Both are done, and the source is notified. New notifications are queued at positions far above the
-               source's, so that they follow the source's backlog.
-    finishing  TransferSession has arrived, and its data is being written in one journal batch.
-    (home)     The data is on disk, and the session belongs here. The coordinator is notified first, then the source.
-               That waits for a connection that moves too, so that neither side leaves while its socket is in flight.
+    OPENING   PrepareMove has arrived. The subscriptions are being stored, and registered with the matchers.
+    HELD      Both are done, and the donor is notified. New notifications are stored at positions far above the donor's,
+              so that they follow its backlog.
+    REFUSED   The same, but this connection point is leaving too, and asks the donor to cancel if it still can.
+    STORING   TransferSession has arrived, and the cut is being written in one journal batch.
 
-The replies (`AboutHandover.word`) are `held`, `taken` (the source may delete the session), `busy` (retry later),
-`refused` (choose another receiver) and `unknown` (offer the session again).
+The session then belongs here. The coordinator is notified first, and then the donor gets `taken`. That waits for a
+socket that moves too, so that neither side leaves while it is in flight.
 
-After a crash, the receiver restores the persisted sessions and reports them as held again, and the source repeats its
-unanswered requests. The receiver discards its copy on CancelMove, or when the source leaves the view. A source leaves
-only when it has no sessions, so by then the session has ended or migrated elsewhere.
+After its own crash, the receiver restores the copies and reports them as held again. It does the same for a restarted
+donor, which cancels the handover if it has no cut, and otherwise repeats its offer under a new number. The copy is kept
+for that offer, and a session that has arrived already is just reported as taken.
+
+A copy is discarded on CancelMove, or when the donor leaves the view. A donor leaves only when it has no sessions, so by
+then the session has ended or moved elsewhere.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
 
 import msgspec
@@ -26,12 +29,12 @@ from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.durable import moving
 from cluster.connection_point.durable.entries import StoredNotification
-from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
-from cluster.connection_point.migration.release import STEP_MS
+from cluster.connection_point.migration.handover import STEP_MS
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.queue.interface import HeldSubscription
+from cluster.connection_point.queue.marks import SessionMarks
 from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.routing.changes import PendingChanges
 from cluster.connection_point.routing.client_names import ClientNames
@@ -53,12 +56,11 @@ from cluster.messages import (
     DurableMoved,
     HomeFound,
     Peer,
-    PrepareMove,
     Send,
-    TransferSession,
     client_key,
     subscription_id,
 )
+from cluster.messages.handover import DurableCut, DurableOffer
 from cluster.view.routing import access_point_of
 from cluster.wire.mqtt_state import GuestLogin
 
@@ -67,20 +69,23 @@ NOTIFY_AGAIN_MS = 1_000
 _entries_decoder = msgspec.msgpack.Decoder(list[tuple[int, StoredNotification]])
 
 
-@dataclass(slots=True)
-class ArrivingSession:
-    """A durable session that is migrating here from the connection point in slot `source`."""
+class CopyState(Enum):
+    OPENING = auto()
+    HELD = auto()
+    REFUSED = auto()
+    STORING = auto()
 
-    source: int
-    handover: int  # the id of the source's attempt
+
+@dataclass(slots=True)
+class Copy:
+    """A durable session that is moving here from the connection point in slot `donor`."""
+
+    donor: int
+    handover: int
     session: Session
-    held: bool = False
-    """Whether the sending connection point knows that the session's subscriptions are active here."""
-    frozen: bool = False
-    """Whether the source connection point has stopped queueing notifications, so the migration must complete."""
-    is_refused: bool = False  # whether the last reply was `refused`, because this connection point is leaving too
-    finishing: bool = False
-    """Whether the stored data has arrived and is being written."""
+    state: CopyState = CopyState.OPENING
+    is_cut: bool = False
+    """Whether the donor is known to have cut the session, so that the move must complete."""
 
 
 class SessionReceiver:
@@ -121,107 +126,95 @@ class SessionReceiver:
         self._receive_permissions = receive_permissions
         self._client_departure = client_departure
         self._retained = retained
-        self._arrivals: dict[str, ArrivingSession] = {}
-        self._opening: dict[str, ArrivingSession] = {}
-        """The arrivals that have not been reported as held."""
+        self._copies: dict[str, Copy] = {}  # by client id
+        self._opening: dict[str, Copy] = {}  # those that are OPENING
         self._owed_replies: dict[str, tuple[int, int]] = {}
-        """By client id: (source, attempt id) of completed migrations that the source does not know of yet."""
+        """By client id: (donor, handover) of the completed moves that the donor does not know of yet."""
         self._notified_ms = 0  # when the coordinator was last notified of those
         self._confirmed_ms: dict[str, int] = {}
         """Since when each of those that the coordinator has confirmed waits for its socket."""
 
     def restore(self) -> None:
-        """Resume the incoming session migrations that were on disk at the restart."""
+        """Restore the copies that were on disk at the restart."""
         for durable in self._resident_sessions.arriving:
-            assert durable.arriving is not None, "at home"
-            self._arrivals[durable.client_id] = ArrivingSession(*durable.arriving, self._table.sessions[durable.number])
-        self._opening = dict(self._arrivals)
+            donor, handover = durable.residence.peer, durable.residence.handover
+            assert donor is not None, "a stored copy without a donor"
+            self._copies[durable.client_id] = Copy(donor, handover, self._table.sessions[durable.number])
+        self._opening = dict(self._copies)
 
-    def received(self, sender: int, content: PrepareMove | TransferSession | CancelMove) -> None:
-        match content:
-            case PrepareMove():
-                self._prepare(sender, content)
-            case TransferSession():
-                self._store_transfer(sender, content)
-            case CancelMove(handover, client_id):
-                arrival = self._arrivals.get(client_id)
-                if arrival is not None and arrival.handover == handover and not arrival.finishing:
-                    self._discard(client_id, arrival)
+    def cancelled(self, donor: int, message: CancelMove) -> None:
+        copy = self._copies.get(message.client_id)
+        if copy is not None and (copy.donor, copy.handover) == (donor, message.handover):
+            self._discard(copy)
 
     def cancel_socket(self, client_id: str, will_hold_s: int) -> None:
         """Stop waiting for a socket that could not be passed. Its will is held only as for any other reconnect."""
         if (durable := self._resident_sessions.find_any(client_id)) is not None:
-            self._table.sessions[durable.number].awaits_socket = False
+            durable.residence.socket_settled()
             if durable.mqtt is not None:
                 durable.mqtt.will_hold_s = min(durable.mqtt.will_hold_s, will_hold_s)
 
     def _answer(self, slot: int, handover: int, client_id: str, word: str) -> None:
         self._channel.send(slot, AboutHandover(handover, client_id, word))
 
-    def _answer_if_transferred(self, sender: int, handover: int, client_id: str) -> bool:
+    def _answer_if_transferred(self, donor: int, handover: int, client_id: str) -> bool:
         """Reply and return True if this connection point already has all of the session's data."""
-        durable, arrival = self._resident_sessions.find(client_id), self._arrivals.get(client_id)
-        if durable is None and (arrival is None or not arrival.finishing):
+        durable, copy = self._resident_sessions.find(client_id), self._copies.get(client_id)
+        if durable is None and (copy is None or copy.state is not CopyState.STORING):
             return False
-        if durable is None or durable.frozen_to is not None:
+        if durable is None or durable.residence.is_cut:
             # The data is still being written, or the session is coming back before its departure has been confirmed.
-            self._answer(sender, handover, client_id, "busy")
-            return True
-        self._report_taken(client_id, sender, handover)
+            self._answer(donor, handover, client_id, "busy")
+        else:
+            self._report_taken(client_id, donor, handover)
         return True
 
-    def _prepare(self, sender: int, message: PrepareMove) -> None:
-        """Open a copy of the offered session, or answer again if the source repeats its offer."""
-        client_id = message.client_id
-        if self._answer_if_transferred(sender, message.handover, client_id):
+    def offered(self, donor: int, handover: int, client_id: str, offer: DurableOffer, *, is_cut: bool) -> None:
+        """Open a copy of the offered session, or answer again if the donor repeats its offer."""
+        if self._answer_if_transferred(donor, handover, client_id):
             return
-        arrival = self._arrivals.get(client_id)
-        has_copy = arrival is not None and arrival.source == sender
-        if message.frozen and not has_copy:
-            # The source freezes a session only after a copy is stored here. So this session has already arrived, and
-            # has since ended or moved on, while a crash restored the source's old copy. Accepting that copy would
-            # duplicate the session, or bring the session back without its newer notifications.
-            self._answer(sender, message.handover, client_id, "taken")
+        copy = self._copies.get(client_id)
+        if is_cut and (copy is None or copy.donor != donor):
+            # The donor cuts a session only after a copy is stored here. So this session has already arrived, and has
+            # since ended or moved on, while a crash restored the donor's cut. Accepting that would duplicate the
+            # session, or bring it back without its newer notifications.
+            self._answer(donor, handover, client_id, "taken")
             return
-        if arrival is not None and arrival.handover != message.handover:
-            if message.frozen:
-                # The source restarted after freezing the session. Keep this copy: only it has the newer notifications.
-                durable = arrival.session.as_durable
-                arrival.handover = message.handover
-                durable.arriving = sender, message.handover
-                durable.save()
+        if copy is not None and (copy.donor, copy.handover) != (donor, handover):
+            if is_cut:  # the donor has restarted, and only this copy has the newer notifications
+                copy.handover = handover
+                copy.session.residence.arrive(donor, handover)
+                copy.session.queue.save()
             else:
-                self._discard(client_id, arrival)
-                arrival = None
-        if arrival is None:
+                self._discard(copy)
+                copy = None
+        if copy is None:
             if self._client_departure.is_closed:
-                self._answer(sender, message.handover, client_id, "refused")
+                self._answer(donor, handover, client_id, "refused")
                 return
-            arrival = self._open(sender, message)
-        arrival.frozen = arrival.frozen or message.frozen
-        if arrival.held:
-            self._report_held(client_id, arrival)
+            copy = self._open(donor, handover, client_id, offer)
+        copy.is_cut |= is_cut
+        if copy.state is not CopyState.OPENING:
+            self._report_held(copy)
 
-    def _open(self, sender: int, message: PrepareMove) -> ArrivingSession:
-        client_id = message.client_id
+    def _open(self, donor: int, handover: int, client_id: str, offer: DurableOffer) -> Copy:
         assert self._membership.view is not None, "a session before a view"
         number = self._sessions.number()
         durable = self._resident_sessions.arrive(number, client_id)
-        durable.context.update(message.context)
+        durable.context.update(offer.context)
         subscriptions = {
             subscription: HeldSubscription(text, parse_policy(policy), form)
-            for subscription, text, policy, form in message.subscriptions
+            for subscription, text, policy, form in offer.subscriptions
         }
-        moving.arrive(durable, message.after, sender, message.handover, subscriptions)
+        moving.arrive(durable, offer.after, donor, handover, subscriptions)
         key = client_key(self._membership.slot, number)
         access_point = Peer(ACCESS_POINT, access_point_of(self._membership.view, key))
         session = self._durable_sessions.detached(durable, access_point)
-        session.guest = None if message.guest is None else GuestLogin(*message.guest)
+        session.guest = None if offer.guest is None else GuestLogin(*offer.guest)
         self._replays.open_held(session)
         self._rule_resumption.open_held(session)
-        arrival = self._arrivals[client_id] = ArrivingSession(sender, message.handover, session)
+        copy = self._copies[client_id] = self._opening[client_id] = Copy(donor, handover, session)
         self._journal.close_gate()  # also for a session without subscriptions
-        self._opening[client_id] = arrival
         changes = []
         for subscription, held in sorted(durable.subscriptions.items()):
             cluster_id = subscription_id(key, subscription)
@@ -233,113 +226,100 @@ class SessionReceiver:
             self._client_names.name(key, client_id)
             self._changes.send(session.access_point, changes)
         self._receive_permissions.apply_to_offline(session)
-        return arrival
+        return copy
 
-    def _discard(self, client_id: str, arrival: ArrivingSession) -> None:
-        del self._arrivals[client_id]
+    def _discard(self, copy: Copy) -> None:
+        if copy.state is not CopyState.STORING:
+            del self._copies[copy.session.client_id]
+            self._opening.pop(copy.session.client_id, None)
+            self._durable_sessions.discard(copy.session)
+
+    def transferred(self, donor: int, handover: int, client_id: str, cut: DurableCut) -> None:
+        """Merge the donor's cut into the copy of the session."""
+        if self._answer_if_transferred(donor, handover, client_id):
+            return
+        copy = self._copies.get(client_id)
+        if copy is None or copy.handover != handover:
+            self._answer(donor, handover, client_id, "unknown")
+            return
+        copy.state, session, durable = CopyState.STORING, copy.session, copy.session.as_durable
         self._opening.pop(client_id, None)
-        self._durable_sessions.discard(arrival.session)
-
-    def _store_transfer(self, sender: int, message: TransferSession) -> None:
-        """Merge the source's stored data into the copy of the session."""
-        client_id = message.client_id
-        if self._answer_if_transferred(sender, message.handover, client_id):
-            return
-        arrival = self._arrivals.get(client_id)
-        if arrival is None or arrival.handover != message.handover:
-            self._answer(sender, message.handover, client_id, "unknown")
-            return
-        session, durable = arrival.session, arrival.session.as_durable
-        arrival.finishing, session.awaits_socket = True, message.brings_socket
-        entries, shared, given = _entries_decoder.decode(message.entries), shared_numbers(session), set(message.given)
+        entries, shared = _entries_decoder.decode(cut.entries), shared_numbers(session)
         moving.take_over(
-            durable, message.state, message.deliveries, entries, message.marks, shared=shared, given=given or ()
+            durable, cut.state, cut.deliveries, entries, cut.marks, shared=shared, awaits_socket=cut.brings_socket
         )
-        if message.away_ms is not None and self._clock.now_ms:
-            durable.detached_ms = self._clock.now_ms - message.away_ms  # its offline time continues
-        self._replays.take_over(session, message.replays)
+        if cut.away_ms is not None and self._clock.now_ms:
+            durable.detached_ms = self._clock.now_ms - cut.away_ms  # its offline time continues
+        self._replays.take_over(session, cut.replays)
         if session.rule_subscriptions:
-            marks = {(publisher, instance): sequence for publisher, instance, sequence in message.marks}
-            self._rule_resumption.take_over(session, message.rule_states, marks)
-        self._journal.then(partial(self._on_arrived, client_id, arrival, durable))
+            self._rule_resumption.take_over(session, cut.rule_states, SessionMarks(cut.marks))
+        self._journal.then(partial(self._on_arrived, copy))
 
-    def _on_arrived(self, client_id: str, arrival: ArrivingSession, durable: DurableSession) -> None:
+    def _on_arrived(self, copy: Copy) -> None:
         """Take ownership of a session whose data is now on disk."""
-        del self._arrivals[client_id]
-        self._opening.pop(client_id, None)
+        durable = copy.session.as_durable
+        del self._copies[durable.client_id]
         self._resident_sessions.take_over(durable)
         self._durable_sessions.deadlines.watch(durable)
-        self._table.touched[durable.number] = self._table.sessions[durable.number]
+        self._table.touched[durable.number] = copy.session
         if not self._membership.recovering:
             for initial in durable.reservations.serving.values():
                 if not initial.asking:
                     self._retained.searches.ask(durable.number, initial)  # the matchers already have the subscription
-        durable.is_known_here = False  # it must not move on before the coordinator knows that it is here
-        self._report_taken(client_id, arrival.source, arrival.handover)
+        self._report_taken(durable.client_id, copy.donor, copy.handover)
 
-    def _report_taken(self, client_id: str, source: int, handover: int) -> None:
+    def _report_taken(self, client_id: str, donor: int, handover: int) -> None:
         """Notify the coordinator that a session is now stored here. `tick` repeats that until it is confirmed."""
         if not self._owed_replies:
             self._notified_ms = self._clock.now_ms
-        self._owed_replies[client_id] = source, handover
+        self._owed_replies[client_id] = donor, handover
         self._out.append(Send(COORDINATOR_PEER, DurableMoved(client_id)))
 
     def home_known(self, message: HomeFound) -> None:
-        """Let the source delete a migrated session, once the coordinator has recorded that it is now stored here."""
+        """Let the donor delete a migrated session, once the coordinator has recorded that it is now stored here."""
         if message.home == self._membership.slot and message.client_id in self._owed_replies:
             self._confirmed_ms.setdefault(message.client_id, self._clock.now_ms)
             self._reply_once_socket_is_here(message.client_id)
 
     def _reply_once_socket_is_here(self, client_id: str) -> None:
         if (durable := self._resident_sessions.find(client_id)) is not None:
-            session = self._table.sessions[durable.number]
-            if session.awaits_socket and self._clock.now_ms - self._confirmed_ms[client_id] <= STEP_MS:
+            if durable.residence.awaits_socket and self._clock.now_ms - self._confirmed_ms[client_id] <= STEP_MS:
                 return
-            durable.is_known_here, session.awaits_socket = True, False
+            durable.residence.confirm()
         del self._confirmed_ms[client_id]
         self._answer(*self._owed_replies.pop(client_id), client_id, "taken")
 
     def step(self) -> None:
-        """Report to the sending connection point which incoming sessions now have their subscriptions active."""
+        """Report to the donors which copies now have their subscriptions active."""
         for client_id in list(self._confirmed_ms) if self._confirmed_ms else ():
             self._reply_once_socket_is_here(client_id)
-        for client_id, arrival in list(self._opening.items()) if self._opening else ():
-            session = arrival.session
-            if self._membership.recovering or not session.subscriptions.in_force:
-                continue
-            if not self._durable_sessions.awaits(session):
-                arrival.held = True
+        for client_id, copy in list(self._opening.items()) if self._opening and not self._membership.recovering else ():
+            if copy.session.subscriptions.in_force and not self._durable_sessions.awaits(copy.session):
                 del self._opening[client_id]
-                self._report_held(client_id, arrival)
+                self._report_held(copy)
 
-    def _report_held(self, client_id: str, arrival: ArrivingSession) -> None:
-        arrival.is_refused = self._must_refuse(arrival)
-        self._answer(arrival.source, arrival.handover, client_id, "refused" if arrival.is_refused else "held")
+    def _report_held(self, copy: Copy) -> None:
+        copy.state = CopyState.REFUSED if self._must_refuse(copy) else CopyState.HELD
+        word = "held" if copy.state is CopyState.HELD else "refused"
+        self._answer(copy.donor, copy.handover, copy.session.client_id, word)
 
-    def _must_refuse(self, arrival: ArrivingSession) -> bool:
-        """Return whether this connection point is leaving too, and the source can still cancel the migration."""
-        return self._client_departure.is_closed and not (arrival.frozen or arrival.finishing)
+    def _must_refuse(self, copy: Copy) -> bool:
+        return self._client_departure.is_closed and not copy.is_cut
 
     def _repeat_held(self, slot: int) -> None:
-        """Repeat the `held` replies to a restarted source, which then continues or cancels each migration."""
-        for client_id, arrival in self._arrivals.items():
-            if arrival.source == slot and arrival.held and not arrival.finishing:
-                self._report_held(client_id, arrival)
+        for copy in self._copies.values():
+            if copy.donor == slot and copy.state in (CopyState.HELD, CopyState.REFUSED):
+                self._report_held(copy)
 
     def tick(self, now_ms: int) -> None:
-        """Run the periodic checks on incoming session migrations.
-
-        A session is dropped if its source has left the cluster, and refused if this connection point is departing too.
-        Completed migrations are reported again until the coordinator confirms them.
-        """
-        view = self._membership.view
-        if self._membership.recovering or view is None:
+        """Discard or refuse the copies that cannot be completed, and repeat the reports to the coordinator."""
+        if not self._membership.can_route:
             return
-        for client_id, arrival in list(self._arrivals.items()):
-            if arrival.source not in view.connection_points and not arrival.finishing:
-                self._discard(client_id, arrival)
-            elif arrival.held and not arrival.is_refused and self._must_refuse(arrival):
-                self._report_held(client_id, arrival)  # or two departing connection points could deadlock
+        for copy in list(self._copies.values()):
+            if not self._membership.has_slot(copy.donor):
+                self._discard(copy)
+            elif copy.state is CopyState.HELD and self._must_refuse(copy):
+                self._report_held(copy)  # or two departing connection points could deadlock
         if self._owed_replies and now_ms - self._notified_ms >= NOTIFY_AGAIN_MS:
             self._notified_ms = now_ms
             self._out += [Send(COORDINATOR_PEER, DurableMoved(client_id)) for client_id in self._owed_replies]

@@ -174,7 +174,7 @@ class Shedding:
 
     def _session(self, key: int) -> Session | None:
         session = self._sessions.get(key & SESSION_MASK)
-        return session if session is not None and session.key == key and not session.moved else None
+        return session if session is not None and session.key == key and not session.has_successor else None
 
     def _disruption(self, key: int, taker: int) -> int | None:
         session = self._session(key)

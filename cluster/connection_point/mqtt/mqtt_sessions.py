@@ -238,7 +238,7 @@ class MqttSessions:
 
     def _confirm(self, durable: DurableSession, receipts: Mapping[int, ReceivedMessage]) -> None:
         session, state = self._table.sessions.get(durable.number), durable.mqtt
-        if session is None or session.durable is not durable or durable.frozen_to is not None or state is None:
+        if session is None or session.durable is not durable or durable.residence.is_cut or state is None:
             return
         for packet_id, one in receipts.items():
             if state.received.get(packet_id) == one and not one.is_acknowledged:
@@ -264,7 +264,7 @@ class MqttSessions:
     def take_will(self, session: Session) -> DueWill | None:
         """Remove and return a session's will, unless the session has moved away."""
         durable = session.durable
-        if durable is None or (state := durable.mqtt) is None or state.will is None or durable.frozen_to is not None:
+        if durable is None or (state := durable.mqtt) is None or state.will is None or durable.residence.is_cut:
             return None
         will, state.will = state.will, None
         durable.save()

@@ -56,7 +56,7 @@ class Feeding:
         if session.durable is not None:
             return session.durable.space(replay.number)
         outbox = session.outbox
-        if session.is_frozen or session.connection is None:
+        if session.residence.is_frozen or session.connection is None:
             return 0
         if replay.number in session.rule_subscriptions:
             is_full = 2 * outbox.queued_bytes >= self._flow.queue_bytes  # the rule's results may fill half the queue

@@ -596,8 +596,8 @@ class Replays:
 
 def _is_home(session: Session) -> bool:
     """Return whether a session is neither moving here nor moving away."""
-    durable = session.durable
-    return not session.is_frozen if durable is None else durable.arriving is None and durable.frozen_to is None
+    # An SDK client's new session reads the past for itself.
+    return not (session.residence.is_cut if session.durable is None else session.residence.is_in_transit)
 
 
 def _beyond(chunk: Chunk, marks: dict[Key, int]) -> Chunk:

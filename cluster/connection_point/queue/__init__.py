@@ -7,5 +7,9 @@ drops       dropped notifications that are not yet counted or reported
 conflation  finds superseded notifications for the policy latest_per_key
 outbox      the in-memory queue and its overflow policies
 recent      a bounded history of deliveries and drops, for `kittiwake why`
+residence   the state of a session's move
+marks       deduplication for a session that has moved to another connection point
+recent_publishers  the publishers whose marks a session takes along
+deduplication      updates a session's marks and recent publishers
 guard       enforces a changed permission until the matchers have caught up
 """

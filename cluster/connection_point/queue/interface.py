@@ -6,9 +6,11 @@ from abc import ABC, abstractmethod
 from typing import NamedTuple, NewType
 
 from cluster.connection_point.queue.chunk import Chunk
+from cluster.connection_point.queue.marks import SessionMarks
+from cluster.connection_point.queue.recent_publishers import RecentPublishers
+from cluster.connection_point.queue.residence import Residence
 from cluster.connection_point.stored_policy import StoredPolicy
 from cluster.wire.columns import Column
-from cluster.wire.sequences import Watermarks
 
 Position = NewType("Position", int)
 """A point in a session's queue. Notifications that are queued later have higher positions."""
@@ -29,16 +31,14 @@ class HeldSubscription(NamedTuple):
 class SessionQueue(ABC):
     """The notifications of one session that its client has not consumed.
 
-    The defaults describe a queue that ends with its connection: it stores nothing and never moves to another
-    connection point. `DurableSession` overrides them.
+    The defaults describe a queue that ends with its connection, and stores nothing. `DurableSession` overrides them.
     """
 
-    frozen = False
-    """Whether the queue accepts no more notifications, because it is moving to another connection point."""
-    arriving: tuple[int, int] | None = None
-    """While the queue is moving here: the connection point that it comes from, and the handover attempt's number."""
-    marks: Watermarks | None = None
-    """Each publisher's last received sequence number, to drop duplicates during and for a while after a migration."""
+    def __init__(self) -> None:
+        self.residence = Residence()
+        self.marks: SessionMarks | None = None
+        """The session's own watermarks, which replace the connection point's during a move and for a time after it."""
+        self.publishers = RecentPublishers()
 
     @property
     @abstractmethod
@@ -89,6 +89,9 @@ class SessionQueue(ABC):
 
     def save(self) -> None:  # noqa: B027
         """Write the session's state to disk with the journal's current batch."""
+
+    def save_marks(self, marks: dict[tuple[str, int], int] | None) -> None:  # noqa: B027
+        """Write changed marks to disk with the journal's current batch. None deletes all of them."""
 
     def save_subscription(self, number: int, held: HeldSubscription) -> None:  # noqa: B027
         """Write a new or updated subscription to disk with the journal's current batch."""

@@ -106,6 +106,7 @@ class MemoryQueue(SessionQueue):
     def __init__(
         self, *, window: int, flight_bytes: int, queue_messages: int, queue_bytes: int, frame_bytes: int
     ) -> None:
+        super().__init__()
         self.message_limit = queue_messages
         """The maximum number of queued notifications, including the allowances for bursts."""
         self._byte_limit = queue_bytes

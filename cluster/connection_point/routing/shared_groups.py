@@ -12,9 +12,9 @@ from collections.abc import Collection
 
 import numpy as np
 
-from cluster.connection_point.durable.marks import matches_of
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.queue.interface import HeldSubscription
+from cluster.connection_point.queue.marks import matches_of
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.stored_policy import digest, shared_policy
 from cluster.language.limits import WIDEST_LIMITS
@@ -91,8 +91,7 @@ class GroupDeliveries:
         session's own marks have removed the duplicates of its other subscriptions.
         """
         keep = []
-        # The copy of a moving session is dropped if the move is cancelled, so the group cannot count on it.
-        is_copy = session.awaits_socket if session.durable is None else session.durable.arriving is not None
+        residence, marks = session.residence, session.queue.marks
         for row, match in matches_of(chunk):  # a match is (subscription number, publisher, instance, sequence)
             held = session.subscriptions.held.get(match[0])
             if held is None or held.member is None:  # not a shared subscription
@@ -101,9 +100,11 @@ class GroupDeliveries:
             key = held.member.group, *match[1:]
             is_first_arrival = came_before is not None and not came_before[row]
             keep.append(is_first_arrival or key not in self._given)
-            if session.given is not None:  # it is moving away, and its next connection point must skip these
-                session.given.append(match)
-            if not is_copy:
+            if residence.shared_matches is not None:  # it is moving away, and its receiver must skip these
+                residence.shared_matches.append(match)
+            if marks is not None and residence.is_arriving:
+                marks.matches.add(match)  # the group cannot count on a copy, which a cancelled move drops
+            else:
                 self._given[key] = None
             if len(self._given) > REMEMBERED:
                 self._given.popitem(last=False)

@@ -12,5 +12,4 @@ forwarders       asks gateways and links for the progress that timers wait for
 wait_allowance   the extra time for readings that wait inside the broker
 skip_notices     counts and reports the readings that rules skip
 audience         decides which matching subscriptions receive a condition's result
-divisions        gives some of a condition's keys to a new part at another connection point
 """

@@ -94,10 +94,9 @@ class Lifetimes:
         while self._heap and self._heap[0][0] <= now_us:
             lifetime = heappop(self._heap)[2]
             session = lifetime.session
-            is_arriving = session.queue.arriving is not None
             if not self._is_current(lifetime):
                 continue
-            if session.is_frozen or is_arriving or lifetime.number not in session.subscriptions.held:
+            if session.residence.is_in_transit or lifetime.number not in session.subscriptions.held:
                 self._schedule(lifetime, now_us + RETRY_US)
             else:
                 lifetime.is_over = True

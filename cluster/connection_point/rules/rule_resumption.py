@@ -14,16 +14,16 @@ from collections.abc import Callable
 import msgspec
 
 from cluster.connection_point.journal import Recovered
-from cluster.connection_point.rules.divisions import Divisions
+from cluster.connection_point.queue.marks import SessionMarks
 from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.rule_subscription import MovedRule, RuleSubscription
-from cluster.connection_point.state.session_rules import Sequences
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import FilterError
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.rules.subscription import read_subscription
 
+_Action = Callable[[RuleSubscription[Session]], None]
 _moved = msgspec.msgpack.Decoder(dict[int, MovedRule]).decode
 
 
@@ -40,14 +40,12 @@ def moved_rules(session: Session) -> bytes:
 class RuleResumption:
     """Restores the rules of sessions that were started in another process."""
 
-    def __init__(self, table: ClientTable, rule_runner: RuleRunner, divisions: Divisions) -> None:
-        self._divisions = divisions
+    def __init__(self, table: ClientTable, rule_runner: RuleRunner) -> None:
         self._table = table
         self._rule_runner = rule_runner
 
     def restore(self, recovered: Recovered) -> None:
         self._rule_runner.away_since_us = recovered.listening_us
-        cuts = self._divisions.restore(recovered)
         for saved in recovered.sessions:
             session = self._table.sessions[saved.session]
             # Releases without durable rules do not store `receives` and did not update rule state, so it is stale.
@@ -66,7 +64,6 @@ class RuleResumption:
         if not with_rules:  # a slot that returns empty must not apply its absence to the rules that then move here
             self._rule_runner.away_since_us = 0
         self._rule_runner.budgets.adjust(has_arrived=any(one.marks is not None for one in with_rules))
-        self._divisions.resume(cuts, recovered.listening_us)
 
     def open_held(self, session: Session) -> list[RuleSubscription[Session]]:
         """Create empty rule state for each subscription of a durable session that is recovered or migrating here."""
@@ -81,42 +78,46 @@ class RuleResumption:
             else:
                 self._rule_runner.start_lifetime(session, number, held.filter)
                 if parsed is not None and not parsed.shared:
-                    self._rule_runner.begin(session, number, filter, parsed).awaits_state = durable.arriving is not None
+                    self._rule_runner.begin(
+                        session, number, filter, parsed
+                    ).awaits_state = durable.residence.is_arriving
         return list(session.rule_subscriptions.values())
 
-    def take_over(self, session: Session, encoded: bytes, marks: Sequences) -> None:
-        """Resume a migrated session's rules with the state from its previous connection point.
+    def take_over(
+        self, session: Session, encoded: bytes, marks: SessionMarks, give_retained: _Action | None = None
+    ) -> None:
+        """Resume a moved session's rules, and process the buffered readings that their state does not include.
 
         Args:
-            encoded: The output of `moved_rules`.
-            marks: For each publisher, the highest sequence number that the state includes.
+            encoded: The output of `moved_rules`. A rule without state restarts.
+            marks: The readings that the state includes.
+            give_retained: Called for a restarted rule that wants the retained messages, before those readings.
         """
         states = _moved(encoded) if encoded else {}
         for subscription in [one for one in session.rule_subscriptions.values() if one.awaits_state]:
-            self.resume(subscription, states.get(subscription.number), marks)
+            on_restart = give_retained if subscription.awaits_retained else None
+            self._resume(subscription, states.get(subscription.number), marks, on_restart)
         self._rule_runner.check_permission(session)
 
-    def resume(
+    def _resume(
         self,
         subscription: RuleSubscription[Session],
         state: MovedRule | None,
-        marks: Sequences,
-        restarted: Callable[[RuleSubscription[Session]], None] = lambda _: None,
+        marks: SessionMarks,
+        on_restart: _Action | None,
     ) -> None:
-        """Load a subscription's rule state, then process the buffered readings that the state does not include.
-
-        Args:
-            restarted: Called before those readings are processed, if the rule had to restart with empty state.
-        """
-        session, backlog = subscription.session, subscription.backlog
-        buffered = [one for one in backlog.take() if one.sequence > marks.get((one.publisher, one.instance), 0)]
+        session, backlog, number = subscription.session, subscription.backlog, subscription.number
+        buffered = [
+            one for one in backlog.take() if not marks.covers((number, one.publisher, one.instance, one.sequence))
+        ]
         # If the full backlog has dropped a reading that the state does not include, the rule must restart.
-        is_whole = all(sequence <= marks.get(origin, 0) for origin, sequence in backlog.dropped.items())
+        is_whole = all(sequence <= marks.upto(origin) for origin, sequence in backlog.dropped.items())
         subscription.awaits_state = False
         self._rule_runner.store.erase(subscription)
         if subscription.parsed is not None and (state is None or not _load(subscription, state) or not is_whole):
             subscription = self._rule_runner.restart(subscription)
-            restarted(subscription)
+            if on_restart is not None:
+                on_restart(subscription)
         self._rule_runner.budgets.adjust(has_arrived=state is not None)
         self._rule_runner.store.changed(subscription)
         self._rule_runner.schedule(subscription)

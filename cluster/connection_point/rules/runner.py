@@ -16,7 +16,7 @@ A reading passes three steps. `take` unpacks it, `_apply` drops it as a duplicat
 ready, and `feed` runs the rule on it.
 
 The rule state of a durable session is persisted (`rule_store.py`), and survives crashes and migrations
-(`rule_resumption.py`). For other sessions it migrates with the client (`migration/rule_moves.py`), but is lost with the
+(`rule_resumption.py`). For other sessions it moves with the client (`migration/memory_cargo.py`), but is lost with the
 connection: a client that resubscribes first receives a "restarted" result. Rules also restart when the user's
 permission changes, because their state may hold readings that the user may no longer receive.
 """
@@ -85,14 +85,13 @@ ROW_US = 5
 
 def is_migrating(subscription: RuleSubscription[Session]) -> bool:
     """Return whether a rule's state is on its way to or from another connection point."""
-    session = subscription.session
-    return subscription.awaits_state or subscription.is_dividing or session.is_frozen or session.rules.are_stopped
+    return subscription.awaits_state or subscription.is_dividing or subscription.session.residence.is_frozen
 
 
 def _may_emit(subscription: RuleSubscription[Session]) -> bool:
     """Return whether a rule has processed all readings that have arrived, and its client's queue has space."""
     session = subscription.session
-    is_waiting = subscription.awaits_retained or subscription.awaits_state or session.is_frozen
+    is_waiting = subscription.awaits_retained or subscription.awaits_state or session.residence.is_frozen
     return not is_waiting and session.is_within_limit
 
 
@@ -182,7 +181,7 @@ class RuleRunner:
         if rule is not None:
             subscription = self.begin(session, number, filter, rule)
             subscription.awaits_retained = wants_retained
-            if again and session.rules.coming is not None and number not in session.subscriptions.replays:
+            if again and session.arrival is not None and number not in session.subscriptions.replays:
                 subscription.awaits_state = True
             elif again or former is not None:
                 self._send_restarted(subscription)
@@ -283,7 +282,7 @@ class RuleRunner:
 
     def check_permission(self, session: Session) -> None:
         """Restart the session's rules if the user's receive permission has changed since their state was built."""
-        if session.is_frozen or session.queue.arriving is not None:
+        if session.residence.is_frozen or (session.durable is not None and session.residence.is_arriving):
             return  # the migration's destination checks once it has the state
         if session.subscriptions.permission is None or session.rules_permission in (None, session.permission.receives):
             return
@@ -295,7 +294,7 @@ class RuleRunner:
     def _record_permission(self, session: Session) -> None:
         """Record the receive permission under which the session's rule state is built."""
         if session.durable is None:
-            session.rules.receives = session.permission.receives
+            session.receives = session.permission.receives
         else:
             session.durable.receives = session.permission.receives
             session.durable.save()
@@ -413,8 +412,8 @@ class RuleRunner:
 
     def _may_batch(self, subscription: RuleSubscription[Session], chunk: Chunk) -> bool:
         """Return whether `_apply` and `feed` would pass each reading straight to a rule that can take quiet ones."""
-        rules, rule = subscription.session.rules, subscription.running_rule
-        if rule is None or rules.are_stopped or rules.taken_before or rules.retained or self.away_since_us:
+        rule = subscription.running_rule
+        if rule is None or self.away_since_us:
             return False
         if subscription.awaits_retained or subscription.awaits_state:
             return False
@@ -468,9 +467,6 @@ class RuleRunner:
         subscription = session.rule_subscriptions[number]
         self.store.changed(subscription)
         for one in publications:
-            if session.durable is None and not one.is_final:
-                session.rules.retained = session.rules.retained or {}
-                session.rules.retained[number, one.publisher, one.instance, one.sequence] = self._clock.now_ms
             subscription.retained.add(RuleInput(one.publisher, one.instance, one.sequence, one.time_us, one.payload))
         if last or not subscription.awaits_retained or not subscription.retained.has_capacity:
             self._feed_retained(subscription)
@@ -506,16 +502,8 @@ class RuleRunner:
 
         A batch bypasses this method and `feed`, so `_may_batch` must exclude every case that they treat specially.
         """
-        rules = subscription.session.rules
-        if subscription.running_rule is None or rules.are_stopped:
+        if subscription.running_rule is None:
             return []
-        if rules.taken_before and arrival.sequence <= rules.taken_before.get((arrival.publisher, arrival.instance), 0):
-            return []  # processed before the client migrated here
-        if (
-            rules.retained
-            and (subscription.number, arrival.publisher, arrival.instance, arrival.sequence) in rules.retained
-        ):
-            return []  # a retransmission of a reading that the rule has already received as a retained message
         self.store.changed(subscription)
         if not (subscription.awaits_retained or subscription.awaits_state):
             return self.feed(subscription, arrival, attributes)

@@ -105,5 +105,5 @@ class SkipNotices:
             self._write(session, Skipped(number, *fields))
 
     def _write(self, session: Session, frame: Skipped) -> None:
-        if session.rules.takes_notices and session.greeting is None:
+        if session.takes_notices and session.greeting is None:
             self._out.write(session, msgspec.structs.replace(frame, time_us=self._clock.time_us))

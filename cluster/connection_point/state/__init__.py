@@ -14,7 +14,6 @@ traces               records what one client sends and receives
 trace_buffer         the entries of one trace
 publish_permissions  a session's refused publications, and the check that refuses them
 rule_subscription    one subscription's rule state and backlog
-session_rules        per-session state for migrating the rules of non-durable sessions
 replay               the position, buffers and stored form of a subscription with `since`
-overlap              the marks and the buffer of a non-durable session that moves
+arrival              the buffer of a session without a disk that is moving here
 """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -13,20 +14,21 @@ from cluster.connection_point.filters.context_filters import ContextFilter, Cont
 from cluster.connection_point.filters.filter_quota import HeldFilters
 from cluster.connection_point.queue.guard import Guard
 from cluster.connection_point.queue.interface import HeldSubscription, SessionQueue
+from cluster.connection_point.queue.marks import SessionMarks
 from cluster.connection_point.queue.outbox import MemoryQueue, Position
+from cluster.connection_point.queue.residence import Residence
 from cluster.connection_point.retained.in_flight import RecentValues
 from cluster.connection_point.retained.initial import Initial
+from cluster.connection_point.state.arrival import Arrival
 from cluster.connection_point.state.endpoint import ClientEndpoint
-from cluster.connection_point.state.overlap import Overlap
 from cluster.connection_point.state.publish_permissions import RefusedPublications
 from cluster.connection_point.state.replay import Replay
-from cluster.connection_point.state.session_rules import SessionRules
 from cluster.connection_point.state.trace_buffer import Trace
 from cluster.connection_point.stored_policy import StoredPolicy
-from cluster.helpers.empty import NO_DICT, NO_LIST, NO_SET
+from cluster.helpers.empty import NO_DEQUE, NO_DICT, NO_LIST, NO_SET
 from cluster.language.tree import Scalar
 from cluster.messages import ClientKey, Peer, Run, SubscriptionChange
-from cluster.messages.handover import SharedMatch
+from cluster.messages.handover import Match
 from cluster.rules.subscription import plain_filter
 from cluster.users.budgets import PublishingBudget
 from cluster.users.gate import LoggedIn
@@ -37,13 +39,13 @@ from cluster.wire.compression import Decompressor
 from cluster.wire.frames import Bye
 from cluster.wire.mqtt_state import GuestLogin
 from cluster.wire.results import ACKNOWLEDGER, PUBLISHER_PREFIX
-from cluster.wire.sequences import Watermarks
 
 if TYPE_CHECKING:
     from cluster.connection_point.state.rule_subscription import RuleSubscription
 
 TURN_US = 1000
 """The processing time that one client gets per scheduling round, in approximate CPU microseconds."""
+RETAINED_IN_FLIGHT_MAX = 10_000
 NO_OUTBOX = MemoryQueue(window=1, flight_bytes=1, queue_messages=1, queue_bytes=1, frame_bytes=1)
 """The outbox of all durable sessions. It stays empty, because they have their own queues."""
 _FIRST_IS_LIVE = np.arange(64) == 0
@@ -264,10 +266,20 @@ class ClientSubscriptions:
 
     An entry stays for as long as one of those publications may arrive again as a live match.
     """
+    retained_in_flight: deque[Match] = field(default_factory=lambda: NO_DEQUE)
+    """The retained messages that a session without a disk received while they were still in flight.
+
+    Here, `initials` and then the watermarks drop their live copies. After a move, only this list does.
+    """
     replays: dict[int, Replay] = field(default_factory=dict)
     """The subscriptions with `since` or `warm`, including those that are closing."""
     unanswered: int = 0
     """The number of a durable session's subscription changes that the matchers have not confirmed."""
+
+    def remember_retained(self, in_flight: list[Match]) -> None:
+        if in_flight:
+            self.retained_in_flight = self.retained_in_flight or deque(maxlen=RETAINED_IN_FLIGHT_MAX)
+            self.retained_in_flight.extend(in_flight)
 
     def set_live(self, number: int, is_live: bool) -> None:
         if self.live is _FIRST_IS_LIVE:
@@ -311,6 +323,7 @@ class Session:
     access_point: Peer
     outbox: MemoryQueue
     queue: SessionQueue = field(init=False)  # `durable` if there is one, otherwise `outbox`
+    residence: Residence = field(init=False)  # that of `queue`
     durable: DurableSession | None = field(default=None, init=False)
     permission: Permission = EVERYTHING_ALLOWED
     guest: GuestLogin | None = None
@@ -325,7 +338,8 @@ class Session:
     """Since when the client has been blocking publishers without consuming anything."""
     drops_reported_ms: int | None = None
     rule_subscriptions: dict[int, RuleSubscription[Session]] = field(default_factory=dict)
-    rules: SessionRules = field(default_factory=SessionRules)
+    receives: str | None = None  # `rules_permission`, for a session without a disk
+    takes_notices: bool = False  # whether the connected client can decode notices about skipped readings
     supports_rules: bool = False  # this and the next two are capabilities that the client declared in its Hello
     knows_shared_rules: bool = False
     knows_past: bool = False
@@ -344,31 +358,25 @@ class Session:
     context_filters: ContextFilters | None = None
     was_asked_to_move: bool = False
     """Whether the client was sent Move. It then migrates even if this connection point's removal is cancelled."""
-    moved: bool = False
-    """Whether the client has migrated to another connection point.
-
-    It has resubscribed there, and stays connected here only for the notifications still in flight.
-    """
-    arrived: bool = False
-    """Whether the last in-flight notification for a migrated client has been queued here."""
-    overlap: Overlap | None = None
-    """The deduplication of a clean MQTT session that is moving away, or of any session that `has_moved_here`."""
-    has_moved_here: bool = False  # true from the start of a move to here, while a session needs its `overlap`
-    given: list[SharedMatch] | None = None
-    """What its shared subscriptions have received since the session began to move away; None unless it does."""
-    awaits_socket: bool = False
-    """Whether the session has moved here ahead of its MQTT connection."""
+    arrival: Arrival | None = None
+    """Set while a session without a disk is ARRIVING."""
 
     def __post_init__(self) -> None:
-        self.queue = self.outbox
+        self.queue, self.residence = self.outbox, self.outbox.residence
 
     def make_durable(self, durable: DurableSession) -> None:
         """Replace the in-memory queue with a durable one, and share the state that the durable queue persists."""
         self.outbox = NO_OUTBOX
         self.queue = self.durable = durable
+        self.residence = durable.residence
         self.subscriptions.serving = durable.reservations.serving
         self.subscriptions.initials = durable.reservations.initials
         self.context = durable.context
+
+    def expect_move(self, arrival: Arrival, donor: int | None = None, handover: int = 0) -> None:
+        """Make a new session without a disk the copy of one at another connection point."""
+        self.residence.arrive(donor, handover)
+        self.arrival, self.queue.marks = arrival, SessionMarks()
 
     @property
     def as_durable(self) -> DurableSession:
@@ -377,9 +385,14 @@ class Session:
         return self.durable
 
     @property
-    def marks(self) -> Watermarks | None:
-        """The session's own watermarks, which replace the connection point's for some time after a move."""
-        return self.overlap.marks if self.overlap is not None and self.has_moved_here else self.queue.marks
+    def may_change(self) -> bool:
+        """Whether a change of the subscriptions or the context may proceed. Only a durable session's move delays it."""
+        return self.durable is None or self.residence.may_change
+
+    @property
+    def has_successor(self) -> bool:
+        """Whether an SDK client has subscribed again elsewhere, and stays only for the notifications in flight."""
+        return self.durable is None and not self.publications.is_mqtt and self.residence.is_leaving
 
     @property
     def subscription_texts(self) -> Mapping[int, AskedSubscription | HeldSubscription]:
@@ -395,17 +408,12 @@ class Session:
     @property
     def rules_permission(self) -> str | None:
         """The receive permission under which the session's rules built their state; None if it never had a rule."""
-        return self.rules.receives if self.durable is None else self.durable.receives
+        return self.receives if self.durable is None else self.durable.receives
 
     @property
     def is_condition(self) -> bool:
         """Whether this is the internal session of a condition: a named rule that the cluster runs."""
         return self.client_id.startswith(PUBLISHER_PREFIX) and self.client_id != ACKNOWLEDGER
-
-    @property
-    def is_frozen(self) -> bool:
-        """Whether the session's rule state is being moved to another connection point, and must not change."""
-        return self.rules.are_stopped or self.queue.frozen
 
     @property
     def is_within_limit(self) -> bool:

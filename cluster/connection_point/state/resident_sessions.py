@@ -10,7 +10,6 @@ from collections.abc import Iterator
 
 from cluster.config import Config, Durable, Flow
 from cluster.config.sinks import sink_of
-from cluster.connection_point.durable import deduplication
 from cluster.connection_point.durable.queue import SharedUsage
 from cluster.connection_point.durable.restoring import restore_session
 from cluster.connection_point.durable.session import DurableSession
@@ -77,7 +76,7 @@ class ResidentSessions:
         """Restore the sessions from disk after a restart. Return them all, including those that were moving here."""
         for saved in recovered.sessions:
             session = restore_session(saved, self.journal, self.usage, *self._limits())
-            if session.arriving is None:
+            if not session.residence.is_arriving:
                 self._add(session)
             else:
                 self._arriving[session.client_id] = session
@@ -129,8 +128,3 @@ class ResidentSessions:
             del self._arriving[session.client_id]
         session.end()
         self.journal.write(EndSession(session.number))
-
-    def restart_mark_expiry(self) -> None:
-        """Restart the expiry timer of migrated sessions' deduplication state, because a recovery begins."""
-        for session in self._sessions.values():
-            deduplication.restart_mark_expiry(session)

@@ -9,13 +9,15 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 import msgspec
 
 from cluster.connection_point.retained.initial import Initial
-from cluster.connection_point.state.session_rules import Sequences
 from cluster.rules.keys import Key
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.records import RuleRecorder
 from cluster.rules.rows import RuleBudget, RuleInput, size_of
 from cluster.rules.running import RunningRule
 from cluster.rules.skips import Skip
+
+Sequences = dict[tuple[str, int], int]
+"""Maps (publisher, instance) to a sequence number."""
 
 Taken = deque[tuple[int, int, str, int, int, Key | Skip | None]]
 """A log of the readings that rules recently processed or skipped.

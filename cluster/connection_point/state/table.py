@@ -5,9 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from cluster.connection_point.notes import DueWill, PublicationId
-from cluster.connection_point.state.overlap import Overlap
 from cluster.connection_point.state.records import Connection, Session
-from cluster.connection_point.state.session_rules import ComingState
 from cluster.connection_point.state.shared_rules import SharedRules
 
 
@@ -28,8 +26,6 @@ class ClientTable:
     """The numbers of the sessions whose subscriptions or queues have changed since the last tick."""
     stalled: dict[int, Session] = field(default_factory=dict)
     """The sessions, by number, that may have `Session.stalled_ms` set."""
-    moved_here: list[Session] = field(default_factory=list)
-    """The sessions that have `has_moved_here` set, including some that have ended."""
     due_wills: dict[PublicationId, DueWill] = field(default_factory=dict)
     """The wills of persistent sessions, from when they are due until they are acknowledged and deleted from disk."""
     placed: dict[str, str] = field(default_factory=dict)
@@ -39,12 +35,9 @@ class ClientTable:
     def __post_init__(self) -> None:
         self.shared_rules = SharedRules(self.sessions)
 
-    def expect_move(self, session: Session, *, buffers: bool) -> Overlap:
-        """Prepare a new session without a disk to continue one at another connection point."""
-        session.rules.coming, session.overlap, session.has_moved_here = ComingState(), Overlap(), True
-        session.overlap.buffer = [] if buffers else None
-        self.moved_here.append(session)
-        return session.overlap
+    def moves_itself(self, session: Session) -> bool:
+        """Return whether this is an ordinary SDK session, whose client opens the copy at the receiver."""
+        return session.durable is None and session.connection is not None and not self.is_mqtt(session)
 
     def is_mqtt(self, session: Session) -> bool:
         """Return whether a session's client is connected over MQTT."""

@@ -143,7 +143,7 @@ class SubscriptionIntake:
 
     def _withdraw(self, session: Session, number: int, refusal: frames.Refused) -> bool:
         """Close a new subscription, and then refuse its request. Return False if its session must not change now."""
-        if self._client_departure.session_sender.moves(session):
+        if not session.may_change:
             return False
         self.unsubscribe(session, frames.Unsubscribe(refusal.request, number))
         self._changes.in_flight[session.subscriptions.closing[number]].refusal = refusal

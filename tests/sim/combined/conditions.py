@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 
-from cluster.connection_point.rules import divisions
+from cluster.connection_point.migration import divisions
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER
 from cluster.rules.keys import ALL_BUCKETS, BUCKETS
 from cluster.wire.results import publisher_of
@@ -34,7 +34,7 @@ RULES = (
     ON_THE_CLOCK,
 )
 DELIVERING = ((MATCHER, EXIT_POINT), (EXIT_POINT, CONNECTION_POINT))
-STAGES = ("bringing", "held", "flushing", "flushed", "handing", "taken")
+STAGES = ("OFFERED", "HELD", "FLUSHED", "CUTTING", "SENT", "taken")
 
 
 class Conditions:
@@ -44,8 +44,7 @@ class Conditions:
         self._results = defaultdict(lambda: defaultdict(list))
         """By condition and key."""
         self.faults = {"conditions": self._ambush, "failed-donor": self._fail_donor}
-        self._hand = divisions.Divisions._hand
-        run.patch(divisions.Divisions, "_hand", lambda own, division: self._hand_or_fail(own, division))
+        run.patch(divisions.Division, "may_send", lambda division: self._send_or_fail(division))
         run.patch(divisions, "KEYS_AT_ONCE", run.rng.choice((4, 1000, 1000)))
 
     async def start(self):
@@ -107,9 +106,9 @@ class Conditions:
             found = [
                 (peer, one) for peer, own in self.network.parts().items() for one in own.divisions.pending.values()
             ]
-            for donor, division in (pair for pair in found if pair[1].stage in stages):
-                self.run.note(f"a division at {donor} is {division.stage}")
-                taker = donor._replace(slot=division.cut.receiver)
+            for donor, division in (pair for pair in found if _stage_of(pair[1]) in stages):
+                self.run.note(f"a division at {donor} is {_stage_of(division)}")
+                taker = donor._replace(slot=division.stored.receiver)
                 if rng.random() < 0.5:  # delay one process's writes, so that a crash can lose them
                     self.network.stall(rng.choice((donor, donor, taker)), SLOW_DISK_S)
                     await asyncio.sleep(rng.uniform(0, SLOW_DISK_S))
@@ -128,19 +127,21 @@ class Conditions:
         await asyncio.sleep(4)
         self._fails = False
 
-    def _hand_or_fail(self, own, division):
+    def _send_or_fail(self, division):
+        own = division._owner
         if self._fails:
-            self._fails = False
+            self._fails, division.fails = False, True
             self.network.loop.call_later(0.05, self._end_rule, own, division.subscription)
-            return
-        self._hand(own, division)
+        if getattr(division, "fails", False):
+            return False
         if self.run.has_faults and self.run.sometimes("aim", 0.2):
             self._lose_writes(own, SLOW_DISK_S)
+        return True
 
     def _end_rule(self, own, subscription):
         """End a donor's rule after the cut, as a failed replay does. A crash loses that end, so it has no effect."""
         self.run.note("the rule of a donor ends")
-        own._rule_runner.end(subscription.session, subscription.number, {"code": "past", "reason": "", "limit": None})
+        own.rule_runner.end(subscription.session, subscription.number, {"code": "past", "reason": "", "limit": None})
         self._lose_writes(own, 1.2)
 
     def _lose_writes(self, own, seconds):
@@ -158,7 +159,7 @@ class Conditions:
         ]
         if any(own.divisions.pending for own in parts.values()):
             return "a division does not end"
-        if waiting := [one.client_id for _, one in sessions if one.durable.unsettled or one.durable.arriving]:
+        if waiting := [one.client_id for _, one in sessions if one.durable.unsettled or one.residence.is_arriving]:
             return f"{waiting} are not at rest"
         for number in range(len(self._rules)):
             name = f"condition/d{number}"
@@ -225,3 +226,8 @@ def _timed(results):
 async def _read(subscription, found):
     async for one in subscription:
         found.append((one.per, _told(one)))
+
+
+def _stage_of(division):
+    handover = division._owner._handovers.pending.get(division.residence.handover)
+    return "taken" if handover is None else handover.step.name

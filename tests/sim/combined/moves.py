@@ -12,11 +12,18 @@ from itertools import permutations
 from cluster import messages as m
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.endpoints.mqtt_clients import MqttEndpoint
-from cluster.connection_point.migration.session_sender import SessionSender
+from cluster.connection_point.migration.client_moves import ClientMoves
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, Peer
 
 STEPS = 28
 """About as many as the longest moves have."""
+
+
+def detail_of(message):
+    """Return what distinguishes the steps of a handover that have one type of message."""
+    if type(message) in (m.PrepareMove, m.TransferSession):
+        return type(message.offer if type(message) is m.PrepareMove else message.cut).__name__
+    return message.word if type(message) is m.AboutHandover else ""
 
 
 class Moves:
@@ -25,8 +32,8 @@ class Moves:
         self._pair, self._steps, self._target, self._began = (), set(), 0, -1
         relocate = MqttEndpoint._relocate
         run.patch(MqttEndpoint, "_relocate", lambda *given: (self._relocating(given[0]), relocate(*given)))
-        self._held_wills, restore = [], SessionSender.restore
-        run.patch(SessionSender, "restore", lambda sender: (self._restoring(sender), restore(sender)))
+        self._held_wills, restore = [], ClientMoves.restore
+        run.patch(ClientMoves, "restore", lambda sender: (self._restoring(sender), restore(sender)))
         if run.features & {"moves", "placement"}:
             send = PeerChannel.send
             run.patch(PeerChannel, "send", lambda *given: (self._relayed(*given), send(*given)))
@@ -77,8 +84,8 @@ class Moves:
         self.network.relocated.add(self.network.sockets.get(endpoint.connection.number))
 
     def _restoring(self, sender):
-        for one in map(sender._resident_sessions.find, sender._resident_sessions.client_ids):
-            if one.frozen_to is not None and one.mqtt is not None and one.mqtt.will is not None:
+        for one in (session.durable for session in sender._table.sessions.values()):
+            if one.residence.is_cut and one.mqtt is not None and one.mqtt.will is not None:
                 self._held_wills.append(one.mqtt.will.payload)
 
     def has_held(self, will):
@@ -101,7 +108,7 @@ class Moves:
             self._step(peer, one)
 
     def _step(self, peer, what):
-        step = f"{peer}: {type(what).__name__} {getattr(what, 'word', '')}"
+        step = f"{peer}: {type(what).__name__} {detail_of(what)}"
         if peer in self._pair and step not in self._steps and self.run.has_faults:
             self._steps.add(step)
             self.run.note(f"step {len(self._steps)} of the move, {step}")
@@ -134,7 +141,7 @@ class Moves:
             kinds = {
                 "forwarded devices": any(one.client.connection.is_mqtt for one in machine._forwarded.homes.values()),
                 "held wills": parts.held_wills.held,
-                "departures": parts.client_moves.is_busy or parts.client_departure._needs_barrier(),
+                "departures": parts.client_moves.is_busy or parts.handovers.pending or parts.view_barrier.waiting,
                 "arrivals": machine._mqtt.arrivals or machine._arrivals.stand_ins,
                 "suspended devices": any(one._protocol._suspension for one in machine._mqtt.clients.values()),
                 "closed sockets": (parts.connections.sockets | machine._mqtt.clients).keys() - self.network.sockets,

@@ -81,7 +81,7 @@ def _users_in_force_early():
 
 
 RIGHTS, PERMISSION = "users.publishing_rights.PublishingRights", "users.permission.Permission"
-PROGRESS, DIVISIONS = ".durable.delivery_progress.DeliveryProgress", ".rules.divisions.Divisions"
+PROGRESS, DIVISION = ".durable.delivery_progress.DeliveryProgress", ".migration.divisions.Division"
 SOURCES, EXCHANGES = ".interest.own_sources.OwnSources", "mqtt.exchanges.Exchanges"
 SYNC = ".clients.clock_sync.ClockSync"
 
@@ -109,7 +109,7 @@ MUTANTS = {
         lambda old, self, found: old(self, found._replace(took=[])),
     ),
     "taken-by-both-homes": around(".durable.moving.take_over", lambda old, *given, **_: old(*given[:-1], [])),
-    "marks-end-early": returns(".durable.marks.SessionMarks.tick_expiry", value=True),
+    "marks-end-early": returns(".queue.marks.SessionMarks.tick_expiry", value=True),
     "arrival-counts-as-seen": after("client.core.positions.Positions.arrived", lambda self, at: self.hand(at)),
     "stale-acknowledgement": around(".publishing.publication_intake.PublicationIntake.end", _stale_acknowledgement),
     # MQTT
@@ -162,10 +162,10 @@ MUTANTS = {
         lambda old, self, session, chunk, repeated: joined([old(self, session, one, repeated) for one in chunk.rows()]),
     ),
     # Divided conditions
-    "no-barrier": after(f"{DIVISIONS}.received", lambda self, _: (self.view_change(), self.flushed())),
-    "no-watermarks": before(f"{DIVISIONS}._save", lambda _, division: division.cut.marks.clear()),
+    "no-barrier": changed(f"{DIVISION}.needs_barrier", lambda _: False),
+    "no-watermarks": before(f"{DIVISION}._save", lambda division: division.stored.marks.clear()),
     "donor-goes-on": after("rules.running.RunningRule.divide", lambda self, *_: setattr(self, "buckets", None)),
-    "cut-not-stored": returns(f"{DIVISIONS}._save"),
+    "cut-not-stored": returns(f"{DIVISION}._save"),
     "narrows-early": around(".routing.changes.PendingChanges.update_member", _without_gate),
     # Worker groups
     "partition-released-early": returns("client.groups.member.Member._is_handling", value=False),

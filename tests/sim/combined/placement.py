@@ -13,7 +13,7 @@ from collections import Counter
 
 from cluster.connection_point.migration import key_hints, shedding
 from cluster.connection_point.migration.client_moves import ClientMoves
-from cluster.connection_point.rules.divisions import buckets_of
+from cluster.connection_point.migration.divisions import buckets_of
 from cluster.coordinator import key_affinity, rebalancing
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.rules.keys import bucket_bit, key_of_values

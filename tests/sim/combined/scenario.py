@@ -15,6 +15,7 @@ import msgspec
 from cluster import config
 from cluster.config.sections import ClientLimits
 from cluster.connection_point import machine
+from cluster.connection_point.migration.durable_cargo import DurableCargo
 from cluster.exit_point import machine as exit_point
 from cluster.helpers import fast_paths
 from cluster.messages import CONNECTION_POINT, EXIT_POINT
@@ -182,7 +183,7 @@ class Run:
                 one for one in ("durable_queued", "durable_bytes", "held_runs", "durable_arriving") if gauges[one]
             ]:
                 return f"{peer} still has {left}"
-            if parts.client_departure.is_closed or parts.session_sender.pending:
+            if parts.client_departure.is_closed or parts.handovers.counts[DurableCargo]:
                 return f"{peer} is still leaving"
             for session in parts.resident_sessions:
                 session.check()

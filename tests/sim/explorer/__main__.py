@@ -30,7 +30,7 @@ from tests.sim.explorer.states import CLIENTS
 @click.option("--replay", is_flag=True, help="Print the trace of one schedule, with the faults of the next options.")
 @click.option("--hold", default="", help="A lane such as ep0>cp2, or a disk such as cp2.")
 @click.option("--crash", help="A process such as ep0, or coordinator.")
-@click.option("--step", default="before", help="When it crashes: before, stuck, or a step such as cp:PrepareMove.")
+@click.option("--step", default="before", help="When it crashes: before, stuck, or a step such as cp:CancelMove.")
 @click.option("--late", is_flag=True, help="The publishers retransmit only after the operation.")
 def main(operations, passes, one_in, first, seeds, jobs, shorten, mutant, clients, replay, hold, crash, step, late):
     warm()  # compiles the index once for all forks

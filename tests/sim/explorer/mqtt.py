@@ -12,7 +12,7 @@ from cluster.mqtt.reasons import Reason
 from tests.sim.client import require
 from tests.sim.combined.devices import Device, MqttClient
 from tests.sim.combined.ledger import Delivery
-from tests.sim.combined.messages import Message
+from tests.sim.combined.messages import Message, number_in
 from tests.sim.combined.roles import BOSS
 from tests.sim.explorer.accounts import COUNT, Subscribed
 from tests.sim.explorer.operations import DONOR
@@ -190,7 +190,9 @@ class Subscriber(Connected):
 
     def _once(self, packet):
         """Return why a packet cannot be a duplicate. The protocol allows one with DUP, and after another SUBSCRIBE."""
-        if self.account.is_group and self.site.crashes and self.account.may_repeat(packet.payload, "shared repeat"):
+        is_unacknowledged = self.site.ledger.messages[number_in(packet.payload)].answered >= self.site.crashed_at
+        is_excused = self.account.is_group and self.site.crashes and is_unacknowledged
+        if is_excused and self.account.may_repeat(packet.payload, "shared repeat"):
             return ""
         may_repeat = self._requests > 1 or (len(self.connections) > 1 and packet.qos == 1 and packet.duplicate)
         return "" if may_repeat else f"with QoS {packet.qos}"

@@ -2,12 +2,23 @@
 
 from __future__ import annotations
 
-from tests.sim.combined.mutants import after, around, changed, returns
+from unittest.mock import patch
+
+from cluster.connection_point.migration.handover import Step
+from tests.sim.combined.mutants import after, around, before, returns
 from tests.sim.edge.mutants import together
 
+HANDOVERS = ".migration.handover.Handovers"
 
-def _keep_copies(_, sender):
-    sender.cancel_barrier()
+
+def _by_watermarks(old, intake, session, *given):
+    with patch.object(session.queue, "marks", session.queue.marks if session.residence.is_leaving else None):
+        return old(intake, session, *given)
+
+
+def _keep_copies(_, handovers):
+    for one in list(handovers._in[Step.HELD]):
+        handovers._hold(one)
 
 
 def _grant_nothing(former, *_):
@@ -22,9 +33,13 @@ def _full_window():
 MUTANTS = {
     "window-stays-full": _full_window,
     "retained-come-again": returns("client.core.served.Served.connecting"),
-    "copy-survives-recovery": around(".migration.session_sender.SessionSender.recover", _keep_copies),
-    "successor-survives-recovery": returns(".migration.successors.Successors.recover"),
-    "taker-deduplicates": changed(".state.records.Session.marks", lambda _: property(lambda one: one.queue.marks)),
-    "retained-copy-follows": returns(".state.session_rules.SessionRules.remember"),
-    "frozen-session-forgotten": returns(".migration.session_sender.SessionSender.restore"),
+    "receiver-sends-early": returns(".state.arrival.Arrival.keeps", value=False),
+    "copy-survives-recovery": around(f"{HANDOVERS}.recover", _keep_copies),
+    "successor-survives-recovery": returns(".migration.memory_receiver.MemoryReceiver._close_if_doubtful"),
+    "taker-deduplicates": around(".delivery.notification_intake.NotificationIntake._deduplicate", _by_watermarks),
+    "retained-copy-follows": returns(".state.records.ClientSubscriptions.remember_retained"),
+    "cut-without-shared-matches": before(
+        ".queue.residence.Residence.restore_cut", lambda _, __, matches: matches.clear()
+    ),
+    "frozen-session-forgotten": returns(f"{HANDOVERS}.resume"),
 }

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cluster.connection_point.rules.divisions import buckets_of
+from cluster.connection_point.migration.divisions import buckets_of
 from tests.sim.client import require
 from tests.sim.combined.sinks import ResizedSink
 from tests.sim.explorer.accounts import COUNT, Subscribed

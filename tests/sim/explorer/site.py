@@ -15,6 +15,7 @@ import asyncio
 import random
 from contextlib import ExitStack, contextmanager
 from itertools import permutations
+from math import inf
 
 from cluster import messages as m
 from cluster.config import config_from
@@ -26,7 +27,7 @@ from cluster.testing.assembly import Assembly
 from tests.sim.client import Violation
 from tests.sim.combined.faults import Faults
 from tests.sim.combined.ledger import Ledger
-from tests.sim.combined.moves import Moves
+from tests.sim.combined.moves import Moves, detail_of
 from tests.sim.combined.network import Network
 from tests.sim.combined.roles import Edition, History, Rights
 from tests.sim.combined.scenario import Run
@@ -78,6 +79,7 @@ class Site(Run):
         self.is_active, self.has_faults, self.deliveries, self.crashes, self.upheavals = True, True, 0, 0, []
         self.findings, self.excuses, self.accounts, self.cut_off = {}, set(), {}, set()
         self.orphans, self.suspended, self._donors, self.is_playing = set(), {}, {}, False
+        self.crashed_at = inf
         self.keys, self.has_machines = self._operation.keys, self._operation.has_machines
         self.is_free, self._is_back, self._beat = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._types, self._new_types, self._is_operating, self._hold, self._tasks = set(), [], False, None, set()
@@ -173,7 +175,7 @@ class Site(Run):
     def _saw(self, peer, what):
         """Start a step at the first message or write of its type from a layer."""
         name = f"{LAYERS.get(peer.layer, 'coordinator')}:{type(what).__name__}"
-        name += f":{what.word}" if type(what) is m.AboutHandover else ""
+        name += f":{detail}" if (detail := detail_of(what)) else ""
         if type(what) in (m.Prepare, m.Begin, m.Commit, m.Retire) and (change := self._view_change()):
             name += f":{change}"
         if self._trace is not None and type(what) not in (m.Relay, m.Heartbeat, m.Answer):
@@ -225,12 +227,13 @@ class Site(Run):
 
     def _crash(self, crash):
         network, victim = self.network, self.processes()[crash.victim]
+        self.crashed_at = self.now
         connected = {one.name for one in network.sockets.values() if one.peer == victim}
         parts = network.parts().get(victim)
         involved = connected | {one.client_id for one in (parts.table.sessions.values() if parts else ())}
         sessions = (one for own in network.parts().values() for one in own.table.sessions.values())
         involved |= {
-            one.client_id for one in sessions if one.awaits_socket and self._donors.get(one.client_id) == victim
+            one.client_id for one in sessions if _awaits_socket(one) and self._donors.get(one.client_id) == victim
         }
         if victim == COORDINATOR_PEER:
             self.note("the coordinator crashes")
@@ -327,3 +330,7 @@ class Site(Run):
         if not unrest and (left := self._unrest() or self.moves.unrest()):
             return {"the cluster": f"liveness: {left}"}
         return unrest
+
+
+def _awaits_socket(session):
+    return session.residence.awaits_socket or (session.arrival is not None and session.publications.is_mqtt)

@@ -13,7 +13,7 @@ from actors.commands.condition import _runs_on
 from cluster.config import Config, Durable, FoldingSettings, Layers
 from cluster.connection_point.conditions import running
 from cluster.connection_point.inspection.limit_watch import _subject
-from cluster.connection_point.rules.divisions import Divisions
+from cluster.connection_point.migration.divisions import Division
 from cluster.coordinator import divisions
 from cluster.coordinator.divisions import next_division, parts_after
 from cluster.messages import CONNECTION_POINT, Definition, Peer
@@ -111,8 +111,8 @@ async def test_barriers_do_not_prevent_a_division(monkeypatch):
 @simulated
 async def test_readings_that_arrive_while_the_state_is_on_its_way_count_once(monkeypatch):
     """They cause more results than the quota of a session allows."""
-    hand, waiting = Divisions._hand, []
-    monkeypatch.setattr(Divisions, "_hand", lambda *arguments: waiting.append(arguments))
+    waiting = []
+    monkeypatch.setattr(Division, "may_send", lambda one: waiting.append(one))
     folding = FoldingSettings(divide_keys=10)
     config = Config(layers=Layers(connection_points=2), folding=folding, durable=Durable(queue_messages=30))
     async with LocalCluster(config=config) as cluster, cluster.connect() as client:
@@ -125,7 +125,7 @@ async def test_readings_that_arrive_while_the_state_is_on_its_way_count_once(mon
         retiring = asyncio.create_task(client.retire(station=1))
         await asyncio.sleep(0.02)
         assert not retiring.done(), "the key may be among those on their way"
-        hand(*waiting[0])
+        monkeypatch.undo()
         found = await take(counts, 5 * len(STATIONS) + 1)
         assert await retiring == 1
         for station in STATIONS:
@@ -135,7 +135,7 @@ async def test_readings_that_arrive_while_the_state_is_on_its_way_count_once(mon
 
 @simulated
 async def test_the_donor_receives_its_former_keys_until_the_cut_is_on_disk(monkeypatch):
-    cut, waiting = Divisions._cut, []
+    cut, waiting = Division.cut, []
     async with cluster_of(2) as cluster, cluster.connect() as client:
         await client.define("count", COUNT)
 
@@ -150,7 +150,7 @@ async def test_the_donor_receives_its_former_keys_until_the_cut_is_on_disk(monke
             await asyncio.sleep(0.2)
             return gauge(cluster, "folded") - before
 
-        monkeypatch.setattr(Divisions, "_cut", cut_on_stalled_disks)
+        monkeypatch.setattr(Division, "cut", cut_on_stalled_disks)
         await receptions()
         await until(lambda: waiting)
         assert await receptions() == len(STATIONS), "a crash would undo the cut"

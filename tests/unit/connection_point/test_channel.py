@@ -8,7 +8,8 @@ import pytest
 from cluster.connection_point import channel
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
-from cluster.messages import CONNECTION_POINT, ToClient, TransferRules
+from cluster.messages import CONNECTION_POINT, ToClient, TransferSession
+from cluster.messages.handover import MemoryCut
 
 
 def view(*incarnations):
@@ -59,7 +60,7 @@ def test_messages_arrive_once_and_in_order(seed, monkeypatch):
 
 def test_a_migration_does_not_delay_small_messages_or_exceed_the_window():
     sender, receiver = End(0), End(1)
-    sender.channel.send(1, TransferRules(1, 2, "lab", 3, bytes(4 * channel.WINDOW_BYTES)))
+    sender.channel.send(1, TransferSession(1, "lab", MemoryCut([], [], None, bytes(4 * channel.WINDOW_BYTES))))
     sender.channel.send(1, ToClient(1, b"ping"))
     relays = sender.take()
     assert sum(len(relay.data) for relay in relays if relay.is_bulk) == channel.WINDOW_BYTES

@@ -8,7 +8,7 @@ import pytest
 from cluster.client import Client
 from cluster.config import config_from
 from cluster.config.changes import LIVE_LIMITS
-from cluster.connection_point.durable import deduplication
+from cluster.connection_point.queue import deduplication
 from cluster.errors import KittiwakeError
 from cluster.testing import LocalCluster
 from tests.support.conversation import simulated

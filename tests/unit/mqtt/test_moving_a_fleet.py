@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from cluster.config import Durable
-from cluster.connection_point.durable import recent_publishers
 from cluster.connection_point.durable.state import SavedState
-from cluster.connection_point.migration import session_sender
+from cluster.connection_point.migration import handover
+from cluster.connection_point.queue import recent_publishers
 from cluster.messages import ClientsMoved, DurableMoved, Send
 from cluster.mqtt.packets import (
     Properties,
@@ -59,7 +59,7 @@ def test_a_session_takes_only_the_watermarks_of_its_own_publishers(restarts):
 
 
 def test_sessions_that_move_in_batches_lose_and_duplicate_nothing(monkeypatch):
-    monkeypatch.setattr(session_sender, "PER_TICK", 1)
+    monkeypatch.setattr(handover, "PER_TICK", 1)
     site = Site()
     for number in range(6):
         site.device(f"d{number}", slot=1, **PERSISTENT).say(SubscribePacket(1, (TopicRequest("cmd", 1),)))

@@ -27,7 +27,6 @@ from dataclasses import dataclass, field
 
 from cluster.connection_point.filters.context_filters import ContextFilter, ContextFilters, Filing, SharedPredicate
 from cluster.connection_point.filters.filter_task import ParsedSubscription
-from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.retained.initial import Initial, frame_of
 from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.routing.changes import PendingChanges
@@ -98,7 +97,6 @@ class ContextSwitching:
         retained: RetainedService,
         filter_work: FilterWork,
         filter_parsing: FilterParsing,
-        client_departure: ClientDeparture,
         rule_runner: RuleRunner,
     ) -> None:
         self._clock = clock
@@ -112,7 +110,6 @@ class ContextSwitching:
         self._retained = retained
         self._filter_work = filter_work
         self._filter_parsing = filter_parsing
-        self._client_departure = client_departure
         self._rule_runner = rule_runner
         self._busy: dict[int, ContextRequests] = {}
         """The sessions that have pending context changes, in round-robin order."""
@@ -204,7 +201,7 @@ class ContextSwitching:
         """
         session = requests.session
         # While a durable session migrates, the source and the destination must keep the same context.
-        is_moving = self._client_departure.session_sender.moves(session)
+        is_moving = not session.may_change
         spent = 0
         while spent < TURN_US and not is_moving:
             cost = next(requests.steps, None)

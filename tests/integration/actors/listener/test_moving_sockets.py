@@ -121,14 +121,14 @@ async def test_a_device_whose_socket_cannot_be_passed_reconnects_without_a_will(
         return [one for role in roles for one in role.machine.parts.table.sessions.values()]
 
     # No timeout ends the wait for the socket.
-    for module in ("endpoints.arrivals", "migration.connection_sender", "migration.session_receiver"):
+    for module in ("endpoints.arrivals", "migration.handover", "migration.session_receiver"):
         monkeypatch.setattr(f"cluster.connection_point.{module}.STEP_MS", 10**9)
     monkeypatch.setattr(SocketPassing, "_connect", refuse)
     async with shared_cluster(1) as cluster, connect(cluster.doors[0], client_id="watcher") as watcher:
         seen, device = await watcher.subscribe('topic starts_with "gone/"'), await device_of(cluster, **kind)
         replacing = asyncio.create_task(replace(cluster))
         assert (await device.get(DisconnectPacket)).reason == Reason.USE_ANOTHER_SERVER
-        await until(lambda: not any(one.awaits_socket for one in sessions()))
+        await until(lambda: not any(one.residence.awaits_socket or one.arrival for one in sessions()))
         device = await device_of(cluster, **kind)
         await replacing
         device.send(PublishPacket("gone/nobody", b"1"))

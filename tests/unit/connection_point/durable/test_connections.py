@@ -16,6 +16,7 @@ from cluster.messages import (
     Received,
     Serve,
 )
+from cluster.messages.handover import DurableOffer
 from cluster.wire import frames
 from tests.support.cluster.connection_point import publish
 from tests.support.cluster.durable import greet, live_here
@@ -128,7 +129,7 @@ def test_an_answer_of_each_coordinator_lets_a_client_in_once() -> None:
 def brought(bench: Bench, *, frozen: bool, handover: int = 1) -> list[str]:
     """Simulate the other connection point transferring a session here; return all the replies."""
     words = []
-    content = PrepareMove(handover, "lab", frozen, 100, [(0, "a > 1", "block", b"")])
+    content = PrepareMove(handover, "lab", frozen, DurableOffer(100, [(0, "a > 1", "block", b"")]))
     bench.feed(from_peer(bench.machine, OTHER, content))
     for _ in range(3):
         sent = bench.to_peers()

@@ -167,7 +167,9 @@ def with_a_frozen_session() -> Bench:
     before.close(connection)
     session = before.machine.parts.resident_sessions.find("lab")
     assert session is not None
-    moving.freeze(session, OTHER)
+    session.residence.offer(OTHER, 1)
+    session.residence.cut()
+    moving.freeze(session)
     before.drain()
     before.sync()
     return before.again()

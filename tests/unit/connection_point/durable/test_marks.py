@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from cluster.config import Config, Durable
-from cluster.connection_point.durable import deduplication, moving
+from cluster.connection_point.durable import moving
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import SavedSession
+from cluster.connection_point.queue import deduplication
 from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.stored_policy import parse_policy
@@ -101,7 +102,7 @@ def test_marks_end_when_the_time_is_over_and_their_rows_with_them() -> None:
 def test_a_recovery_restarts_the_expiry_of_watermarks() -> None:
     moved = Moved()
     moved.pass_time(1)
-    moved.homes.restart_mark_expiry()
+    deduplication.restart_mark_expiry(moved.session)
     moved.pass_time(1 + AWAY_S, 2 + AWAY_S, 1 + 2 * AWAY_S)
     assert moved.remembers
     moved.pass_time(1.001 + 2 * AWAY_S)
@@ -131,6 +132,7 @@ def test_a_crash_before_that_is_on_disk_brings_them_back() -> None:
 def test_a_session_that_is_about_to_move_again_keeps_them() -> None:
     moved = Moved()
     moved.pass_time(1)
-    moving.freeze(moved.session, 2)
+    moved.session.residence.confirm()
+    moved.session.residence.offer(2, 1)
     moved.pass_time(2 + AWAY_S)
     assert moved.remembers

@@ -117,14 +117,14 @@ async def test_nothing_is_handed_over_before_all_has_come_that_was_matched() -> 
 @simulated
 async def test_another_takes_the_session_when_the_one_that_was_asked_has_left_as_well() -> None:
     async with LocalCluster(connection_points=3) as local, local.connect("p") as publisher:
-        for client_id in ("a", "b"):  # one of them is brought to the connection point 2
+        for client_id in ("a", "b"):
             async with durable(local, client_id, connection_point=1) as client:
                 await client.subscribe("n > 0")
-            async with local.connect("other", connection_point=1):
-                pass  # who is asked depends on the session's number
         await publish(publisher, 1, 2, 3)
         tap = Tap(local)
         tap.lost = 2
+        parts = machine_of(local, LEAVER).parts
+        parts.client_moves.move(list(parts.table.sessions.values()), 2, "")
         await local.admin.scale(connection_points=1)
         assert tap.dropped
         await publish(publisher, 4)
@@ -235,30 +235,37 @@ async def test_the_copy_of_a_session_that_ends_while_it_is_being_frozen_is_disca
         async with durable(local, connection_point=1) as client:
             await client.subscribe("n > 0")
         tap, parts = Tap(local), machine_of(local, LEAVER).parts
-        flushed = parts.session_sender.complete_barrier
+        cut = parts.handovers._cut
 
-        def expire_before_the_write():
-            flushed()
-            if any(one.frozen_to is not None for one in parts.resident_sessions):
-                parts.durable_sessions.end(*parts.table.sessions.values())
+        def expire_before_the_write(handover):
+            cut(handover)
+            parts.durable_sessions.end(handover.cargo.session)
 
-        parts.session_sender.complete_barrier = expire_before_the_write
+        parts.handovers._cut = expire_before_the_write
         await local.admin.scale(connection_points=1)
         assert [type(one) for one in tap.seen if isinstance(one, TransferSession | CancelMove)] == [CancelMove]
 
 
+def held_handover(local):
+    """Return the donor's `Handovers`, and the handover of its only session to slot 0, which has just replied."""
+    parts = machine_of(local, LEAVER).parts
+    parts.client_moves.move(list(parts.table.sessions.values()), OTHER.slot, "")
+    (handover,) = parts.handovers.pending.values()
+    parts.handovers.received(OTHER.slot, AboutHandover(handover.number, handover.cargo.client_id, "held"))
+    return parts.handovers, handover
+
+
 @simulated
-async def test_a_session_is_no_longer_held_once_its_only_receiver_refuses_it():
+async def test_a_held_session_stays_if_its_receiver_refuses_it_after_all():
     async with LocalCluster(connection_points=2) as local:
         async with durable(local, connection_point=1) as client:
             await client.subscribe("n > 0")
-        sender = machine_of(local, LEAVER).parts.session_sender
-        sender.begin([""])
-        ((client_id, hand),) = sender._batch.items()
-        sender.received(OTHER.slot, AboutHandover(hand.handover, client_id, "held"))
-        assert sender.all_held
-        sender.received(OTHER.slot, AboutHandover(hand.handover, client_id, "refused"))
-        assert not sender.all_held
+        await asyncio.sleep(0.1)
+        handovers, handover = held_handover(local)
+        assert not handover.cargo.residence.may_change
+        handovers.received(OTHER.slot, AboutHandover(handover.number, handover.cargo.client_id, "refused"))
+        assert not handovers.pending
+        assert handover.cargo.residence.is_home
 
 
 @simulated
@@ -266,17 +273,14 @@ async def test_a_former_receiver_discards_its_copy_while_the_session_is_frozen_f
     async with LocalCluster(connection_points=3) as local:
         async with durable(local, connection_point=1) as client:
             await client.subscribe("n > 0")
-        sender = machine_of(local, LEAVER).parts.session_sender
-        sender.begin([""])
-        ((client_id, hand),) = sender._batch.items()
-        sender.received(hand.receiver, AboutHandover(hand.handover, client_id, "held"))
-        sender.begin_barrier()
-        sender.complete_barrier()
-        former = 2 - hand.receiver
-        with patch.object(sender._channel, "send") as send:
-            for slot in (hand.receiver, former):
-                sender.received(slot, AboutHandover(hand.handover - 1, client_id, "held"))
-        send.assert_called_once_with(former, CancelMove(hand.handover - 1, client_id))
+        await asyncio.sleep(0.1)
+        handovers, handover = held_handover(local)
+        handovers._cut(handover)
+        earlier = handover.number - 1, handover.cargo.client_id
+        with patch.object(handovers._channel, "send") as send:
+            for slot in (OTHER.slot, 2):
+                handovers.received(slot, AboutHandover(*earlier, "held"))
+        send.assert_called_once_with(2, CancelMove(*earlier))
 
 
 @simulated
@@ -285,7 +289,7 @@ async def test_a_session_that_has_ended_at_its_new_home_is_not_brought_back_by_i
         async with durable(local, connection_point=1) as client:
             await client.subscribe("n > 0")
         source, home = machine_of(local, LEAVER).parts, machine_of(local, OTHER).parts
-        source.session_sender._end = (undeleted := []).append
+        source.client_moves._end_durable = (undeleted := []).append
         await local.admin.scale(connection_points=1, wait=False)
         await until(lambda: undeleted)
         home.older_logins.end_durable(undeleted[0].client_id, home.login_order.floor_us)
@@ -302,7 +306,7 @@ async def test_a_move_ends_if_its_receiver_has_passed_the_session_on_and_left_wi
         async with durable(local, connection_point=0) as client:
             await client.subscribe("n > 0")
         source, receiver = (machine_of(local, OTHER._replace(slot=slot)).parts for slot in (0, 2))
-        with patch.object(source.session_sender, "received", wraps=source.session_sender.received) as received:
+        with patch.object(source.handovers, "received", wraps=source.handovers.received) as received:
             received.side_effect = lambda _, answer: None if answer.word == "taken" else DEFAULT
             source.client_moves.move(list(source.table.sessions.values()), 2, "")
             await until(lambda: len(receiver.resident_sessions))
@@ -320,7 +324,7 @@ async def test_a_condition_that_has_moved_on_is_not_duplicated_by_its_restarted_
             await client.publish({"station": 1, "x": 9})
         source, between, home = (machine_of(local, OTHER._replace(slot=slot)).parts for slot in range(3))
         await asyncio.sleep(1)
-        source.session_sender._end = (undeleted := []).append
+        source.client_moves._end_durable = (undeleted := []).append
         source.client_moves.move(list(source.table.sessions.values()), 1, "")
         await until(lambda: undeleted)
         between.client_moves.move(list(between.table.sessions.values()), 2, "")

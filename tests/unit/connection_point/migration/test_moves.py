@@ -294,7 +294,7 @@ def test_a_client_finishes_its_move_although_the_removal_is_cancelled() -> None:
 
     edge.say(client, frames.Moved())
     edge.drain()
-    assert edge.to_peers() == [(COORDINATOR_PEER, ClientsMoved(0))]
+    assert edge.to_peers() == [(COORDINATOR_PEER, ClientsMoved(0, epoch=1))]
     tell(edge, prepare(next_view(0)))
     tell(edge, Commit(2))
     tell(edge, EpochEnd(1), Peer(EXIT_POINT, 0), drains=True)

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from cluster.client import latest_per_key
 from cluster.client.core.delivery import Delivery
 from cluster.client.core.move import FormerSession
-from cluster.connection_point.migration import successors
 from cluster.messages import COORDINATOR_PEER, EXIT_POINT, Peer, Publications
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import LEAVER, OTHER, QUICK, durable, publish
@@ -120,8 +119,7 @@ async def test_a_gap_at_the_receiver_is_filled_by_the_retransmission(options, ru
 @KINDS
 @RULES
 @simulated
-async def test_a_publication_that_the_receiver_had_for_another_client_is_no_duplicate(options, rule, monkeypatch):
-    monkeypatch.setattr(successors, "REMEMBERED_MS", 1000)  # after a recovery, the marks must outlast this
+async def test_a_publication_that_the_receiver_had_for_another_client_is_no_duplicate(options, rule):
     async with (
         LocalCluster(config=TWO) as local,
         local.connect("p") as publisher,

@@ -9,7 +9,8 @@ import msgspec
 import pytest
 
 from cluster.connection_point import channel
-from cluster.messages import EXIT_POINT, Acknowledge, Peer, RulesTaken, TransferRules
+from cluster.messages import EXIT_POINT, AboutHandover, Acknowledge, Peer, PrepareMove, TransferSession
+from cluster.messages.handover import MemoryCut, SdkOffer
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from tests.support.cluster.durable import LEAVER, OTHER, QUICK, Tap, publish
@@ -44,7 +45,7 @@ async def summing(config=TWO, initial="valid"):
         yield local, publisher, summed
 
 
-@pytest.mark.parametrize("lost", [None, TransferRules, RulesTaken])
+@pytest.mark.parametrize("lost", [None, PrepareMove, TransferSession, AboutHandover])
 @simulated
 async def test_a_sum_continues_and_retained_messages_are_not_processed_again(lost, monkeypatch) -> None:
     monkeypatch.setattr(channel, "RETRANSMIT_MS", 10)
@@ -98,7 +99,7 @@ async def test_a_backlog_that_overflows_restarts_the_rule(monkeypatch) -> None:
     monkeypatch.setattr(channel, "RETRANSMIT_MS", 1 << 60)
     async with summing(config) as (local, publisher, summed):
         tap = Tap(local)
-        tap.at[TransferRules] = lambda: False
+        tap.at[TransferSession] = lambda: False
         await local.admin.scale(connection_points=1, wait=False)
         await until(lambda: not tap.at)
         await publish(publisher, *[1] * 50)
@@ -110,22 +111,30 @@ async def test_a_backlog_that_overflows_restarts_the_rule(monkeypatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("other", "state"), [({}, b"abc"), ({"client_id": "other"}, None), ({"instance": 12345}, None)]
+    ("client_id", "instance", "word"),
+    [
+        (KNOWING.client_id, KNOWING.instance, "held"),
+        ("other", KNOWING.instance, "refused"),
+        (KNOWING.client_id, 12345, "refused"),
+    ],
 )
-def test_a_state_is_taken_from_the_same_client_alone(other, state) -> None:
+def test_a_state_is_taken_from_the_same_client_alone(client_id, instance, word) -> None:
     edge, _ = edge_with(msgspec.structs.replace(KNOWING, moving=True))
-    session = edge.machine.parts.table.by_client_id[KNOWING.client_id]
-    piece = TransferRules(7, session.key, session.client_id, session.instance, b"abc")
-    edge.machine.parts.rule_moves.receive(0, msgspec.structs.replace(piece, **other))
-    assert session.rules.coming.state == state
+    parts, cut = edge.machine.parts, MemoryCut([], [], None, b"abc")
+    session = parts.table.by_client_id[KNOWING.client_id]
+    parts.memory_receiver.offered(0, 7, client_id, SdkOffer(session.key, instance))
+    parts.memory_receiver.transferred(0, 7, client_id, cut)
+    assert session.arrival.cut == (cut if word == "held" else None)
     edge.drain()
-    assert relayed(edge.to_peers()) == [RulesTaken(7)]
+    assert relayed(edge.to_peers()) == [AboutHandover(7, client_id, word), AboutHandover(7, client_id, "taken")]
 
 
 @pytest.mark.parametrize("successor", [-1, 2**63, 2**64 - 1])
 def test_a_successor_that_cannot_be_holds_nobody_up(successor) -> None:
     edge, connection = edge_with(KNOWING)
+    parts = edge.machine.parts
     edge.subscribe(connection, 1, SUM)
     edge.say(connection, frames.MoveOver(True))
+    parts.client_departure.ask(parts.table.by_client_id[KNOWING.client_id], [])
     edge.say(connection, frames.Moved(successor))
-    assert edge.machine.parts.rule_moves.hand_over(edge.machine.parts.table.by_client_id[KNOWING.client_id])
+    assert [(one.receiver, one.step.name) for one in parts.handovers.pending.values()] == [(None, "HELD")]

@@ -1,11 +1,11 @@
-"""Deduplicates publications for a durable session that has moved from one connection point (*home*) to another.
+"""Deduplicates publications for a session that has moved from one connection point (*home*) to another.
 
 A session normally relies on the connection point's watermarks (`delivery/notification_intake.py`), because a
 publication reaches all sessions of a connection point at once. That does not hold after a move. A publication that
 was in flight during the move may be retransmitted after a failure. Either the former home received it and this
 connection point did not, or this connection point received it for other sessions while this session's copy was lost
 with the former home. The session therefore keeps its own *marks*: for each publisher, the last sequence that the
-session received at any home. Each mark is a row on disk. `state/overlap.py` does the same for the other sessions.
+session received at any home. Each mark of a durable session is a row on disk.
 
 All marks of a session are deleted together, `durable.publisher_away_s` (one hour) after the latest of the move, the
 last recovery, and the start of this incarnation. The session then uses the connection point's watermarks again. That is
@@ -31,8 +31,8 @@ from collections.abc import Collection, Iterable, Iterator
 
 import numpy as np
 
-from cluster.connection_point.queue.outbox import Chunk
-from cluster.messages.handover import SharedMatch
+from cluster.connection_point.queue.chunk import Chunk
+from cluster.messages.handover import Mark, Match
 from cluster.wire import columns
 from cluster.wire.sequences import Watermarks
 
@@ -40,7 +40,7 @@ PUBLISHERS_MAX = 200_000
 """The maximum number of publishers whose last sequence number a migrated session remembers."""
 
 
-def matches_of(chunk: Chunk) -> Iterator[tuple[int, SharedMatch]]:
+def matches_of(chunk: Chunk) -> Iterator[tuple[int, Match]]:
     """Yield each match as its publication's index and (subscription number, publisher, instance, sequence)."""
     numbers = iter(columns.unpack(columns.UINT32, chunk.numbers))
     runs, sequences = columns.unpack(columns.UINT32, chunk.run), columns.unpack(columns.UINT64, chunk.sequence)
@@ -50,12 +50,15 @@ def matches_of(chunk: Chunk) -> Iterator[tuple[int, SharedMatch]]:
 
 
 class SessionMarks(Watermarks):
-    def __init__(self, marks: Iterable[tuple[str, int, int]] = ()) -> None:
+    def __init__(self, marks: Iterable[Mark] = (), matches: Iterable[Match] = ()) -> None:
         super().__init__(PUBLISHERS_MAX)
         self.since_ms: int | None = None
         """When the expiry period of these watermarks started; None until the next tick."""
-        self.given: Collection[SharedMatch] = ()
-        """What the session's shared subscriptions received at the former home during the move."""
+        self.matches = set(matches)
+        """Single notifications that the session has received, and that the marks do not cover.
+
+        These are the matches of shared subscriptions during a move, and retained messages that were still in flight.
+        """
         for publisher, instance, sequence in marks:
             self.raise_to((publisher, instance), sequence)
 
@@ -72,10 +75,12 @@ class SessionMarks(Watermarks):
         """
         runs = map(chunk.runs.__getitem__, columns.unpack(columns.UINT32, chunk.run))
         duplicates = self.take(runs, columns.unpack(columns.UINT64, chunk.sequence))
-        if duplicates and shared:
-            kept = []
-            for row, match in matches_of(chunk):
-                number, _, _, _ = match
-                kept.append(match not in self.given if number in shared else row not in duplicates)
-            return chunk.with_hits(np.array(kept))
+        if self.matches or (duplicates and shared):
+            hits = matches_of(chunk)
+            kept = [match not in self.matches and (match[0] in shared or row not in duplicates) for row, match in hits]
+            return chunk if all(kept) else chunk.with_hits(np.array(kept))
         return chunk.select(np.delete(np.arange(len(chunk)), sorted(duplicates))) if duplicates else chunk
+
+    def covers(self, match: Match) -> bool:
+        """Return whether the session has received this notification."""
+        return match[3] <= self.upto(match[1:3]) or match in self.matches

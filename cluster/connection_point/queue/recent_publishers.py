@@ -1,10 +1,10 @@
-"""Tracks the publishers from which a durable session has recently received publications.
+"""Tracks the publishers from which a session has recently received publications.
 
 A migrating session needs the watermarks (`marks.py`) of only these publishers, because no other can retransmit
 something that the session already has. Without this list, each session would take all of its connection point's
 watermarks along, and moving 5,000 devices that publish and subscribe would write 25 million rows.
 
-The list is stored with each change of the session, so it holds a three-byte *digest* of each publisher's client id. The
+A durable session stores the list with each change, so it holds a three-byte *digest* of each publisher's client id. The
 session takes the watermarks of all instances with a listed digest. A collision only adds a needless watermark.
 
 A publisher stays listed for at least `durable.publisher_away_s` after its last publication and after the last recovery
@@ -17,14 +17,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from zlib import crc32
 
+from cluster.messages.handover import Mark
 from cluster.wire.sequences import Watermarks
 
 LISTED_MAX = 1000
 """Maximum number of client ids per period. A session that has more takes all watermarks along."""
 DIGEST_BYTES, DIGEST_BITS, START_BIT = 3, 0x7F7F7F, 0x800000
-
-Mark = tuple[str, int, int]
-"""A publisher's client id, its instance, and its last sequence number."""
 
 
 def digest_of(client_id: str) -> bytes:
@@ -39,27 +37,27 @@ def _split(digests: bytes) -> list[bytes]:
 class RecentPublishers:
     """The publishers of the current and the previous period."""
 
-    __slots__ = ("_current", "digests", "since_ms")
+    __slots__ = ("current", "digests", "since_ms")
 
     def __init__(self) -> None:
         self.digests: bytes | None = b""
         """The joined digests of both periods, or None if any publisher may be a recent one."""
-        self._current: bytes | None = b""  # the same for the current period alone
+        self.current: bytes | None = b""  # the same for the current period alone
         self.since_ms: int | None = None
         """When the current period started; None until the next tick."""
 
     def add(self, client_ids: Iterable[str]) -> bool:
         """Record the publishers of new notifications, and return whether the session must be saved again."""
-        if self._current is None:
+        if self.current is None:
             return False
         before = self.digests
         for digest in map(digest_of, client_ids):
-            if digest in self._current:
+            if digest in self.current:
                 continue
-            if len(self._current) >= DIGEST_BYTES * LISTED_MAX:
-                self._current = self.digests = None
+            if len(self.current) >= DIGEST_BYTES * LISTED_MAX:
+                self.current = self.digests = None
                 break
-            self._current += digest
+            self.current += digest
             if self.digests is not None and digest not in self.digests:
                 self.digests += digest
         return self.digests is not before
@@ -78,7 +76,7 @@ class RecentPublishers:
         if self.since_ms is None:
             self.since_ms = now_ms
         elif now_ms - self.since_ms > period_ms:
-            self.digests, self._current, self.since_ms = self._current, b"", now_ms
+            self.digests, self.current, self.since_ms = self.current, b"", now_ms
         return was_unknown and self.digests is not None
 
 

@@ -1,0 +1,123 @@
+"""What moves with a durable session, which includes a persistent MQTT session, a partition and a condition.
+
+The stored cut is the session itself, with its queue, rule state and marks, and with the receiver's slot in
+`SavedState.frozen_to`. `session_receiver.py` has the other side.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from cluster.connection_point.durable import moving
+from cluster.connection_point.migration.handover import STEP_MS, Cargo
+from cluster.connection_point.migration.release import ConnectionRelease, is_subscribing
+from cluster.connection_point.past.replays import moved_positions
+from cluster.connection_point.queue.deduplication import marks_to_send
+from cluster.connection_point.rules.rule_resumption import moved_rules
+from cluster.connection_point.state.records import Connection, Session
+from cluster.messages.handover import DurableCut, DurableOffer
+from cluster.wire.frames import SESSION_MOVES, Bye
+from cluster.wire.sink_queues import consumer_of
+
+
+def is_client_busy(session: Session, connection: Connection | None) -> bool:
+    """Return whether an MQTT client waits to log in or to subscribe, which a move would hold up."""
+    return (
+        connection is not None and connection.is_mqtt and (session.greeting is not None or is_subscribing(connection))
+    )
+
+
+class DurableCargo(Cargo):
+    """A durable session.
+
+    Args:
+        redirect: In a departure, the address for an SDK client, or "". None in a move that is optional.
+        delete: Deletes the session once it has moved.
+    """
+
+    is_durable = True
+
+    def __init__(
+        self,
+        session: Session,
+        receiver: int,
+        redirect: str | None,
+        release: ConnectionRelease,
+        delete: Callable[[Session], None],
+    ) -> None:
+        super().__init__(session)
+        self._durable = session.as_durable
+        self._receiver = receiver
+        self._redirect = redirect
+        self._release = release
+        self._delete = delete
+        self.expires = redirect is None
+        connection = release.connection_of(session)
+        self._was_unnoticed = self.expires and connection is not None and release.can_follow(connection, receiver)
+        self._brings_socket = False
+        self.sync_ticket: int | None = None  # see `ConnectionRelease.is_synced`
+        if self.residence.is_cut and self._durable.mqtt is not None and self._durable.mqtt.will is not None:
+            # After a restart, the device may be connected at the receiver, and the crash may have lost its hold.
+            self._durable.mqtt.will_hold_s = max(self._durable.mqtt.will_hold_s, STEP_MS // 1000)
+
+    def offer(self) -> DurableOffer:
+        durable, login = self._durable, self.session.guest
+        subscriptions = [(number, *held.encoded()) for number, held in sorted(durable.subscriptions.items())]
+        guest = None if login is None else (login.role, login.source, login.terms)
+        return DurableOffer(moving.position_after_move(durable), subscriptions, dict(durable.context), guest)
+
+    def must_stay(self) -> bool:
+        session, connection = self.session, self._release.connection_of(self.session)
+        if connection is None:
+            return False
+        if connection.is_mqtt:  # it may have reconnected meanwhile, with TLS or through another machine
+            is_noticed = self._was_unnoticed and not self._release.can_follow(connection, self._receiver)
+            return is_noticed or is_client_busy(session, connection)
+        # An SDK client is disconnected for a departure, but not merely to even out the load.
+        always_returns = consumer_of(session.client_id) and moving.can_spare_reader(self._durable)
+        return self._redirect is None and not (session.is_condition or always_returns)
+
+    def cut(self) -> None:
+        if (connection := self._release.connection_of(self.session)) is not None and connection.is_mqtt:
+            self._release.suspend(connection)
+        moving.freeze(self._durable)
+
+    def may_send(self) -> bool:
+        release, connection = self._release, self._release.connection_of(self.session)
+        self._brings_socket = False
+        if connection is None:
+            pass
+        elif not connection.is_mqtt:
+            code = "redirect" if self._redirect or self.session.is_condition else "unavailable"
+            release.dismiss(connection, Bye(code, SESSION_MOVES, self._redirect or ""))
+        elif is_subscribing(connection):  # the change was on its way, and would wait for the end of the move
+            release.disconnect(connection)
+        elif not release.make_quiet(connection):
+            return False
+        elif release.can_follow(connection, self._receiver):
+            release.relocate(connection, self._receiver)
+            self._brings_socket = True
+        else:
+            release.disconnect(connection)
+        has_will = self._durable.mqtt is not None and self._durable.mqtt.will is not None
+        return self._brings_socket or not has_will or release.is_synced(self)  # the will goes to another log
+
+    def export(self) -> DurableCut:
+        durable, (state, deliveries, entries) = self._durable, moving.export(self._durable)
+        is_away = durable.detached_ms is not None and not durable.will_hold_s
+        return DurableCut(
+            state=state,
+            deliveries=deliveries,
+            entries=msgspec.msgpack.encode(entries),
+            marks=marks_to_send(durable),
+            rule_states=moved_rules(self.session),
+            replays=moved_positions(self.session),
+            brings_socket=self._brings_socket,
+            away_ms=self._release.now_ms - (durable.detached_ms or 0) if is_away else None,
+        )
+
+    def end(self, *, has_moved: bool) -> None:
+        if has_moved:
+            self._delete(self.session)

@@ -1,0 +1,343 @@
+"""Moves state from this connection point, the *donor*, to another, the *receiver*, while notifications flow.
+
+A *handover* moves one `Cargo`: a durable session, some keys of a condition, a clean MQTT session or an SDK client. Its
+subscriber gets every notification once and in order. The steps are the same for all of them:
+
+    OFFERED    PrepareMove asks the receiver to subscribe too. It buffers the notifications, and sends none.
+    HELD       The receiver has subscribed. The handover waits for a barrier (`barrier.py`).
+    FLUSHED    The barrier has passed, so the receiver gets every notification that is not here yet. The session now
+               has its own *marks* (`queue/marks.py`), and the handover waits until the cargo may be cut.
+    CUTTING    The *cut* ends the cargo's service here. It is being written to disk.
+    CUT        The cut is on disk. The handover waits until the client is released.
+    SENT       The receiver is sent the cut and the marks, with which it removes the duplicates from its buffer. Its
+               reply `taken` ends the handover, and the donor deletes the cargo.
+    REOFFERED  One side has restarted after the cut. The offer is repeated, and `held` leads back to CUT.
+
+**Before the cut**, the donor owns the cargo, and a handover can be cancelled. Whoever began it then begins another. A
+recovery always cancels it: the receiver may have a publication without an earlier one that was on its way here, and
+would take that one's retransmission for a duplicate. A restarted donor knows nothing of such a handover, and cancels
+it when the receiver repeats `held`.
+
+**After the cut**, only the receiver has the newer notifications, so there is no way back. A durable cut is on disk
+before it is sent, and the receiver's copy is on disk before `held`. A restarted donor finds the cut (`resume`), and
+repeats it until it is taken. If the receiver has it already, it just replies `taken` (`session_receiver.py`). A cargo
+without a disk is sent at once, and ends with either process, as it would without a move.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from functools import partial
+
+from cluster.connection_point.channel import PeerChannel
+from cluster.connection_point.journal import Journal
+from cluster.connection_point.migration.barrier import Barrier
+from cluster.connection_point.queue.deduplication import keep_marks
+from cluster.connection_point.queue.residence import Residence
+from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.membership import Membership
+from cluster.connection_point.state.records import Session
+from cluster.messages.handover import AboutHandover, CancelMove, Cut, Offer, PrepareMove, TransferSession
+from cluster.messages.ids import first_number
+from cluster.wire.sequences import Watermarks
+
+STEP_MS = 20_000
+"""How long one step of a move may take, before the move is cancelled or the client is disconnected."""
+RETRY_MS = 1_000
+PER_TICK = 250
+"""How many offers, and how many durable cuts, are sent per tick. All of them at once could take seconds."""
+
+
+class Step(Enum):
+    OFFERED = auto()
+    HELD = auto()
+    FLUSHED = auto()
+    CUTTING = auto()
+    CUT = auto()
+    SENT = auto()
+    REOFFERED = auto()
+
+
+class Cargo(ABC):
+    """One kind of state. It supplies its data and releases its client, but knows nothing of the sequence."""
+
+    is_durable = False
+    needs_barrier = True
+    is_whole_session = True
+    expires = False  # whether it stays, rather than wait for longer than STEP_MS
+    residence: Residence
+    client_id: str  # under which the receiver knows it
+
+    def __init__(self, session: Session) -> None:
+        self.residence, self.client_id, self.session = session.residence, session.client_id, session
+
+    @abstractmethod
+    def offer(self) -> Offer:
+        """Return what the receiver must subscribe to."""
+
+    def must_stay(self) -> bool:
+        """Return whether something has happened since the offer that rules the move out."""
+        return False
+
+    def may_cut(self) -> bool:
+        return True
+
+    def cut(self) -> None:  # noqa: B027
+        """Write a durable cut, with everything that a restart needs, to the journal's current batch."""
+
+    def may_send(self) -> bool:
+        """Release a durable cargo's client, and return whether that is done."""
+        return True
+
+    @abstractmethod
+    def export(self) -> Cut | None:
+        """Return the cut for the receiver, or None if it travels in another way. A durable one is exported again."""
+
+    def end(self, *, has_moved: bool) -> None:  # noqa: B027
+        """Delete what has moved, or continue to serve what stays."""
+
+
+@dataclass(slots=True, eq=False)
+class Handover:
+    number: int  # also in the cargo's residence
+    cargo: Cargo
+    receiver: int | None
+    """None if no connection point takes part, because the client takes its state along, or starts again."""
+    since_ms: int  # when the handover began, or was SENT
+    step: Step = Step.OFFERED
+    on_end: list[Callable[[], None]] = field(default_factory=list)
+
+
+class Handovers:
+    """The handovers of which this connection point is the donor."""
+
+    def __init__(
+        self,
+        incarnation: int,
+        clock: Clock,
+        membership: Membership,
+        channel: PeerChannel,
+        journal: Journal,
+        barrier: Barrier,
+        watermarks: Watermarks,
+    ) -> None:
+        self._clock = clock
+        self._membership = membership
+        self._channel = channel
+        self._journal = journal
+        self._barrier = barrier
+        self._watermarks = watermarks
+        self._last_number = first_number(incarnation)
+        self.pending: dict[int, Handover] = {}  # by number
+        self.counts: Counter[type[Cargo]] = Counter()
+        self._in: dict[Step, dict[Handover, None]] = {step: {} for step in Step}  # a round visits only what can go on
+        self._offers_due: dict[Handover, int] = {}  # when to send each offer
+        self._offers_left = self._cuts_left = PER_TICK
+        channel.on_restart.append(self._receiver_restarted)
+
+    @property
+    def is_gathering(self) -> bool:
+        """Whether more handovers are about to need a barrier, so that a request for one should wait."""
+        return bool(self._in[Step.OFFERED])
+
+    # Beginning and ending ---------------------------------------------------------------------------------------------
+
+    def begin(self, cargo: Cargo, receiver: int | None) -> None:
+        handover = self._add(cargo, receiver)
+        cargo.residence.offer(receiver, handover.number)
+        if receiver is None:
+            self._hold(handover)
+        else:
+            self._offers_due[handover] = 0
+
+    def resume(self, cargoes: Sequence[Cargo]) -> None:
+        """After a restart, continue with the cargoes whose cut is on disk."""
+        for cargo in cargoes:
+            handover = self._add(cargo, cargo.residence.peer)
+            cargo.residence.handover = handover.number
+            self._offer_again(handover)
+        self._keep_marks(cargoes)  # earlier releases did not store them
+
+    def cancel(self, residence: Residence) -> None:
+        """Cancel the handover of a cargo that stays or has ended, if it has one that is not SENT without a disk."""
+        handover = self.pending.get(residence.handover) if residence.is_leaving else None
+        if handover is not None and (handover.cargo.is_durable or not residence.is_cut):
+            self._cancel(handover)
+
+    def cancel_all(self, *kinds: type[Cargo]) -> None:
+        """Cancel the handovers of these kinds that are not cut."""
+        for handover in list(self.pending.values()):
+            if isinstance(handover.cargo, kinds) and not handover.cargo.residence.is_cut:
+                self._cancel(handover)
+
+    def when_ended(self, residence: Residence, action: Callable[[], None]) -> None:
+        self.pending[residence.handover].on_end.append(action)
+
+    def _add(self, cargo: Cargo, receiver: int | None) -> Handover:
+        self._last_number += 1
+        handover = self.pending[self._last_number] = Handover(self._last_number, cargo, receiver, self._clock.now_ms)
+        self._in[handover.step][handover] = None
+        self.counts[type(cargo)] += 1
+        return handover
+
+    def _enter(self, handover: Handover, step: Step) -> None:
+        del self._in[handover.step][handover]
+        handover.step = step
+        self._in[step][handover] = None
+
+    def _cancel(self, handover: Handover) -> None:
+        if handover.receiver is not None and self._membership.has_slot(handover.receiver):
+            self._channel.send(handover.receiver, CancelMove(handover.number, handover.cargo.client_id))
+        if not handover.cargo.residence.is_cut:
+            handover.cargo.residence.stay()
+        self._end(handover, has_moved=False)
+
+    def _end(self, handover: Handover, *, has_moved: bool) -> None:
+        del self.pending[handover.number], self._in[handover.step][handover]
+        self._offers_due.pop(handover, None)
+        self.counts[type(handover.cargo)] -= 1
+        handover.cargo.end(has_moved=has_moved)
+        for action in handover.on_end:
+            action()
+
+    # The steps --------------------------------------------------------------------------------------------------------
+
+    def received(self, sender: int, reply: AboutHandover) -> None:
+        handover = self.pending.get(reply.handover)
+        if handover is None or handover.receiver != sender:
+            if reply.word in ("held", "refused") and not self._is_cut_for(sender, reply.client_id):
+                self._channel.send(sender, CancelMove(reply.handover, reply.client_id))
+            return
+        match handover.step, reply.word:
+            case Step.OFFERED, "held":
+                self._hold(handover)
+            case Step.OFFERED | Step.HELD | Step.FLUSHED, "refused":
+                self._cancel(handover)
+            case Step.OFFERED, "busy":
+                self._offers_due[handover] = self._clock.now_ms + RETRY_MS
+            case Step.REOFFERED, "held":
+                self._offers_due.pop(handover, None)
+                self._enter(handover, Step.CUT)
+            case Step.SENT | Step.REOFFERED, "busy" | "unknown":
+                self._offer_again(handover, self._clock.now_ms + RETRY_MS * (reply.word == "busy"))
+            case _, "taken":
+                self._end(handover, has_moved=True)
+            case Step.SENT, "refused" if not handover.cargo.is_durable:  # a durable copy stays, even if it is refused
+                self._end(handover, has_moved=True)
+
+    def _is_cut_for(self, receiver: int, client_id: str) -> bool:
+        """Return whether a copy at the receiver must survive, although it has the number from before a restart."""
+        repeated = (one for one in self.pending.values() if one.cargo.residence.is_cut)
+        return any(
+            one.cargo.is_durable and (one.receiver, one.cargo.client_id) == (receiver, client_id) for one in repeated
+        )
+
+    def _hold(self, handover: Handover) -> None:
+        self._enter(handover, Step.HELD)
+        if handover.cargo.needs_barrier:
+            self._barrier.after(partial(self._flushed, handover))
+        else:
+            self._flushed(handover)
+
+    def _flushed(self, handover: Handover) -> None:
+        if handover.number in self.pending:
+            self._enter(handover, Step.FLUSHED)
+
+    def step(self) -> None:
+        """Take the steps that are due. Call this in each round, after the notifications are written to the clients."""
+        if not self._membership.can_route:
+            return
+        for handover, due_ms in list(self._offers_due.items()):
+            if not self._offers_left:
+                break
+            if due_ms <= self._clock.now_ms:
+                self._offer(handover)
+        if flushed := list(self._in[Step.FLUSHED]):
+            self._keep_marks([one.cargo for one in flushed if one.receiver is not None])
+        for handover in flushed:
+            if handover.number not in self.pending:
+                continue
+            if handover.cargo.must_stay():
+                self._cancel(handover)
+            elif handover.cargo.may_cut():
+                self._cut(handover)
+        for handover in list(self._in[Step.CUT]):
+            if self._cuts_left and handover.number in self.pending and handover.cargo.may_send():
+                self._cuts_left -= 1
+                self._send(handover)
+
+    def _keep_marks(self, cargoes: Sequence[Cargo]) -> None:
+        keep_marks([one.session.queue for one in cargoes if one.is_whole_session], self._watermarks)
+
+    def _offer(self, handover: Handover) -> None:
+        assert handover.receiver is not None, "an offer to nobody"
+        del self._offers_due[handover]
+        self._offers_left -= 1
+        cargo, is_cut = handover.cargo, handover.step is Step.REOFFERED
+        self._channel.send(handover.receiver, PrepareMove(handover.number, cargo.client_id, is_cut, cargo.offer()))
+
+    def _offer_again(self, handover: Handover, due_ms: int = 0) -> None:
+        self._enter(handover, Step.REOFFERED)
+        self._offers_due[handover] = due_ms
+
+    def _cut(self, handover: Handover) -> None:
+        self._enter(handover, Step.CUTTING)
+        handover.cargo.residence.cut()
+        handover.cargo.cut()
+        if handover.cargo.is_durable:
+            self._journal.then(partial(self._stored, handover))
+        else:
+            self._stored(handover)
+            self._send(handover)
+
+    def _stored(self, handover: Handover) -> None:
+        if handover.number in self.pending:
+            self._enter(handover, Step.CUT)
+            handover.cargo.residence.store_cut()
+
+    def _send(self, handover: Handover) -> None:
+        self._enter(handover, Step.SENT)
+        handover.since_ms, cut = self._clock.now_ms, handover.cargo.export()
+        if handover.receiver is None:
+            self._end(handover, has_moved=True)
+        elif cut is not None:
+            self._channel.send(handover.receiver, TransferSession(handover.number, handover.cargo.client_id, cut))
+
+    # Failures ---------------------------------------------------------------------------------------------------------
+
+    def recover(self) -> None:
+        """Cancel the handovers that are not cut. Call this after `Barrier.recover`, which drops their requests."""
+        for handover in [one for one in self.pending.values() if not one.cargo.residence.is_cut]:
+            if handover.receiver is None:
+                self._hold(handover)  # nobody would begin it again
+            else:
+                self._cancel(handover)
+
+    def _receiver_restarted(self, slot: int) -> None:
+        for handover in [one for one in self.pending.values() if one.receiver == slot]:
+            if not handover.cargo.is_durable or not handover.cargo.residence.is_cut:
+                self._give_up(handover)
+            elif handover.step is not Step.CUTTING:
+                self._offer_again(handover)
+
+    def _give_up(self, handover: Handover) -> None:
+        if handover.cargo.residence.is_cut:
+            self._end(handover, has_moved=True)
+        else:
+            self._cancel(handover)
+
+    def tick(self) -> None:
+        """End the handovers whose receiver has left the cluster, or that have taken too long."""
+        self._offers_left = self._cuts_left = PER_TICK
+        for handover in list(self.pending.values()) if self._membership.can_route else ():
+            if handover.receiver is None or handover.step is Step.CUTTING or handover.number not in self.pending:
+                continue
+            is_late = handover.cargo.expires and self._clock.now_ms - handover.since_ms > STEP_MS
+            must_complete = handover.cargo.is_durable and handover.cargo.residence.is_cut
+            # A receiver leaves only after it has passed a stored cut on. If it has left, a crash has lost its reply.
+            if not self._membership.has_slot(handover.receiver) or (is_late and not must_complete):
+                self._give_up(handover)

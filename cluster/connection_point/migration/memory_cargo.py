@@ -1,0 +1,163 @@
+"""What moves with a session that has no disk. `memory_receiver.py` has the other side.
+
+A clean MQTT session leaves with its socket (`release.py`), and the cut travels with that.
+
+An SDK client opens the receiver's copy itself, when `client_departure.py` asks it to. Its Moved frame names that copy,
+the *successor*, and begins the handover. The cut follows the last notification for the old connection, and Bye follows
+the cut. A client without subscriptions, or whose SDK names no successor, only waits for the barrier.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from cluster.connection_point.migration.handover import STEP_MS, Cargo
+from cluster.connection_point.migration.moved_login import MovedLogin
+from cluster.connection_point.migration.release import ConnectionRelease, backlog_of
+from cluster.connection_point.queue.chunk import Chunk
+from cluster.connection_point.queue.deduplication import marks_to_send
+from cluster.connection_point.rules.lifetimes import Lifetimes
+from cluster.connection_point.rules.rule_resumption import moved_rules
+from cluster.connection_point.state.records import Connection, Session
+from cluster.connection_point.state.replay import NEVER_US
+from cluster.messages.handover import Mark, MemoryCut, MqttOffer, SdkOffer
+from cluster.wire.frames import DRAINED, Subscribe
+
+
+class OfferedSession(msgspec.Struct, array_like=True):
+    """What the receiver needs to open a clean MQTT session."""
+
+    login: MovedLogin
+    subscriptions: list[Subscribe]
+
+
+class CleanSession(msgspec.Struct, array_like=True):
+    """What is sent with the socket."""
+
+    donor: int
+    handover: int
+    unsent: list[Chunk]
+    cut: MemoryCut
+
+
+def is_live(session: Session) -> bool:
+    """Return whether a session's subscriptions need neither retained nor stored publications any more."""
+    own = session.subscriptions
+    is_replaying = any(one.is_behind or one.cursor.before_us != NEVER_US for one in own.replays.values())
+    return not (is_replaying or own.serving)
+
+
+def _cut_of(session: Session, more_marks: Iterable[Mark] = ()) -> MemoryCut:
+    marks = session.queue.marks
+    assert marks is not None, "a cut before the barrier"
+    retained = (*marks.matches, *session.subscriptions.retained_in_flight)
+    matches = [one for one in retained if one[3] > marks.upto(one[1:3])] + (session.residence.shared_matches or [])
+    all_marks = [*marks_to_send(session.queue), *more_marks]
+    return MemoryCut(all_marks, matches, session.rules_permission, moved_rules(session))
+
+
+class MqttCargo(Cargo):
+    """A clean MQTT session whose socket can reach the receiver. A change of its subscriptions cancels the move."""
+
+    expires = True
+
+    def __init__(
+        self, connection: Connection, session: Session, release: ConnectionRelease, lifetimes: Lifetimes
+    ) -> None:
+        super().__init__(session)
+        self._connection = connection
+        self._release = release
+        self._lifetimes = lifetimes
+        self._offered: list[int] = []  # the latest change of each subscription
+
+    def _changes(self) -> list[int]:
+        return [held.change for held in self.session.subscriptions.held.values()]
+
+    def offer(self) -> MqttOffer:
+        protocol = self._connection.endpoint.mqtt
+        assert protocol is not None, "a clean session is never forwarded"
+        self._offered = self._changes()
+        self.needs_barrier = bool(self._offered)  # only a subscriber has notifications in flight
+        subscriptions = [
+            msgspec.structs.replace(frame, filter=text)
+            for frame in protocol.subscriptions()
+            if (text := self._lifetimes.continued(self.session, frame.number, frame.filter))
+        ]
+        login = MovedLogin.of(self._connection, protocol.login.hello_again())
+        return MqttOffer(msgspec.msgpack.encode(OfferedSession(login, subscriptions)))
+
+    def must_stay(self) -> bool:
+        return self._offered != self._changes()
+
+    def may_cut(self) -> bool:
+        return self._release.make_quiet(self._connection) and is_live(self.session)
+
+    def export(self) -> None:
+        session, residence = self.session, self.residence
+        assert residence.peer is not None, "a socket for nobody"
+        replayed = [
+            (*origin, upto) for one in session.subscriptions.replays.values() for origin, upto in one.marks.items()
+        ]
+        unsent = session.outbox.waiting()
+        unsent = unsent if session.guard is None else list(map(session.guard.admitted, unsent))
+        state = CleanSession(self._release.slot, residence.handover, unsent, _cut_of(session, replayed))
+        self._release.relocate(self._connection, residence.peer, msgspec.msgpack.encode(state))
+
+    def end(self, *, has_moved: bool) -> None:
+        if self._connection.session is self.session:
+            self._release.resume(self._connection)
+
+
+class DrainedClient(Cargo):
+    """A clean MQTT session whose socket cannot be passed. It has no receiver: its client gets its queue, and Bye."""
+
+    needs_barrier = False
+
+    def __init__(self, connection: Connection, session: Session, release: ConnectionRelease) -> None:
+        super().__init__(session)
+        self._connection = connection
+        self._release = release
+        self._until_ms = release.now_ms + STEP_MS
+
+    def offer(self) -> MqttOffer:
+        raise AssertionError("an offer to nobody")
+
+    def may_cut(self) -> bool:
+        connection, release = self._connection, self._release
+        # A suspended connection takes no acknowledgements, so its queue must be empty first.
+        is_drained = (
+            connection.suspended_ms is not None or not backlog_of(connection) or release.now_ms >= self._until_ms
+        )
+        return is_drained and release.make_quiet(connection)
+
+    def export(self) -> None:
+        self._release.disconnect(self._connection)
+
+    def end(self, *, has_moved: bool) -> None:
+        if self._connection.session is self.session:
+            self._release.resume(self._connection)
+
+
+class SdkCargo(Cargo):
+    """An ordinary SDK session, whose client has subscribed again in the session `successor`, or 0 for none."""
+
+    def __init__(self, session: Session, successor: int, release: ConnectionRelease) -> None:
+        super().__init__(session)
+        self._successor = successor
+        self._release = release
+
+    def offer(self) -> SdkOffer:
+        return SdkOffer(self._successor, self.session.instance)
+
+    def may_cut(self) -> bool:
+        session = self.session
+        return not (session.outbox.queued or session.holds or session.subscriptions.serving)
+
+    def export(self) -> MemoryCut | None:
+        return _cut_of(self.session) if self._successor else None
+
+    def end(self, *, has_moved: bool) -> None:
+        if has_moved and (connection := self._release.connection_of(self.session)) is not None:
+            self._release.dismiss(connection, DRAINED)
