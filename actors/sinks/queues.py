@@ -1,6 +1,6 @@
 """Runs all queues of one sink, and replaces them when `processes` has changed (`cluster/wire/sink_queues.py`).
 
-1. The new generation inherits the old one's *marks*: the last sequence of each publisher (`durable/marks.py`). Its
+1. The new generation inherits the old one's *marks*: the last sequence of each publisher (`queue/marks.py`). Its
    connection points may be others, which cannot know whether the sink has received a retransmitted publication.
 2. The new generation subscribes, but writes nothing. Both generations now receive every publication.
 3. A barrier waits until the old queues have stored the publications that were matched before step 2. If a crash lost

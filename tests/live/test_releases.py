@@ -20,7 +20,7 @@ from cluster.errors import KittiwakeError
 from tests.support import manual, processes
 from tests.support.outside import needs_programs
 from tests.support.processes import Up, printed
-from tests.support.releases import NEWEST, RELEASED, RELEASES
+from tests.support.releases import NEWEST, RELEASED, RELEASES, check_out
 from tests.support.selection import slow
 
 pytestmark = pytest.mark.live
@@ -90,11 +90,8 @@ def test_the_commands_of_a_release_work(release, tmp_path):
 
 def install(commit, folder):
     """Give `folder` a `bin/kittiwake` that runs the code of an earlier commit, also in the cluster's processes."""
-    if not (manual.ROOT / ".git").exists() or (manual.ROOT / ".git/shallow").exists():
-        pytest.skip("needs the commits of earlier releases: clone the whole history")
     (folder / "bin").mkdir(parents=True)
-    archive = subprocess.check_output(["git", "archive", commit, ":!tests", ":!docs"], cwd=manual.ROOT)
-    subprocess.run(["tar", "-x"], cwd=folder, input=archive, check=True)
+    check_out(commit, folder)
     (folder / "bin/kittiwake").write_text(f'#!/bin/sh\nPYTHONPATH="{folder}" exec "{processes.COMMAND[0]}" "$@"\n')
     (folder / "bin/kittiwake").chmod(0o700)
     return folder

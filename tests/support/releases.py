@@ -1,5 +1,8 @@
 """Locates the programs and stored data of earlier releases."""
 
+import subprocess
+
+import pytest
 from packaging.version import Version
 
 from tests.support.manual import ROOT
@@ -15,3 +18,11 @@ DATA_DIRECTORIES = [
     if (RELEASED / release / "data" / f"{ending}.tar.gz").exists()
 ]
 """The archived data directories, by release and by how their cluster ended."""
+
+
+def check_out(commit, folder):
+    """Write the source of an earlier commit to `folder`."""
+    if not (ROOT / ".git").exists() or (ROOT / ".git/shallow").exists():
+        pytest.skip("needs the commits of earlier releases: clone the whole history")
+    archive = subprocess.check_output(["git", "archive", commit, ":!tests", ":!docs"], cwd=ROOT)
+    subprocess.run(["tar", "-x"], cwd=folder, input=archive, check=True)

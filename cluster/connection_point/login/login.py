@@ -231,9 +231,10 @@ class Login:
         elif older is not None and connection.login_us < older.login_us:
             # The sender has probably crashed or given up. If not, its next attempt is the newest login.
             raise Refusal("unavailable", f"another process with client id {hello.client_id!r} has just connected")
-        # After a cancelled removal, a load balancer may lead a moving client back here. A takeover would close its
-        # subscriptions before the new session has them, so it must try again.
-        if older is not None and older.was_asked_to_move and hello.moving and older.instance == hello.instance:
+        # A shared port or a load balancer may lead a moving client back here. A takeover would close its subscriptions
+        # before the new session has them, so it must try again. An SDK without rules does not say that it is moving.
+        may_be_moving = hello.moving or not (hello.folds or hello.durable or connection.is_mqtt)
+        if older is not None and older.was_asked_to_move and may_be_moving and older.instance == hello.instance:
             raise Refusal("unavailable", "the client is moving away from this connection point")
         # Every check that can refuse the login precedes the takeover, so that a refused client does not disconnect the
         # older one.

@@ -198,10 +198,12 @@ class Takeovers:
 
     def _has_unhandled_packets(self, session: Session, time_ms: int) -> bool:
         """Return whether a packet that the socket had received by `time_ms` may be unhandled, and ask for it."""
-        if session.residence.awaits_socket or (session.arrival is not None and self._table.is_mqtt(session)):
+        if session.residence.awaits_socket:
             return True
         connection = None if session.connection is None else self._table.connections.get(session.connection)
         if connection is None or not connection.is_mqtt:
             return False
+        if session.arrival is not None:  # its socket has not arrived
+            return True
         connection.endpoint.catch_up(time_ms)
         return bool(connection.backlog) or connection.endpoint.has_unsubmitted

@@ -60,7 +60,7 @@ class MemoryReceiver:
     def cancelled(self, donor: int, message: CancelMove) -> None:
         """Make a client try again, if a recovery has cancelled its handover. That may precede the offer."""
         session = self._table.by_client_id.get(message.client_id)
-        if session is not None and not session.publications.is_mqtt:
+        if session is not None and self._table.moves_itself(session):
             residence = session.residence
             if residence.peer is None or (residence.peer, residence.handover) == (donor, message.handover):
                 self._close_if_doubtful(session)
@@ -82,7 +82,7 @@ class MemoryReceiver:
 
     def move_over(self, session: Session, *, is_whole: bool) -> None:
         """Handle MoveOver. `is_whole` says whether the client has read its old connection to the end."""
-        if session.arrival is not None and not session.publications.is_mqtt:
+        if session.arrival is not None and self._table.moves_itself(session):
             self.take_over(session, session.arrival.cut if is_whole else None)
 
     def take_over(self, session: Session, cut: MemoryCut | None, shared: Collection[int] = ()) -> None:

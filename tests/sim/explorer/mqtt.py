@@ -190,10 +190,10 @@ class Subscriber(Connected):
 
     def _once(self, packet):
         """Return why a packet cannot be a duplicate. The protocol allows one with DUP, and after another SUBSCRIBE."""
-        is_unacknowledged = self.site.ledger.messages[number_in(packet.payload)].answered >= self.site.crashed_at
-        is_excused = self.account.is_group and self.site.crashes and is_unacknowledged
-        if is_excused and self.account.may_repeat(packet.payload, "shared repeat"):
-            return ""
+        if self.account.is_group and self.site.crashes:
+            was_acknowledged = self.site.ledger.messages[number_in(packet.payload)].answered < self.site.crashed_at
+            if not was_acknowledged and self.account.may_repeat(packet.payload, "shared repeat"):
+                return ""
         may_repeat = self._requests > 1 or (len(self.connections) > 1 and packet.qos == 1 and packet.duplicate)
         return "" if may_repeat else f"with QoS {packet.qos}"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest.mock import patch
 
 from cluster.connection_point.migration.handover import Step
-from tests.sim.combined.mutants import after, around, before, returns
+from tests.sim.combined.mutants import after, around, returns
 from tests.sim.edge.mutants import together
 
 HANDOVERS = ".migration.handover.Handovers"
@@ -14,6 +14,11 @@ HANDOVERS = ".migration.handover.Handovers"
 def _by_watermarks(old, intake, session, *given):
     with patch.object(session.queue, "marks", session.queue.marks if session.residence.is_leaving else None):
         return old(intake, session, *given)
+
+
+def _without_waiting(old, handovers, handover):
+    with patch.object(handovers._journal, "then", lambda action: action()):
+        old(handovers, handover)
 
 
 def _keep_copies(_, handovers):
@@ -38,8 +43,6 @@ MUTANTS = {
     "successor-survives-recovery": returns(".migration.memory_receiver.MemoryReceiver._close_if_doubtful"),
     "taker-deduplicates": around(".delivery.notification_intake.NotificationIntake._deduplicate", _by_watermarks),
     "retained-copy-follows": returns(".state.records.ClientSubscriptions.remember_retained"),
-    "cut-without-shared-matches": before(
-        ".queue.residence.Residence.restore_cut", lambda _, __, matches: matches.clear()
-    ),
+    "cut-leaves-unstored": around(f"{HANDOVERS}._cut", _without_waiting),
     "frozen-session-forgotten": returns(f"{HANDOVERS}.resume"),
 }

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections import Counter
 from contextlib import ExitStack, contextmanager
 from itertools import permutations
 from math import inf
@@ -24,7 +25,7 @@ from cluster.connection_point.migration.release import ConnectionRelease
 from cluster.membership.member import DOWNSTREAM
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, COORDINATOR_PEER, EXIT_POINT, Peer
 from cluster.testing.assembly import Assembly
-from tests.sim.client import Violation
+from tests.sim.client import Violation, require
 from tests.sim.combined.faults import Faults
 from tests.sim.combined.ledger import Ledger
 from tests.sim.combined.moves import Moves, detail_of
@@ -310,6 +311,13 @@ class Site(Run):
     async def _keep_beating(self):
         while self.is_active:
             await self._beats(1)
+            with self.blaming("the cluster"):
+                self._check_homes()
+
+    def _check_homes(self):
+        sessions = (one for own in self.network.parts().values() for one in own.resident_sessions)
+        homes = Counter(one.client_id for one in sessions if not one.residence.is_cut)
+        require(homes.total() == len(homes), f"two homes: {[name for name, count in homes.items() if count > 1]}")
 
     async def _finish(self):
         await self.until(lambda: self.network.assembly.coordinator.calm, lambda: "the recovery does not end")
@@ -333,4 +341,4 @@ class Site(Run):
 
 
 def _awaits_socket(session):
-    return session.residence.awaits_socket or (session.arrival is not None and session.publications.is_mqtt)
+    return session.residence.awaits_socket or (session.arrival is not None and session.greeting is not None)

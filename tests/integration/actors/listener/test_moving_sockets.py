@@ -200,3 +200,17 @@ async def test_each_client_behind_one_address_has_its_own_deadline(monkeypatch):
     passed = Mock(port=("mqtt", ""), is_pinned=False, proxied=Mock(source="127.0.0.1"))
     assert [await moving.diverts(Mock(), passed) for _ in range(2)] == [True, False]
     assert passing.send.call_args.args[0] == 2
+
+
+@conversation
+async def test_a_clean_session_takes_the_marks_of_its_own_publishers_however_many_others_there_are():
+    async with shared_cluster(1) as cluster, connect(cluster.doors[0], client_id="station") as station:
+        reader = await device_of(cluster)
+        await reader.subscribe("air/#")
+        await station.publish({"topic": "air/1", "no2": 1})
+        await reader.message()
+        for number in range(20_000):
+            cluster.point(0).parts.watermarks.raise_to((f"other{number}", 1), 1)
+        await replace(cluster)
+        marks = cluster.point(1).parts.table.by_client_id["device"].queue.marks
+        assert [(name, sequence) for (name, _), sequence in marks.items()] == [("station", 1)]

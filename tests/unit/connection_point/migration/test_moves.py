@@ -309,13 +309,14 @@ def test_a_client_that_was_not_asked_to_move_causes_no_view_change() -> None:
     assert edge.to_peers() == []
 
 
-def test_a_moving_client_cannot_replace_its_own_old_session() -> None:
+@pytest.mark.parametrize("says", [{"moving": True, "folds": True}, {}], ids=["moving", "too old to say"])
+def test_a_moving_client_cannot_replace_its_own_old_session(says) -> None:
     edge, (client,) = logged_in(1)
     tell(edge, MoveClients(["host:1"], 1))
     tell(edge, Serve(1), drains=True)
     edge.heard(client)
     again = edge.connect()
-    edge.say(again, replace(hello("lab 0"), moving=True))
+    edge.say(again, replace(hello("lab 0"), **says))
     assert (edge.bye(again).code, edge.heard(client)) == ("unavailable", [])
 
 

@@ -1,0 +1,134 @@
+"""What holds for every handover: its documented states, its barrier, and the batches in which sessions follow."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from unittest.mock import Mock
+
+import pytest
+
+from cluster.connection_point.migration import client_moves, handover, session_receiver
+from cluster.connection_point.queue import residence
+from cluster.messages import RoundEnded, TransferSession
+from cluster.mqtt.packets import PublishPacket
+from cluster.testing import LocalCluster
+from tests.support import manual
+from tests.support.cluster.durable import LEAVER, OTHER, Tap, durable, publish
+from tests.support.cluster.faults import crash, gauge, machine_of
+from tests.support.conversation import simulated
+from tests.support.mqtt.site import PERSISTENT, Site
+from tests.support.waiting import until
+from tests.unit.connection_point.migration.test_no_loss import read
+
+
+@pytest.mark.parametrize(
+    ("heading", "states"),
+    [("step", handover.Step), ("residence", residence.State), ("copy", session_receiver.CopyState)],
+)
+def test_the_manual_lists_the_states_of_the_code(heading, states):
+    tables = (manual.ROOT / "docs/internals/handover.md").read_text().split("\n\n")
+    (table,) = [one for one in tables if one.startswith(f"| {heading} |")]
+    assert re.findall(r"^\| `(\w+)`", table, re.MULTILINE) == [one.name for one in states]
+
+
+def test_a_session_may_change_or_end_only_where_no_copy_depends_on_it():
+    def answers(one):
+        return one.may_change, one.may_end
+
+    leaving, arriving = residence.Residence(), residence.Residence()
+    assert answers(leaving) == (True, True)
+    leaving.offer(1, 7)
+    assert answers(leaving) == (False, True)
+    leaving.cut()
+    assert answers(leaving) == (False, False)
+    with pytest.raises(AssertionError, match="from CUTTING to HOME"):
+        leaving.stay()
+    arriving.arrive(0, 7)
+    assert answers(arriving) == (False, False)
+    arriving.take_over()
+    assert answers(arriving) == (True, False)
+    arriving.confirm()
+    assert answers(arriving) == (True, True)
+
+
+@simulated
+async def test_a_shared_subscription_gets_nothing_twice_if_the_donor_crashes_after_the_cut():
+    async with LocalCluster(connection_points=2) as local, local.connect("p", connection_point=0) as publisher:
+        async with durable(local, connection_point=LEAVER.slot) as client:
+            await client.subscribe("exists n", policy="shared(workers)")
+        await asyncio.sleep(0.1)
+        parts, tap = machine_of(local, LEAVER).parts, Tap(local)
+        parts.view_barrier.request = Mock()
+        parts.client_moves.move(list(parts.table.sessions.values()), OTHER.slot, "")
+        await until(lambda: parts.view_barrier.waiting)
+        await publish(publisher, 1, 2)  # both connection points queue these
+        tap.at[TransferSession] = bool
+        del parts.view_barrier.request
+        await until(lambda: not tap.at)
+        crash(local, LEAVER)
+        await until(lambda: len(machine_of(local, OTHER).parts.resident_sessions))
+        await publish(publisher, 3)
+        async with durable(local) as client:
+            assert await read(await client.take_up(0)) == [1, 2, 3]
+
+
+@simulated
+async def test_a_batch_needs_one_barrier_which_visits_no_other_session():
+    class Unlisted(dict):
+        values = items = __iter__ = None
+
+    async with LocalCluster(connection_points=2) as local:
+        for client_id in "abc":
+            async with durable(local, client_id, connection_point=LEAVER.slot) as client:
+                await client.subscribe("exists n")
+        await asyncio.sleep(0.1)
+        assembly, parts = local._assembly, machine_of(local, LEAVER).parts
+        epoch, moving = parts.membership.view.epoch, list(parts.table.sessions.values())[:2]
+        parts.table.sessions = Unlisted(parts.table.sessions)
+        parts.client_moves.move(moving, OTHER.slot, "")
+        assembly.feed(LEAVER, RoundEnded())
+        while assembly.touched or assembly.lanes or assembly.unsynced():  # without a tick, which has its own sweeps
+            for peer in sorted(assembly.touched):
+                assembly.drain(peer)
+            for lane in list(assembly.lanes):
+                assembly.deliver(*lane)
+            for peer in assembly.unsynced():
+                assembly.sync(peer)
+        parts.table.sessions = dict(dict.items(parts.table.sessions))
+        assert (gauge(local, "clients_moved"), parts.membership.view.epoch) == (2, epoch + 1)
+
+
+def forwarded(site):
+    return sum(site.assembly.roles[peer].gauges()["forwarded_clients"] for peer in site.assembly.connection_points())
+
+
+def return_elsewhere(site, name, *topics, home=0):
+    site.device(name, *topics, slot=home, **PERSISTENT).drop()
+    return site.device(name, slot=1 - home, **PERSISTENT)
+
+
+def test_sessions_follow_their_sockets_in_common_batches():
+    site = Site()
+    epoch = site.assembly.coordinator.status()["epoch"]
+    began_ms = site.now_ms
+    for number in range(30):
+        return_elsewhere(site, f"d{number}", home=number % 2)
+        site.wait(0.6)
+    site.run_until(lambda: not forwarded(site))
+    periods = 1 + 1000 * (site.now_ms - began_ms) // client_moves.FOLLOW_PERIOD_US
+    assert site.assembly.coordinator.status()["epoch"] - epoch <= 2 * periods < 10
+
+
+def test_a_busy_subscriber_does_not_wait_for_the_next_batch(monkeypatch):
+    monkeypatch.setattr(client_moves, "FOLLOW_PERIOD_US", 10**18)
+    site = Site()
+    return_elsewhere(site, "first")
+    site.run_until(lambda: not forwarded(site))
+    subscriber, sensor = return_elsewhere(site, "backend", "air/#"), site.device("sensor")
+    site.wait(30)
+    assert forwarded(site) == 1
+    for _ in range(client_moves.URGENT_MESSAGES):
+        sensor.say(PublishPacket("air/1", b"1"))
+    site.wait(5)
+    assert (forwarded(site), len(subscriber.messages())) == (0, client_moves.URGENT_MESSAGES)
