@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 
 import msgspec
@@ -83,7 +84,15 @@ from cluster.messages import (
 )
 from cluster.messages.conditions import DividePart
 from cluster.messages.groups import EndPartition, MovePartitions, ToMember
-from cluster.messages.handover import DurableCut, DurableOffer, ExpectClients, MemoryCut, MqttOffer, SdkOffer
+from cluster.messages.handover import (
+    DurableCut,
+    DurableOffer,
+    ExpectClients,
+    MemoryCut,
+    MqttOffer,
+    SdkOffer,
+    ShareMarks,
+)
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.interest import AboutInterest
 from cluster.messages.rebalancing import ChooseClients, MeasureLoad, ShedClients
@@ -92,6 +101,9 @@ from cluster.messages.reports import ReadingsWait
 from cluster.messages.sessions import LoginNotices
 from cluster.view import view_of
 from cluster.wire.frames import Bye
+
+FINISHED_MAX = 100_000
+"""How many finished publishers may wait for the deletion of their watermarks. The table evicts any others later."""
 
 
 class PeerMessages:
@@ -130,7 +142,7 @@ class PeerMessages:
         self._arrivals = arrivals
         self._metrics = metrics
         self._reload = reload
-        self._finished: list[tuple[str, int]] = []  # the publishers whose watermarks are still to be deleted
+        self._finished: deque[tuple[str, int]] = deque(maxlen=FINISHED_MAX)
 
     def handle(self, peer: Peer, message: Message) -> None:
         """Dispatch a message. The most frequent ones come first."""
@@ -158,11 +170,8 @@ class PeerMessages:
             case ClockSynced():
                 parts.clock_sync.answered(peer, message)
             case PublishersFinished(publishers):
-                # A receiver needs the watermarks to find the notifications that both sides have queued.
                 self._finished += publishers
-                if not parts.client_departure.may_have_copies:
-                    finished, self._finished = self._finished, []
-                    parts.notification_intake.discard_publishers(finished)
+                self.discard_finished()
             case SeenLately():
                 parts.filter_checker.receive_statistics(message)
             case Relay():
@@ -290,6 +299,12 @@ class PeerMessages:
                         parts.held_wills.hold(connection)
                     parts.connections.refuse(connection, Bye("shutdown", "the cluster stops"))
 
+    def discard_finished(self) -> None:
+        """Delete the watermarks of finished publishers, unless a receiver may need them to find its duplicates."""
+        if self._finished and not self._parts.client_departure.may_have_copies:
+            self._parts.notification_intake.discard_publishers(list(self._finished))
+            self._finished.clear()
+
     def report_closed(self) -> None:
         """Let the cluster stop, once the wills and QoS 2 messages in flight are acknowledged, or cannot be."""
         parts = self._parts
@@ -357,6 +372,8 @@ class PeerMessages:
             case ExpectClients(slot, addresses):
                 if self._membership.is_beside(slot):
                     self._out.append(DivertClients(slot, addresses))
+            case ShareMarks():
+                parts.memory_receiver.shared(sender, content)
             case AboutHandover():
                 parts.handovers.received(sender, content)
             case PrepareMove() | TransferSession() | CancelMove():

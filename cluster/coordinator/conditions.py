@@ -85,10 +85,7 @@ class AwaitedChange(NamedTuple):
 
 
 class ConditionKeeper:
-    """Sends the condition list to the connection points, starts conditions, and expires unused shared rules.
-
-    Args:
-    """
+    """Sends the condition list to the connection points, starts conditions, and expires unused shared rules."""
 
     def __init__(self, shared: SharedState, config: Config, roster: Roster, operations: Operations) -> None:
         self._operations = operations

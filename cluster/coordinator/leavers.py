@@ -43,11 +43,7 @@ class Leavers:
             shared.out.append(Send(Peer(CONNECTION_POINT, slot), request))
 
     def pop_needs_flush(self, slots: Sequence[int]) -> bool:
-        """Return whether any client has migrated from these connection points since the last call.
-
-        Migrated clients wait for a view change, which flushes the notifications in flight to their old connection
-        point.
-        """
+        """Return whether one of these connection points has asked for a barrier since the last call."""
         records = [self._shared.records[Peer(CONNECTION_POINT, slot)] for slot in slots]
         if not any(record.needs_flush for record in records):
             return False

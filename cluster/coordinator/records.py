@@ -36,7 +36,7 @@ class SliceRecord:
     move_request: int = 0
     """The number of the pending request to migrate this connection point's clients away, or 0 if there is none."""
     needs_flush: bool = False
-    """Whether a client that migrated away still waits for notifications that were routed to this connection point."""
+    """Whether this connection point waits for a barrier."""
     emptied: bool = False
     """Whether this connection point's last client has left since it was asked to migrate its clients."""
     is_closing: bool = False

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 Mark = tuple[str, int, int]
@@ -54,6 +56,7 @@ class MemoryCut(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     rule_states: bytes
 
 
+Word = Literal["busy", "held", "taken", "refused", "unknown"]
 Offer = DurableOffer | MqttOffer | SdkOffer
 Cut = DurableCut | MemoryCut
 
@@ -69,6 +72,13 @@ class PrepareMove(msgspec.Struct, frozen=True, array_like=True, tag_field="conte
     offer: Offer
 
 
+class ShareMarks(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=30, gc=False):
+    """The donor's watermarks, once for all the sessions without a disk whose offers follow (`SessionMarks.base`)."""
+
+    handovers: list[int]
+    marks: list[Mark]
+
+
 class TransferSession(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=8, gc=False):
     """Completes the receiver's copy. Once a durable cut is on its disk, the receiver owns the session."""
 
@@ -82,7 +92,7 @@ class AboutHandover(msgspec.Struct, frozen=True, array_like=True, tag_field="con
 
     handover: int
     client_id: str
-    word: str
+    word: Word
     """The status of the handover.
 
     busy     the receiver cannot decide yet, so repeat PrepareMove later
@@ -113,4 +123,4 @@ class ExpectClients(msgspec.Struct, frozen=True, array_like=True, tag_field="con
     addresses: list[str]
 
 
-AboutSession = PrepareMove | TransferSession | AboutHandover | CancelMove | CancelSocket
+AboutSession = ShareMarks | PrepareMove | TransferSession | AboutHandover | CancelMove | CancelSocket

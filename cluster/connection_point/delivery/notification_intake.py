@@ -21,6 +21,7 @@ from cluster.connection_point.delivery.split_messages import SplitMessages, is_m
 from cluster.connection_point.journal import Journal, RemovePublisher, SaveWatermarks
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.queue import deduplication
+from cluster.connection_point.queue.marks import matches_of
 from cluster.connection_point.queue.outbox import Chunk
 from cluster.connection_point.queue.recent_publishers import digest_of
 from cluster.connection_point.retained.initial import admitted
@@ -228,8 +229,12 @@ class NotificationIntake:
             duplicates: The indexes of the publications that this connection point has received before.
         """
         if session.queue.marks is not None:  # it is moving or has moved, so the watermarks may be ahead or behind
-            if session.residence.is_frozen:
-                return chunk.select(np.arange(0)), []  # the receiver gets them too
+            if session.residence.is_frozen:  # the receiver gets them too
+                if session.durable is not None:
+                    return chunk.select(np.arange(0)), []
+                # An SDK client can still lose its new connection, so only its rules have stopped.
+                rules = session.rule_subscriptions
+                chunk = chunk.with_hits(np.array([match[0] not in rules for _, match in matches_of(chunk)]))
             new = deduplication.deduplicate(session.queue, chunk, shared_numbers(session))
             if session.subscriptions.shared_any:
                 new = self._groups.deduplicate(session, new, None)

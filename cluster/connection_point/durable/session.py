@@ -74,6 +74,8 @@ class DurableSession(SessionQueue):
         frame_bytes: The maximum size of a Notify frame.
     """
 
+    is_durable = True
+
     def __init__(
         self,
         number: int,

@@ -23,7 +23,7 @@ from cluster.connection_point.routing.shared_groups import shared_numbers
 from cluster.connection_point.state.arrival import Arrival
 from cluster.connection_point.state.endpoint import ClientEndpoint
 from cluster.connection_point.state.records import Connection, Refusal
-from cluster.messages.handover import AboutHandover, CancelMove, CancelSocket, MqttOffer
+from cluster.messages.handover import AboutHandover, CancelMove, CancelSocket, MqttOffer, Word
 from cluster.wire.frames import Done, Refused, ServerFrame
 
 BUFFERED_BYTES = 256 << 20
@@ -70,6 +70,7 @@ class ConnectionArrivals:
         """Open the session that a donor offers."""
         parts, key = self._parts, (donor, handover)
         offer = msgspec.msgpack.decode(message.session, type=OfferedSession)
+        arrival = Arrival(base=parts.memory_receiver.take_base(donor, handover))
         stand_in, hello = _StandIn(len(offer.subscriptions)), offer.login.hello
         connection = parts.connections.new(self._new_number(), stand_in)
         connection.is_mqtt = connection.is_translated = connection.is_relocating = True
@@ -86,20 +87,20 @@ class ConnectionArrivals:
         parts.connections.add(connection)
         session = parts.login.attach(connection, hello)
         session.greeting = False, []  # nothing is sent to a session whose Welcome is pending
-        session.expect_move(Arrival(), *key)
+        session.expect_move(arrival, *key)
         self._turns.submit(connection, offer.subscriptions)
 
     def cancelled(self, donor: int, message: CancelMove) -> None:
         self._close((donor, message.handover))
 
-    def _close(self, key: tuple[int, int], word: str = "refused") -> None:
+    def _close(self, key: tuple[int, int], word: Word = "refused") -> None:
         if key in self.stand_ins:
             self._answer(key, word)
             connection, _ = self.stand_ins.pop(key)
             if connection.session is not None:
                 self._parts.connections.remove(connection)
 
-    def _answer(self, key: tuple[int, int], word: str) -> None:
+    def _answer(self, key: tuple[int, int], word: Word) -> None:
         (donor, handover), (connection, stand_in) = key, self.stand_ins[key]
         if stand_in.reply != word:
             stand_in.reply = word

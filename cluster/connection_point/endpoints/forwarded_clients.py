@@ -74,7 +74,7 @@ class ForwardedClients:
         """Messages that arrived before this connection point was serving, each with its sender's slot."""
         self.endpoints: dict[tuple[int, int], ForwardedEndpoint] = {}
         """Clients forwarded to this connection point, by the sender's slot and its connection number."""
-        self.messages = 0  # how many have been relayed from or to those
+        self.messages = 0  # how many have been relayed from or to the MQTT clients among those
         self.homes: dict[int, HomeChannel] = {}
         """The links of the clients that this connection point forwards, by connection number."""
         self.timers: dict[int, Callable[[], None]] = {}
@@ -146,7 +146,6 @@ class ForwardedClients:
 
     def _from_client(self, sender: int, message: FromClient) -> None:
         key = sender, message.client
-        self.messages += 1
         if message.identity is not None:  # only a client's first message has it
             kind = ForwardedSdkEndpoint if message.is_sdk else ForwardedEndpoint
             self.endpoints[key] = kind(self, self._connections, self.new_number(), key, message.identity)
@@ -158,6 +157,7 @@ class ForwardedClients:
         if message.is_barrier:
             endpoint.barriers -= 1
         elif message.is_full is None:  # it has frames, and is no report on the write buffer
+            self.messages += endpoint.IS_MQTT
             endpoint.submit(message, self._turns)
         else:
             self._connections.full(endpoint.connection.number, message.is_full)
@@ -214,7 +214,7 @@ class ForwardedEndpoint(ClientEndpoint):
 
     def _relay(self, data: bytes, *, ended: bool = False, taken: int = 0) -> None:
         if self._owner.endpoints.get(self._key) is self:
-            self._owner.messages += 1
+            self._owner.messages += self.IS_MQTT
             self._owner.channel.send(self._forwarder, ToClient(self._remote_number, data, ended, taken))
 
 

@@ -5,23 +5,25 @@ subscriber gets every notification once and in order. The steps are the same for
 
     OFFERED    PrepareMove asks the receiver to subscribe too. It buffers the notifications, and sends none.
     HELD       The receiver has subscribed. The handover waits for a barrier (`barrier.py`).
-    FLUSHED    The barrier has passed, so the receiver gets every notification that is not here yet. The session now
-               has its own *marks* (`queue/marks.py`), and the handover waits until the cargo may be cut.
+    FLUSHED    The barrier has passed, so the receiver gets every notification that is not here yet. The handover
+               waits until the cargo may be cut. By now, the session has its own *marks* (`queue/marks.py`).
     CUTTING    The *cut* ends the cargo's service here. It is being written to disk.
     CUT        The cut is on disk. The handover waits until the client is released.
     SENT       The receiver is sent the cut and the marks, with which it removes the duplicates from its buffer. Its
                reply `taken` ends the handover, and the donor deletes the cargo.
     REOFFERED  One side has restarted after the cut. The offer is repeated, and `held` leads back to CUT.
 
-**Before the cut**, the donor owns the cargo, and a handover can be cancelled. Whoever began it then begins another. A
-recovery always cancels it: the receiver may have a publication without an earlier one that was on its way here, and
-would take that one's retransmission for a duplicate. A restarted donor knows nothing of such a handover, and cancels
-it when the receiver repeats `held`.
+**Before the cut**, the donor owns the cargo, and the handover can be cancelled. A departure, a division and an SDK
+client then try again. A recovery cancels it too: the receiver may have a publication without an earlier one that was on
+its way here, and would take that one's retransmission for a duplicate. A donor that crashes before the cut is on disk
+restarts with the cargo at home, and cancels the handover when the receiver repeats `held`.
 
-**After the cut**, only the receiver has the newer notifications, so there is no way back. A durable cut is on disk
-before it is sent, and the receiver's copy is on disk before `held`. A restarted donor finds the cut (`resume`), and
-repeats it until it is taken. If the receiver has it already, it just replies `taken` (`session_receiver.py`). A cargo
-without a disk is sent at once, and ends with either process, as it would without a move.
+**Once the cut is on disk**, only the receiver has the newer notifications, so there is no way back. The receiver's copy
+was on disk before `held`. A restarted donor restores the cargo with the residence CUT, and passes it to `resume`. It
+repeats the offer under a new number, ignores `held` for the old number, and sends the cut again. If the receiver has
+the cut already, it just replies `taken` (`session_receiver.py`).
+
+A cargo without a disk is sent as soon as it is cut. It ends with the process that has it, as it would without a move.
 """
 
 from __future__ import annotations
@@ -32,16 +34,19 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
+from itertools import islice
 
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.migration.barrier import Barrier
 from cluster.connection_point.queue.deduplication import keep_marks
+from cluster.connection_point.queue.marks import Base
 from cluster.connection_point.queue.residence import Residence
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.records import Session
-from cluster.messages.handover import AboutHandover, CancelMove, Cut, Offer, PrepareMove, TransferSession
+from cluster.helpers.empty import NO_DICT
+from cluster.messages.handover import AboutHandover, CancelMove, Cut, Offer, PrepareMove, ShareMarks, TransferSession
 from cluster.messages.ids import first_number
 from cluster.wire.sequences import Watermarks
 
@@ -49,7 +54,9 @@ STEP_MS = 20_000
 """How long one step of a move may take, before the move is cancelled or the client is disconnected."""
 RETRY_MS = 1_000
 PER_TICK = 250
-"""How many offers, and how many durable cuts, are sent per tick. All of them at once could take seconds."""
+"""How many offers, and how many cuts, are sent per tick. All of them at once could take seconds."""
+MARKS_AT_ONCE = 250
+"""This many marks count as one further cut, and a pass over this many watermarks delays the next offers by 1 ms."""
 
 
 class Step(Enum):
@@ -66,7 +73,6 @@ class Cargo(ABC):
     """One kind of state. It supplies its data and releases its client, but knows nothing of the sequence."""
 
     is_durable = False
-    needs_barrier = True
     is_whole_session = True
     expires = False  # whether it stays, rather than wait for longer than STEP_MS
     residence: Residence
@@ -75,9 +81,13 @@ class Cargo(ABC):
     def __init__(self, session: Session) -> None:
         self.residence, self.client_id, self.session = session.residence, session.client_id, session
 
-    @abstractmethod
+    @property
+    def needs_barrier(self) -> bool:
+        return True
+
     def offer(self) -> Offer:
-        """Return what the receiver must subscribe to."""
+        """Return what the receiver must subscribe to. A cargo that never has a receiver needs no offer."""
+        raise NotImplementedError
 
     def must_stay(self) -> bool:
         """Return whether something has happened since the offer that rules the move out."""
@@ -137,6 +147,9 @@ class Handovers:
         self._in: dict[Step, dict[Handover, None]] = {step: {} for step in Step}  # a round visits only what can go on
         self._offers_due: dict[Handover, int] = {}  # when to send each offer
         self._offers_left = self._cuts_left = PER_TICK
+        self._next_offers_ms = 0
+        self._resumed: set[tuple[int | None, str]] = set()
+        """The (receiver, client id) of the copies that may still have a number from before this process."""
         channel.on_restart.append(self._receiver_restarted)
 
     @property
@@ -159,6 +172,7 @@ class Handovers:
         for cargo in cargoes:
             handover = self._add(cargo, cargo.residence.peer)
             cargo.residence.handover = handover.number
+            self._resumed.add((handover.receiver, cargo.client_id))
             self._offer_again(handover)
         self._keep_marks(cargoes)  # earlier releases did not store them
 
@@ -199,6 +213,7 @@ class Handovers:
     def _end(self, handover: Handover, *, has_moved: bool) -> None:
         del self.pending[handover.number], self._in[handover.step][handover]
         self._offers_due.pop(handover, None)
+        self._resumed.discard((handover.receiver, handover.cargo.client_id))
         self.counts[type(handover.cargo)] -= 1
         handover.cargo.end(has_moved=has_moved)
         for action in handover.on_end:
@@ -209,7 +224,7 @@ class Handovers:
     def received(self, sender: int, reply: AboutHandover) -> None:
         handover = self.pending.get(reply.handover)
         if handover is None or handover.receiver != sender:
-            if reply.word in ("held", "refused") and not self._is_cut_for(sender, reply.client_id):
+            if reply.word in ("held", "refused") and (sender, reply.client_id) not in self._resumed:
                 self._channel.send(sender, CancelMove(reply.handover, reply.client_id))
             return
         match handover.step, reply.word:
@@ -229,13 +244,6 @@ class Handovers:
             case Step.SENT, "refused" if not handover.cargo.is_durable:  # a durable copy stays, even if it is refused
                 self._end(handover, has_moved=True)
 
-    def _is_cut_for(self, receiver: int, client_id: str) -> bool:
-        """Return whether a copy at the receiver must survive, although it has the number from before a restart."""
-        repeated = (one for one in self.pending.values() if one.cargo.residence.is_cut)
-        return any(
-            one.cargo.is_durable and (one.receiver, one.cargo.client_id) == (receiver, client_id) for one in repeated
-        )
-
     def _hold(self, handover: Handover) -> None:
         self._enter(handover, Step.HELD)
         if handover.cargo.needs_barrier:
@@ -251,34 +259,43 @@ class Handovers:
         """Take the steps that are due. Call this in each round, after the notifications are written to the clients."""
         if not self._membership.can_route:
             return
-        for handover, due_ms in list(self._offers_due.items()):
-            if not self._offers_left:
-                break
-            if due_ms <= self._clock.now_ms:
-                self._offer(handover)
+        if self._offers_due and self._offers_left and self._clock.now_ms >= self._next_offers_ms:
+            self._send_offers()
+        for handover in [one for one in self._in[Step.FLUSHED] if one.cargo.must_stay()]:
+            self._cancel(handover)
         if flushed := list(self._in[Step.FLUSHED]):
-            self._keep_marks([one.cargo for one in flushed if one.receiver is not None])
+            self._keep_marks([one.cargo for one in flushed if one.cargo.is_durable])
         for handover in flushed:
-            if handover.number not in self.pending:
-                continue
-            if handover.cargo.must_stay():
-                self._cancel(handover)
-            elif handover.cargo.may_cut():
+            is_allowed = handover.cargo.is_durable or self._cuts_left > 0  # the others are sent at once
+            if is_allowed and handover.number in self.pending and handover.cargo.may_cut():
                 self._cut(handover)
-        for handover in list(self._in[Step.CUT]):
-            if self._cuts_left and handover.number in self.pending and handover.cargo.may_send():
-                self._cuts_left -= 1
+        for handover in list(self._in[Step.CUT]) if self._cuts_left > 0 else ():
+            if self._cuts_left > 0 and handover.number in self.pending and handover.cargo.may_send():
                 self._send(handover)
 
-    def _keep_marks(self, cargoes: Sequence[Cargo]) -> None:
-        keep_marks([one.session.queue for one in cargoes if one.is_whole_session], self._watermarks)
+    def _keep_marks(self, cargoes: Sequence[Cargo]) -> bool:
+        return keep_marks([one.session.queue for one in cargoes if one.is_whole_session], self._watermarks)
 
-    def _offer(self, handover: Handover) -> None:
-        assert handover.receiver is not None, "an offer to nobody"
-        del self._offers_due[handover]
-        self._offers_left -= 1
-        cargo, is_cut = handover.cargo, handover.step is Step.REOFFERED
-        self._channel.send(handover.receiver, PrepareMove(handover.number, cargo.client_id, is_cut, cargo.offer()))
+    def _send_offers(self) -> None:
+        """Send the offers that are due, grouped by their receiver and by the watermarks that their sessions share."""
+        now_ms = self._clock.now_ms
+        due = list(islice((one for one, due_ms in self._offers_due.items() if due_ms <= now_ms), self._offers_left))
+        self._offers_left -= len(due)
+        # A durable session's marks wait for the barrier, because they are written. Shared ones must precede a socket.
+        if self._keep_marks([one.cargo for one in due if not one.cargo.is_durable]):
+            self._next_offers_ms = now_ms + len(self._watermarks) // MARKS_AT_ONCE
+        groups: dict[tuple[int | None, int], list[Handover]] = {}
+        for handover in due:
+            del self._offers_due[handover]
+            groups.setdefault((handover.receiver, id(_base_of(handover))), []).append(handover)
+        for (receiver, _), group in groups.items():
+            assert receiver is not None, "an offer to nobody"
+            if base := _base_of(group[0]):
+                marks = [(*origin, upto) for origin, upto in base.items()]
+                self._channel.send(receiver, ShareMarks([one.number for one in group], marks))
+            for one in group:
+                is_cut = one.step is Step.REOFFERED
+                self._channel.send(receiver, PrepareMove(one.number, one.cargo.client_id, is_cut, one.cargo.offer()))
 
     def _offer_again(self, handover: Handover, due_ms: int = 0) -> None:
         self._enter(handover, Step.REOFFERED)
@@ -301,6 +318,7 @@ class Handovers:
 
     def _send(self, handover: Handover) -> None:
         self._enter(handover, Step.SENT)
+        self._cuts_left -= 1 + len(handover.cargo.session.queue.marks or ()) // MARKS_AT_ONCE
         handover.since_ms, cut = self._clock.now_ms, handover.cargo.export()
         if handover.receiver is None:
             self._end(handover, has_moved=True)
@@ -341,3 +359,8 @@ class Handovers:
             # A receiver leaves only after it has passed a stored cut on. If it has left, a crash has lost its reply.
             if not self._membership.has_slot(handover.receiver) or (is_late and not must_complete):
                 self._give_up(handover)
+
+
+def _base_of(handover: Handover) -> Base:
+    marks = handover.cargo.session.queue.marks
+    return NO_DICT if marks is None else marks.base

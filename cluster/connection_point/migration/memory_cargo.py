@@ -51,14 +51,25 @@ def is_live(session: Session) -> bool:
 
 def _cut_of(session: Session, more_marks: Iterable[Mark] = ()) -> MemoryCut:
     marks = session.queue.marks
-    assert marks is not None, "a cut before the barrier"
+    assert marks is not None, "a cut before the offer"
     retained = (*marks.matches, *session.subscriptions.retained_in_flight)
     matches = [one for one in retained if one[3] > marks.upto(one[1:3])] + (session.residence.shared_matches or [])
     all_marks = [*marks_to_send(session.queue), *more_marks]
     return MemoryCut(all_marks, matches, session.rules_permission, moved_rules(session))
 
 
-class MqttCargo(Cargo):
+class _CleanCargo(Cargo):
+    def __init__(self, connection: Connection, session: Session, release: ConnectionRelease) -> None:
+        super().__init__(session)
+        self._connection = connection
+        self._release = release
+
+    def end(self, *, has_moved: bool) -> None:
+        if self._connection.session is self.session:
+            self._release.resume(self._connection)
+
+
+class MqttCargo(_CleanCargo):
     """A clean MQTT session whose socket can reach the receiver. A change of its subscriptions cancels the move."""
 
     expires = True
@@ -66,11 +77,13 @@ class MqttCargo(Cargo):
     def __init__(
         self, connection: Connection, session: Session, release: ConnectionRelease, lifetimes: Lifetimes
     ) -> None:
-        super().__init__(session)
-        self._connection = connection
-        self._release = release
+        super().__init__(connection, session, release)
         self._lifetimes = lifetimes
         self._offered: list[int] = []  # the latest change of each subscription
+
+    @property
+    def needs_barrier(self) -> bool:
+        return bool(self._offered)  # only a subscriber has notifications in flight
 
     def _changes(self) -> list[int]:
         return [held.change for held in self.session.subscriptions.held.values()]
@@ -79,7 +92,6 @@ class MqttCargo(Cargo):
         protocol = self._connection.endpoint.mqtt
         assert protocol is not None, "a clean session is never forwarded"
         self._offered = self._changes()
-        self.needs_barrier = bool(self._offered)  # only a subscriber has notifications in flight
         subscriptions = [
             msgspec.structs.replace(frame, filter=text)
             for frame in protocol.subscriptions()
@@ -105,24 +117,17 @@ class MqttCargo(Cargo):
         state = CleanSession(self._release.slot, residence.handover, unsent, _cut_of(session, replayed))
         self._release.relocate(self._connection, residence.peer, msgspec.msgpack.encode(state))
 
-    def end(self, *, has_moved: bool) -> None:
-        if self._connection.session is self.session:
-            self._release.resume(self._connection)
 
-
-class DrainedClient(Cargo):
+class DrainedClient(_CleanCargo):
     """A clean MQTT session whose socket cannot be passed. It has no receiver: its client gets its queue, and Bye."""
 
-    needs_barrier = False
-
     def __init__(self, connection: Connection, session: Session, release: ConnectionRelease) -> None:
-        super().__init__(session)
-        self._connection = connection
-        self._release = release
+        super().__init__(connection, session, release)
         self._until_ms = release.now_ms + STEP_MS
 
-    def offer(self) -> MqttOffer:
-        raise AssertionError("an offer to nobody")
+    @property
+    def needs_barrier(self) -> bool:
+        return False
 
     def may_cut(self) -> bool:
         connection, release = self._connection, self._release
@@ -134,10 +139,6 @@ class DrainedClient(Cargo):
 
     def export(self) -> None:
         self._release.disconnect(self._connection)
-
-    def end(self, *, has_moved: bool) -> None:
-        if self._connection.session is self.session:
-            self._release.resume(self._connection)
 
 
 class SdkCargo(Cargo):

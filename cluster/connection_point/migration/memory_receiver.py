@@ -15,7 +15,7 @@ from collections.abc import Collection
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.queue.deduplication import inherit_marks
-from cluster.connection_point.queue.marks import SessionMarks
+from cluster.connection_point.queue.marks import Base, SessionMarks
 from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.routing.changes import PendingChanges
@@ -24,7 +24,8 @@ from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.rule_subscription import RuleSubscription
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages.handover import AboutHandover, CancelMove, MemoryCut, SdkOffer
+from cluster.helpers.empty import NO_DICT
+from cluster.messages.handover import AboutHandover, CancelMove, MemoryCut, SdkOffer, ShareMarks
 from cluster.messages.ids import SESSION_MASK
 from cluster.wire.frames import MOVE_RESTARTS, Bye
 
@@ -47,13 +48,22 @@ class MemoryReceiver:
         self._resumption = resumption
         self._changes = changes
         self._retained = retained
+        self._bases: dict[int, dict[int, Base]] = {}  # by donor and handover, until the offer
+
+    def shared(self, donor: int, message: ShareMarks) -> None:
+        base = {(publisher, instance): upto for publisher, instance, upto in message.marks}
+        self._bases[donor] = dict.fromkeys(message.handovers, base)
+
+    def take_base(self, donor: int, handover: int) -> Base:
+        return self._bases.get(donor, {}).pop(handover, NO_DICT)
 
     def offered(self, donor: int, handover: int, client_id: str, offer: SdkOffer) -> None:
         session = self._table.by_client_id.get(client_id)
-        is_held = False
+        is_held, base = False, self.take_base(donor, handover)
         if session is not None and (session.key, session.instance) == (offer.successor, offer.instance):
             if session.arrival is not None:
                 session.residence.arrive(donor, handover)
+                session.arrival.base = base
             is_held = not self._close_if_doubtful(session)
         self._channel.send(donor, AboutHandover(handover, client_id, "held" if is_held else "refused"))
 
@@ -91,9 +101,9 @@ class MemoryReceiver:
         assert arrival is not None, f"{session.client_id} is at home"
         session.residence.take_over()
         session.residence.confirm()  # the coordinator keeps no home for it
-        marks, matches = ([], []) if cut is None else (cut.marks, cut.matches)
-        inherit_marks(session.queue, marks, matches)
-        delivered = SessionMarks(marks, matches)
+        received = ([], [], NO_DICT) if cut is None else (cut.marks, cut.matches, arrival.base)
+        inherit_marks(session.queue, *received)
+        delivered = SessionMarks(*received)
         for chunk in arrival.release(session.guard):
             if len(new := delivered.deduplicate(chunk, shared)):
                 session.outbox.push(new)
@@ -101,7 +111,7 @@ class MemoryReceiver:
         if cut is None or cut.receives != session.rules_permission:
             self._resumption.take_over(session, b"", SessionMarks(), self._give_retained)
         else:
-            self._resumption.take_over(session, cut.rule_states, SessionMarks(marks, matches), self._give_retained)
+            self._resumption.take_over(session, cut.rule_states, SessionMarks(*received), self._give_retained)
 
     def _give_retained(self, subscription: RuleSubscription[Session]) -> None:
         """Feed the retained messages to a restarted rule."""

@@ -60,7 +60,7 @@ from cluster.messages import (
     client_key,
     subscription_id,
 )
-from cluster.messages.handover import DurableCut, DurableOffer
+from cluster.messages.handover import DurableCut, DurableOffer, Word
 from cluster.view.routing import access_point_of
 from cluster.wire.mqtt_state import GuestLogin
 
@@ -154,7 +154,7 @@ class SessionReceiver:
             if durable.mqtt is not None:
                 durable.mqtt.will_hold_s = min(durable.mqtt.will_hold_s, will_hold_s)
 
-    def _answer(self, slot: int, handover: int, client_id: str, word: str) -> None:
+    def _answer(self, slot: int, handover: int, client_id: str, word: Word) -> None:
         self._channel.send(slot, AboutHandover(handover, client_id, word))
 
     def _answer_if_transferred(self, donor: int, handover: int, client_id: str) -> bool:
@@ -300,7 +300,7 @@ class SessionReceiver:
 
     def _report_held(self, copy: Copy) -> None:
         copy.state = CopyState.REFUSED if self._must_refuse(copy) else CopyState.HELD
-        word = "held" if copy.state is CopyState.HELD else "refused"
+        word: Word = "held" if copy.state is CopyState.HELD else "refused"
         self._answer(copy.donor, copy.handover, copy.session.client_id, word)
 
     def _must_refuse(self, copy: Copy) -> bool:

@@ -4,23 +4,34 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
+from cluster.connection_point.queue import recent_publishers
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.queue.interface import SessionQueue
-from cluster.connection_point.queue.marks import SessionMarks
+from cluster.connection_point.queue.marks import Base, SessionMarks
 from cluster.connection_point.queue.recent_publishers import MarksByDigest
+from cluster.helpers.empty import NO_DICT
 from cluster.messages.handover import Mark, Match
 from cluster.wire.sequences import Watermarks
 
 
-def keep_marks(sessions: Sequence[SessionQueue], watermarks: Watermarks) -> None:
-    """Give leaving sessions their own marks, because the connection point's watermarks will advance without them."""
+def keep_marks(sessions: Sequence[SessionQueue], watermarks: Watermarks) -> bool:
+    """Give leaving sessions their own marks, because the connection point's watermarks will advance without them.
+
+    Returns whether that has taken a pass over all watermarks.
+    """
     sessions = [one for one in sessions if one.marks is None]
-    marks = MarksByDigest(watermarks, [one.publishers for one in sessions])
+    sharing = {one for one in sessions if one.publishers.digests is None and not one.is_durable}
+    base = dict(watermarks.items()) if sharing else NO_DICT
+    marks = MarksByDigest(watermarks, [one.publishers for one in sessions if one not in sharing])
     for session in sessions:
-        adopt_marks(session, marks.of(session.publishers))
+        if session in sharing:
+            session.marks = SessionMarks(base=base)
+        else:
+            adopt_marks(session, marks.of(session.publishers))
+    return any(one.publishers.digests != b"" for one in sessions)
 
 
-def adopt_marks(session: SessionQueue, marks: Iterable[Mark], matches: Iterable[Match] = ()) -> None:
+def adopt_marks(session: SessionQueue, marks: Iterable[Mark], matches: Iterable[Match] = ()) -> SessionMarks:
     """Raise a session's own marks, and create them if it has none."""
     if session.marks is None:
         session.marks = SessionMarks()
@@ -28,17 +39,22 @@ def adopt_marks(session: SessionQueue, marks: Iterable[Mark], matches: Iterable[
     session.marks.matches.update(matches)
     for publisher, instance, sequence in marks:
         mark(session, (publisher, instance), sequence)
+    return session.marks
 
 
-def inherit_marks(session: SessionQueue, marks: Collection[Mark], matches: Iterable[Match] = ()) -> None:
+def inherit_marks(
+    session: SessionQueue, marks: Collection[Mark], matches: Iterable[Match] = (), base: Base = NO_DICT
+) -> None:
     """Adopt the marks of the session's predecessors, so that a later move takes them along too."""
-    adopt_marks(session, marks, matches)
+    adopt_marks(session, marks, matches).base = base
     received_from(session, [publisher for publisher, _, _ in marks])
 
 
 def marks_to_send(session: SessionQueue) -> list[Mark]:
     """Return the marks of a leaving session's recent publishers. No other can repeat what the session has."""
     assert session.marks is not None, "a cut before the barrier"
+    if session.publishers.digests is None:
+        return [(*origin, upto) for origin, upto in session.marks.items() if upto]
     return MarksByDigest(session.marks, [session.publishers]).of(session.publishers)
 
 
@@ -61,7 +77,8 @@ def mark(session: SessionQueue, origin: tuple[str, int], sequence: int) -> bool:
 
 def received_from(session: SessionQueue, publishers: Iterable[str]) -> None:
     """Record the publishers of new notifications, whose watermarks the session would need after a move."""
-    if session.publishers.add(publishers):
+    limit = recent_publishers.LISTED_MAX if session.is_durable else recent_publishers.LISTED_IN_MEMORY
+    if session.publishers.add(publishers, limit):
         session.save()
 
 

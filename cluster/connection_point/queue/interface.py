@@ -34,6 +34,8 @@ class SessionQueue(ABC):
     The defaults describe a queue that ends with its connection, and stores nothing. `DurableSession` overrides them.
     """
 
+    is_durable = False
+
     def __init__(self) -> None:
         self.residence = Residence()
         self.marks: SessionMarks | None = None

@@ -27,14 +27,17 @@ other sessions. This is the price of not tracking every publisher forever.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 import numpy as np
 
 from cluster.connection_point.queue.chunk import Chunk
+from cluster.helpers.empty import NO_DICT
 from cluster.messages.handover import Mark, Match
 from cluster.wire import columns
 from cluster.wire.sequences import Watermarks
+
+Base = Mapping[tuple[str, int], int]
 
 PUBLISHERS_MAX = 200_000
 """The maximum number of publishers whose last sequence number a migrated session remembers."""
@@ -50,10 +53,12 @@ def matches_of(chunk: Chunk) -> Iterator[tuple[int, Match]]:
 
 
 class SessionMarks(Watermarks):
-    def __init__(self, marks: Iterable[Mark] = (), matches: Iterable[Match] = ()) -> None:
+    def __init__(self, marks: Iterable[Mark] = (), matches: Iterable[Match] = (), base: Base = NO_DICT) -> None:
         super().__init__(PUBLISHERS_MAX)
         self.since_ms: int | None = None
         """When the expiry period of these watermarks started; None until the next tick."""
+        self.base = base
+        """A snapshot of a connection point's watermarks below these marks, which many sessions share."""
         self.matches = set(matches)
         """Single notifications that the session has received, and that the marks do not cover.
 
@@ -61,6 +66,9 @@ class SessionMarks(Watermarks):
         """
         for publisher, instance, sequence in marks:
             self.raise_to((publisher, instance), sequence)
+
+    def upto(self, key: tuple[str, int]) -> int:
+        return max(super().upto(key), self.base.get(key, 0))
 
     def tick_expiry(self, now_ms: int, away_ms: int) -> bool:
         """Return whether these deduplication watermarks are older than `away_ms`. The first call starts the clock."""
@@ -73,6 +81,8 @@ class SessionMarks(Watermarks):
 
         Marks do not apply to the `shared` subscriptions, which may inherit an older publication from a crashed member.
         """
+        for publisher, instance, _ in chunk.runs if self.base else ():
+            self.raise_to((publisher, instance), self.base.get((publisher, instance), 0))
         runs = map(chunk.runs.__getitem__, columns.unpack(columns.UINT32, chunk.run))
         duplicates = self.take(runs, columns.unpack(columns.UINT64, chunk.sequence))
         if self.matches or (duplicates and shared):

@@ -15,6 +15,7 @@ the list covers the current and the previous one. No period ends while the sessi
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 from zlib import crc32
 
 from cluster.messages.handover import Mark
@@ -22,9 +23,12 @@ from cluster.wire.sequences import Watermarks
 
 LISTED_MAX = 1000
 """Maximum number of client ids per period. A session that has more takes all watermarks along."""
+LISTED_IN_MEMORY = 16
+"""The same for a session without a disk. Those share one copy of all watermarks, so a long list would gain little."""
 DIGEST_BYTES, DIGEST_BITS, START_BIT = 3, 0x7F7F7F, 0x800000
 
 
+@lru_cache(maxsize=4096)
 def digest_of(client_id: str) -> bytes:
     # Only the first byte has its highest bit set, so a search in joined digests cannot match across two of them.
     return (crc32(client_id.encode()) & DIGEST_BITS | START_BIT).to_bytes(DIGEST_BYTES)
@@ -46,7 +50,7 @@ class RecentPublishers:
         self.since_ms: int | None = None
         """When the current period started; None until the next tick."""
 
-    def add(self, client_ids: Iterable[str]) -> bool:
+    def add(self, client_ids: Iterable[str], limit: int) -> bool:
         """Record the publishers of new notifications, and return whether the session must be saved again."""
         if self.current is None:
             return False
@@ -54,7 +58,7 @@ class RecentPublishers:
         for digest in map(digest_of, client_ids):
             if digest in self.current:
                 continue
-            if len(self.current) >= DIGEST_BYTES * LISTED_MAX:
+            if len(self.current) >= DIGEST_BYTES * limit:
                 self.current = self.digests = None
                 break
             self.current += digest

@@ -21,9 +21,9 @@ class State(Enum):
     OFFERED = auto()
     """It still owns the session, but a receiver may have a copy of the subscriptions, which must stay the same."""
     CUTTING = auto()
-    """The move can no longer be cancelled. Until that is on disk, the session still accepts notifications."""
+    """The cut is being written. Only a crash can undo it, so the session accepts notifications until it is on disk."""
     CUT = auto()
-    """The session accepts nothing, and its rules rest. The receiver may own it already."""
+    """The session's rules rest, and a durable one accepts nothing. The receiver may own it already."""
     ARRIVING = auto()
     """This is the receiver's copy. It buffers notifications, and sends none."""
     AWAITING_SOCKET = auto()
@@ -61,7 +61,7 @@ class Residence:
 
     @property
     def is_frozen(self) -> bool:
-        """Whether the session's notifications and rule state are final."""
+        """Whether the cut is final, so that the session's state must not advance."""
         return self.state is State.CUT
 
     @property

@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.queue.guard import Guard
+from cluster.connection_point.queue.marks import Base
+from cluster.helpers.empty import NO_DICT
 from cluster.messages.handover import MemoryCut
 
 
@@ -19,6 +21,8 @@ class Arrival:
     size: int = 0  # in bytes
     is_doubtful: bool = False
     """Whether a recovery may have left a gap in the notifications of an SDK client's session."""
+    base: Base = field(default_factory=lambda: NO_DICT)
+    """The `SessionMarks.base` that came with the offer. It applies together with the cut."""
     cut: MemoryCut | None = None
     """An SDK client's cut, which waits for its MoveOver."""
 

@@ -276,7 +276,8 @@ async def test_a_former_receiver_discards_its_copy_while_the_session_is_frozen_f
         await asyncio.sleep(0.1)
         handovers, handover = held_handover(local)
         handovers._cut(handover)
-        earlier = handover.number - 1, handover.cargo.client_id
+        handovers.resume([handover.cargo])  # as after a restart
+        earlier = handover.number, handover.cargo.client_id
         with patch.object(handovers._channel, "send") as send:
             for slot in (OTHER.slot, 2):
                 handovers.received(slot, AboutHandover(*earlier, "held"))

@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import re
+from contextlib import AsyncExitStack
 from unittest.mock import Mock
 
 import pytest
 
 from cluster.connection_point.migration import client_moves, handover, session_receiver
 from cluster.connection_point.queue import residence
-from cluster.messages import RoundEnded, TransferSession
+from cluster.connection_point.queue.recent_publishers import LISTED_IN_MEMORY
+from cluster.messages import EXIT_POINT, Acknowledge, Peer, RoundEnded, TransferSession
 from cluster.mqtt.packets import PublishPacket
 from cluster.testing import LocalCluster
 from tests.support import manual
-from tests.support.cluster.durable import LEAVER, OTHER, Tap, durable, publish
-from tests.support.cluster.faults import crash, gauge, machine_of
+from tests.support.cluster.durable import LEAVER, OTHER, QUICK, Tap, durable, publish
+from tests.support.cluster.faults import crash, crash_slice, cut, gauge, machine_of
 from tests.support.conversation import simulated
 from tests.support.mqtt.site import PERSISTENT, Site
 from tests.support.waiting import until
-from tests.unit.connection_point.migration.test_no_loss import read
+from tests.unit.connection_point.migration.test_no_loss import read, send
 
 
 @pytest.mark.parametrize(
@@ -97,6 +99,51 @@ async def test_a_batch_needs_one_barrier_which_visits_no_other_session():
                 assembly.sync(peer)
         parts.table.sessions = dict(dict.items(parts.table.sessions))
         assert (gauge(local, "clients_moved"), parts.membership.view.epoch) == (2, epoch + 1)
+
+
+@simulated
+async def test_subscribers_with_many_publishers_share_one_copy_of_the_watermarks():
+    async with LocalCluster(connection_points=2) as local, AsyncExitStack() as stack:
+        enter, counts = stack.enter_async_context, []
+        for name in "abc":
+            client = await enter(local.connect(name, connection_point=LEAVER.slot, **QUICK))
+            counts.append(await client.subscribe("exists n then show count() as n within 1h"))
+        publishers = [await enter(local.connect(f"p{one}", connection_point=0)) for one in range(LISTED_IN_MEMORY + 1)]
+        donor, put = machine_of(local, LEAVER).parts, local._assembly._put
+        local._assembly._put = lambda *sent: None if isinstance(sent[2], Acknowledge) else put(*sent)
+        for publisher in publishers:
+            await send(publisher, 1)
+        for instance in range(5000):  # with this many, the offers after the first wait for each other
+            donor.watermarks.raise_to(("other", instance), 1)
+        await local.admin.scale(connection_points=1)
+        marks = [machine_of(local, OTHER).parts.table.by_client_id[name].queue.marks for name in "abc"]
+        assert [(len(one), one.upto(("other", 1))) for one in marks] == 3 * [(0, 1)]
+        assert len({id(one.base) for one in marks}) < 3
+        local._assembly._put = put
+        crash_slice(local, Peer(EXIT_POINT, 0))  # all publishers retransmit
+        await publish(publishers[0], 2)
+        for stream in counts:
+            assert await read(stream) == list(range(1, len(publishers) + 2))
+
+
+@simulated
+async def test_an_sdk_client_that_loses_its_new_connection_after_the_cut_still_receives_on_the_old_one():
+    async with (
+        LocalCluster(connection_points=2) as local,
+        local.connect("p", connection_point=0) as publisher,
+        local.connect("lab", connection_point=LEAVER.slot, **QUICK) as client,
+    ):
+        stream, tap = await client.subscribe("exists n"), Tap(local)
+        tap.at[TransferSession] = lambda: setattr(tap, "lost", OTHER.slot)
+        await local.admin.scale(connection_points=1, wait=False)
+        await until(lambda: not tap.at)
+        cut(local, client)
+        await publish(publisher, 1, 2, 3)
+        await asyncio.sleep(1)
+        tap.lost = -1
+        await local.admin.scale(connection_points=1)
+        await publish(publisher, 4)
+        assert await read(stream) == [1, 2, 3, 4]
 
 
 def forwarded(site):
