@@ -124,8 +124,14 @@ from cluster.messages.handover import AboutHandover as AboutHandover
 from cluster.messages.handover import AboutSession as AboutSession
 from cluster.messages.handover import CancelMove as CancelMove
 from cluster.messages.handover import CancelSocket as CancelSocket
+from cluster.messages.handover import DurableCut as DurableCut
+from cluster.messages.handover import DurableOffer as DurableOffer
 from cluster.messages.handover import ExpectClients as ExpectClients
+from cluster.messages.handover import MemoryCut as MemoryCut
+from cluster.messages.handover import MqttOffer as MqttOffer
 from cluster.messages.handover import PrepareMove as PrepareMove
+from cluster.messages.handover import SdkOffer as SdkOffer
+from cluster.messages.handover import ShareMarks as ShareMarks
 from cluster.messages.handover import TransferSession as TransferSession
 from cluster.messages.ids import ACCESS_POINT as ACCESS_POINT
 from cluster.messages.ids import CONNECTION_POINT as CONNECTION_POINT

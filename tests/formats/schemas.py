@@ -155,8 +155,8 @@ def formats():
     sealed = [line for lines in checked for line in lines if line not in coordinator + sessions + outbox]
     outbox += describe_types(state=OutboxState, times=Times, entry=Entry, numbered=Numbered, interest=NormalForm)
     outbox += describe_types(summaries=Page)
-    # Earlier releases ignore the last field of a session's state, so it is a format of its own.
-    state, _, drop_totals = describe_types(state=SavedState)[0].rpartition("\n")
+    # Earlier releases ignore the last two fields of a session's state, so each is a format of its own.
+    state, drop_totals, shared_matches = describe_types(state=SavedState)[0].rsplit("\n", 2)
     sessions += [state, *describe_types(notification=StoredNotification, filter=NormalForm, rule=RuleStatus)]
     sessions += describe_types(birth=SavedBirth, cut=DivisionCut)
     output = describe_columns(schema.SCHEMA) + describe_types(manifest=manifest.Line, write_ahead=write_ahead.Record)
@@ -181,6 +181,7 @@ def formats():
         Format("push", 2, describe_types(phone=Phone, alarm=PushedAlarm)),
         Format("session-log", 1, describe_log()),
         Format("drop-totals", 1, [drop_totals.strip()]),
+        Format("shared-matches", 1, [shared_matches.strip()]),
         Format("checksums", 1, sealed),
         Format("pipeline", pipeline.FORMAT, lake + describe_types(state=pipeline.State)),
         Format("postgres", postgres.FORMAT, [*tables, f"coordinator: format {store.FORMAT}"]),

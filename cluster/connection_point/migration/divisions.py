@@ -77,7 +77,7 @@ class DivisionCut(msgspec.Struct, array_like=True):
 
     part: Part
     receiver: int  # the slot of the new part's connection point
-    handover: int = 0  # unused, because a restarted donor takes a new number
+    handover: int  # unused, because a restarted donor takes a new number
     session: bytes = b""
     """The new session's `SavedState`."""
     marks: list[tuple[str, int, int]] = []  # (publisher, instance, last sequence that `rule_state` includes)
@@ -299,7 +299,7 @@ class Divisions:
         keys = max(1, len(subscription.running_rule.rows), len(subscription.running_rule.clocks))
         count = max(1, owned.bit_count() * KEYS_AT_ONCE // keys)  # about this many buckets hold KEYS_AT_ONCE keys
         part = Part(proposal.number, first_buckets(proposal.buckets, min(count, owned.bit_count())), proposal.donor)
-        division = self.pending[client_id] = Division(self, subscription, DivisionCut(part, proposal.slot))
+        division = self.pending[client_id] = Division(self, subscription, DivisionCut(part, proposal.slot, 0))
         self._handovers.begin(division, proposal.slot)
 
     def take_turn(self) -> bool:

@@ -55,6 +55,12 @@ class Subscribed(Account):
         super().confirm()
         self._excused_until, self._opened = min(self._excused_until, self._run.now), min(self._opened, self._run.now)
 
+    def missing(self, messages):
+        prefix, got = self._prefix, self.got  # this saves the ledger most of its work
+        return super().missing(
+            [one for one in messages if (one, 0) not in got and one.attributes["topic"].startswith(prefix)]
+        )
+
     def may_get(self, message, part):
         is_excused = self._excused_from <= message.answered and message.sent <= self._excused_until
         if is_excused or not message.topic.startswith(self._prefix):

@@ -327,7 +327,8 @@ class Site(Run):
         latecomer = self.actors["latecomer"] = sdk.Reader(self, "latecomer", slot=None, prefix="t/q/", initial="valid")
         await asyncio.gather(latecomer.start(), *(one.finish() for one in self.actors.values()))
         try:
-            await self.until(lambda: not self._unfinished(), str)
+            # The cluster comes first, because checking all clients on each poll would take a fifth of the time.
+            await self.until(lambda: not (self._unrest() or self.moves.unrest() or self._unfinished()), str)
         except Violation:
             self.findings = self._unfinished() | self.findings
         await asyncio.sleep(0.3)  # a duplicate may follow the last message
