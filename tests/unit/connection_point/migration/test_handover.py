@@ -21,7 +21,7 @@ from tests.support.cluster.faults import crash, crash_slice, cut, gauge, machine
 from tests.support.conversation import simulated
 from tests.support.mqtt.site import PERSISTENT, Site
 from tests.support.waiting import until
-from tests.unit.connection_point.migration.test_no_loss import read, send
+from tests.unit.connection_point.migration.moves_support import read, send
 
 
 @pytest.mark.parametrize(

@@ -17,18 +17,9 @@ from tests.support.cluster.durable import LEAVER, OTHER, QUICK, durable, publish
 from tests.support.cluster.faults import crash, crash_slice, stalled_lane
 from tests.support.conversation import simulated
 from tests.unit.connection_point.durable.rules_support import TWO
+from tests.unit.connection_point.migration.moves_support import read, send
 
 EXIT = Peer(EXIT_POINT, 0)
-
-
-async def read(stream):
-    """Return the numbers that arrive within ten seconds."""
-    numbers = []
-    with pytest.raises(TimeoutError):  # noqa: PT012  the loop ends only by the timeout
-        async with asyncio.timeout(10):
-            async for one in stream:
-                numbers.append(one.attributes["n"])
-    return numbers
 
 
 @pytest.mark.parametrize("fixed_in", ["sdk", "broker"])
@@ -79,12 +70,6 @@ def late_retransmissions(local):
     for sent in held:
         put(*sent)
     local._schedule()
-
-
-async def send(publisher, n):
-    """Publish without waiting for the acknowledgement, and let the publication travel as far as it can."""
-    await publisher.publish({"n": n}, ack="none")
-    await asyncio.sleep(0.2)
 
 
 KINDS = pytest.mark.parametrize("options", [{"durable": True}, {}, {"reconnect": "migrate"}], ids=str)
