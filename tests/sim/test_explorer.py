@@ -78,6 +78,12 @@ def test_a_retained_message_is_not_repeated_by_its_retransmission_after_a_move(f
 
 
 @pytest.mark.full
+def test_a_retained_message_is_not_repeated_by_its_retransmission_after_a_crash():
+    done = explore("--replay --operation matcher-in --first 270103 --hold ep0>cp2 --crash cp2 --step stuck --late")
+    assert done.stdout.endswith("\npassed\n"), done.stdout[-2000:]
+
+
+@pytest.mark.full
 def test_all_states_survive_a_sample_of_held_lanes():
     assert passes("--operation connection-point-in --operation worker-in --pass held --one-in 25") > 5
 

@@ -35,7 +35,7 @@ from cluster.client.core.columns import Run, columns_of, split, without
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.notification import Notification, decode_numbers
 from cluster.client.core.positions import Positions
-from cluster.client.core.served import Served, ServedInContext, ServedPast
+from cluster.client.core.served import LiveCopies, Served, ServedInContext, ServedPast
 from cluster.errors import CodecError, KittiwakeError, RefusedError
 from cluster.wire.codec import decode
 from cluster.wire.frames import GIVEN, REDELIVERED, Dropped, Facts, Notify, NotifyPast, NotifyValid, Skipped
@@ -86,6 +86,7 @@ class Delivery:
         self._served: dict[int, Served] = {}
         """For each subscription with initial="valid", the retained messages that it has received."""
         self._served_in_context = ServedInContext()
+        self._live_copies = LiveCopies({}, Watermarks(0))
         self._pasts: dict[int, ServedPast] = {}
         """The position of each subscription with `since`, by number."""
         self.positions: Positions | None = None
@@ -395,7 +396,8 @@ class Delivery:
         if frame.facts:
             return self.notify_results(frame, counted=True)
         duplicates = self.watermarks.take(of_run, sequences)
-        if self._served_in_context.numbers:
+        doubtful = self._live_copies.by_publisher
+        if self._served_in_context.numbers or (doubtful and any(run[:2] in doubtful for run in frame.runs)):
             return self._notify_singly(frame, duplicates or ())
         if duplicates:
             self.pass_over(len(duplicates))
@@ -639,6 +641,7 @@ class Delivery:
             watermarks = self.watermarks.copy()
             for served in self._served.values():
                 served.connecting(watermarks)
+            self._live_copies = LiveCopies(self._served, watermarks)
 
     def deliver(
         self,
@@ -654,8 +657,11 @@ class Delivery:
         """Queue one notification for its streams and return their queues. If `counted`, it uses the receive window."""
         if self._routes_stale:
             self._reset_routes()
-        if self._served_in_context.numbers and facts is None:
-            new = [one for one in decode_numbers(numbers) if self._served_in_context.take(one, run[:2], sequence)]
+        is_doubtful = facts is None and not initial and run[:2] in self._live_copies.by_publisher
+        if is_doubtful or (self._served_in_context.numbers and facts is None):
+            had = self._live_copies.take(run[:2], sequence) if is_doubtful else ()
+            new = [one for one in decode_numbers(numbers) if one not in had]
+            new = [one for one in new if self._served_in_context.take(one, run[:2], sequence)]
             if not new:
                 self.pass_over(counted)
                 return set()

@@ -5,13 +5,16 @@ two watermarks per publisher identify the new ones: the last retained one receiv
 delivered all retained ones, the last live one received on it. Only the PUBLISHERS_KEPT most recent publishers are
 tracked, so others can be duplicated.
 
+A retained message may still be in flight. If the connection is then lost, its retransmission reaches the new session as
+a live publication. A watermark would also skip earlier ones, so `LiveCopies` lists the last NOTIFICATIONS_KEPT.
+
 A subscription with `$names` receives older publications whenever its context changes, so watermarks do not work for it.
 `ServedInContext` instead tracks the last NOTIFICATIONS_KEPT notifications individually.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 
 from cluster.wire.sequences import Key, Watermarks
 
@@ -23,11 +26,12 @@ NOTIFICATIONS_KEPT = 10_000
 class Served:
     """Tracks the retained messages that one subscription has received."""
 
-    __slots__ = ("_live", "_retained", "complete")
+    __slots__ = ("_live", "_retained", "complete", "latest")
 
     def __init__(self) -> None:
         self._retained = Watermarks(PUBLISHERS_KEPT)  # each publisher's last retained message received
         self._live: Watermarks | None = None  # each publisher's last live publication on an earlier connection
+        self.latest: deque[tuple[Key, int]] = deque(maxlen=NOTIFICATIONS_KEPT)  # (publisher, sequence)
         self.complete = False
         """Whether all retained messages have arrived on the current connection."""
 
@@ -35,7 +39,9 @@ class Served:
         """Record a retained message, and return whether it is new to the subscription."""
         if self._live is not None and sequence <= self._live.upto(publisher):
             return False
-        return self._retained.raise_to(publisher, sequence)
+        if is_new := self._retained.raise_to(publisher, sequence):
+            self.latest.append((publisher, sequence))
+        return is_new
 
     def connecting(self, live: Watermarks) -> None:
         """Prepare for the broker to resend the retained messages after a reconnect.
@@ -45,6 +51,26 @@ class Served:
         if self.complete:  # otherwise a live publication may have overtaken a retained one that is still due
             self._live = live
         self.complete = False
+
+
+class LiveCopies:
+    """The retained messages of earlier connections that may still arrive as live publications."""
+
+    def __init__(self, served: dict[int, Served], live: Watermarks) -> None:
+        self.by_publisher: dict[Key, dict[int, set[int]]] = {}
+        """The numbers of the subscriptions that have each message, by its publisher and sequence."""
+        for number, one in served.items():
+            for publisher, sequence in one.latest:
+                if sequence > live.upto(publisher):
+                    self.by_publisher.setdefault(publisher, {}).setdefault(sequence, set()).add(number)
+        self._last = {publisher: max(listed) for publisher, listed in self.by_publisher.items()}
+
+    def take(self, publisher: Key, sequence: int) -> set[int]:
+        """Record a live publication, and return the subscriptions that have received it as a retained message."""
+        numbers = self.by_publisher[publisher].pop(sequence, set())
+        if sequence >= self._last[publisher]:
+            del self.by_publisher[publisher]
+        return numbers
 
 
 class ServedPast:
