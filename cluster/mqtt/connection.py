@@ -440,7 +440,11 @@ class MqttConnection:
         elif isinstance(frame, Outdated):
             self.login.outdate(has_successor=frame.has_successor)
         elif isinstance(frame, Move):
-            self.link.disconnect(Reason.USE_ANOTHER_SERVER, "the client moves to another connection point")
+            text = "the client moves to another connection point"
+            if self.login.is_in:
+                self.link.disconnect(Reason.USE_ANOTHER_SERVER, text)
+            else:  # DISCONNECT must not precede CONNACK [MQTT-3.14.0-1]
+                self.login.bye(Bye("redirect", text))
         elif isinstance(frame, Bye):
             self.login.bye(frame)
         if self._is_idle or type(frame) is NotifyValid:  # retained messages unblock no waiting packet

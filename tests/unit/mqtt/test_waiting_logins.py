@@ -183,3 +183,15 @@ def test_a_login_that_is_already_waiting_is_passed_only_to_a_connection_point_th
     site.assembly.feed(STAYER, Received(COORDINATOR_PEER, MoveClients(["host:1"], 1, staying)))
     site.run_until(lambda: orders or not device.socket)
     assert ([one.slot for one in orders], device.came) == (slots, [])
+
+
+def test_a_login_whose_forwarder_leaves_gets_no_disconnect_before_connack():
+    site = Site()
+    site.device("lamp", slot=0, **PERSISTENT).drop()
+    home = site.assembly.roles[site.assembly.connection_points()[0]].machine
+    home._forwarded.received = lambda *_: None  # the forwarded login gets no reply
+    device = site.device("lamp", slot=1, **PERSISTENT)
+    site.scale(connection_points=1)
+    site.wait(1)
+    assert (device.socket, device.came) == (None, [])
+    assert any("before CONNACK: the client moves" in line for line in site.log)
