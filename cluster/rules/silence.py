@@ -35,7 +35,7 @@ class SilenceRow(SavedRow, array_like=True, tag=11):
 
     @property
     def state(self) -> int:
-        """The timer runs only in WATCHED. The code that runs for each reading tests `due_us`, which saves a call."""
+        """The key's state, derived from the stored fields. Hot paths test `due_us` directly, to save a call."""
         return WATCHED if self.due_us != NEVER else SILENT if self.is_silent else UNWATCHED
 
     def become_watched(self, due_us: int) -> None:

@@ -18,7 +18,7 @@ class Barrier:
         self._membership = membership
         self._out = out
         self.waiting: list[Callable[[], None]] = []
-        """The actions that need a view change which has not begun."""
+        """The callbacks that wait for the next view change to begin and end."""
         self._flushing: list[Callable[[], None]] = []  # those that the running view change serves
         self._exit_points: tuple[int, ...] = ()  # from before that view change, including those that it removes
         self._ending_epoch = 0

@@ -303,7 +303,7 @@ class Divisions:
         self._handovers.begin(division, proposal.slot)
 
     def take_turn(self) -> bool:
-        """Return whether a division may be cut now. Each takes a while, so there is at most one per tick."""
+        """Claim the one cut that a tick allows, and return whether it was free. A cut pauses the process."""
         is_free, self._cut_ms = self._cut_ms != self._clock.now_ms, self._clock.now_ms
         return is_free
 

@@ -56,7 +56,7 @@ RETRY_MS = 1_000
 PER_TICK = 250
 """How many offers, and how many cuts, are sent per tick. All of them at once could take seconds."""
 MARKS_AT_ONCE = 250
-"""This many marks count as one further cut, and a pass over this many watermarks delays the next offers by 1 ms."""
+"""Paces large moves: this many marks count as one cut in PER_TICK, and delay the next offers by 1 ms."""
 
 
 class Step(Enum):
@@ -74,7 +74,7 @@ class Cargo(ABC):
 
     is_durable = False
     is_whole_session = True
-    expires = False  # whether it stays, rather than wait for longer than STEP_MS
+    expires = False  # whether the handover is given up after STEP_MS
     residence: Residence
     client_id: str  # under which the receiver knows it
 
@@ -86,11 +86,11 @@ class Cargo(ABC):
         return True
 
     def offer(self) -> Offer:
-        """Return what the receiver must subscribe to. A cargo that never has a receiver needs no offer."""
+        """Return what the receiver must subscribe to. Only `DrainedClient` omits this, as it has no receiver."""
         raise NotImplementedError
 
     def must_stay(self) -> bool:
-        """Return whether something has happened since the offer that rules the move out."""
+        """Return whether the handover must be cancelled, for example because the subscriptions have changed."""
         return False
 
     def may_cut(self) -> bool:
@@ -149,7 +149,7 @@ class Handovers:
         self._offers_left = self._cuts_left = PER_TICK
         self._next_offers_ms = 0
         self._resumed: set[tuple[int | None, str]] = set()
-        """The (receiver, client id) of the copies that may still have a number from before this process."""
+        """(receiver, client id) of each handover resumed after a restart. Replies may still have its old number."""
         channel.on_restart.append(self._receiver_restarted)
 
     @property
@@ -177,7 +177,7 @@ class Handovers:
         self._keep_marks(cargoes)  # earlier releases did not store them
 
     def cancel(self, residence: Residence) -> None:
-        """Cancel the handover of a cargo that stays or has ended, if it has one that is not SENT without a disk."""
+        """Cancel the cargo's handover, if any. A cargo without a disk that is already cut completes its move."""
         handover = self.pending.get(residence.handover) if residence.is_leaving else None
         if handover is not None and (handover.cargo.is_durable or not residence.is_cut):
             self._cancel(handover)

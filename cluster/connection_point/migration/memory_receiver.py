@@ -83,7 +83,7 @@ class MemoryReceiver:
         return True
 
     def transferred(self, donor: int, handover: int, client_id: str, cut: MemoryCut) -> None:
-        """Keep an SDK client's cut until its MoveOver, and acknowledge it even if the session is gone."""
+        """Store the donor's cut until the client sends MoveOver. Reply `taken` even if the session has ended."""
         session = self._table.by_client_id.get(client_id)
         is_offered = session is not None and (session.residence.peer, session.residence.handover) == (donor, handover)
         if session is not None and session.arrival is not None and is_offered:
