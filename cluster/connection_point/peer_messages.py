@@ -378,8 +378,8 @@ class PeerMessages:
                 parts.handovers.received(sender, content)
             case PrepareMove() | TransferSession() | CancelMove():
                 self._receive_handover(sender, content)
-            case CancelSocket(client_id):
-                parts.session_receiver.cancel_socket(client_id, parts.held_wills.hold_s)
+            case CancelSocket(client_id, ending):
+                parts.session_receiver.cancel_socket(client_id, ending, parts.held_wills.hold_s)
             case _:
                 parts.retained.received(sender, content, leaving=parts.client_departure.is_closed)
         parts.client_departure.schedule_check()

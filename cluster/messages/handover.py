@@ -110,10 +110,15 @@ class CancelMove(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     client_id: str
 
 
+Ending = Literal["by the broker", "lost", "goodbye"]
+"""How a connection has ended, which decides whether its will is held, due or deleted."""
+
+
 class CancelSocket(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=76, gc=False):
     """The socket that a TransferSession has announced could not be passed, so the receiver must not wait for it."""
 
     client_id: str
+    ending: Ending = "by the broker"
 
 
 class ExpectClients(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=34, gc=False):

@@ -5,12 +5,13 @@ A connection waits here until its session is here too. A persistent session arri
 socket. A socket that is passed during its login, because its session is here, just continues the login.
 
 If the session does not come, or the client has connected again meanwhile, the connection is closed and its will held.
-So is a socket that returns because it could not be passed.
+So is a socket that returns because it could not be passed, unless the client has closed it meanwhile.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
@@ -23,8 +24,8 @@ from cluster.connection_point.routing.shared_groups import shared_numbers
 from cluster.connection_point.state.arrival import Arrival
 from cluster.connection_point.state.endpoint import ClientEndpoint
 from cluster.connection_point.state.records import Connection, Refusal
-from cluster.messages.handover import AboutHandover, CancelMove, CancelSocket, MqttOffer, Word
-from cluster.wire.frames import Done, Refused, ServerFrame
+from cluster.messages.handover import AboutHandover, CancelMove, CancelSocket, Ending, MqttOffer, Word
+from cluster.wire.frames import Done, Refused, ServerFrame, SetWill
 
 BUFFERED_BYTES = 256 << 20
 """The notifications that all stand-ins together may buffer. Beyond that, moves are cancelled."""
@@ -64,6 +65,7 @@ class ConnectionArrivals:
         self._new_number = new_number
         self.stand_ins: dict[tuple[int, int], tuple[Connection, _StandIn]] = {}
         """By the donor's slot and its number for the move."""
+        self._is_read: dict[MqttEndpoint, bool] = {}  # for each socket that has returned
         parts.channel.on_restart.append(self._donor_restarted)
 
     def offered(self, donor: int, handover: int, message: MqttOffer) -> None:
@@ -116,15 +118,25 @@ class ConnectionArrivals:
         """Join the waiting connections to their sessions, and answer the donors."""
         parts = self._parts
         for endpoint, arrival in list(self._waiting.items()) if parts.availability.may_serve else ():
+            if arrival.slot != parts.membership.slot:
+                if not self._has_read(endpoint):
+                    continue
+                self._report_return(endpoint, arrival)
             try:
                 if endpoint.connection.number in self._table.connections and not self._join(endpoint, arrival):
                     continue
             except Refusal as refusal:
                 parts.connections.refuse(endpoint.connection, refusal.bye)
             del self._waiting[endpoint]
-            if arrival.slot != parts.membership.slot:
-                self._report_return(endpoint, arrival)
         self._review_stand_ins()
+
+    def _has_read(self, endpoint: MqttEndpoint) -> bool:
+        """Return whether a returned socket is read to its end. What it got on its way decides about the will."""
+        if endpoint not in self._is_read:
+            self._is_read[endpoint] = not endpoint.mqtt.login.is_in
+            if not self._is_read[endpoint]:
+                endpoint.after_reading(partial(self._is_read.__setitem__, endpoint, True))
+        return self._is_read[endpoint] and self._is_read.pop(endpoint)
 
     def _report_return(self, endpoint: MqttEndpoint, arrival: MovedConnection) -> None:
         """End the receiver's wait for a socket that could not be passed. Logins and further moves wait behind it."""
@@ -132,7 +144,11 @@ class ConnectionArrivals:
             handover = msgspec.msgpack.decode(arrival.session, type=CleanSession).handover
             self._parts.channel.send(arrival.slot, CancelMove(handover, arrival.login.hello.client_id))
         elif endpoint.mqtt.login.is_in:
-            self._parts.channel.send(arrival.slot, CancelSocket(arrival.login.hello.client_id))
+            ending: Ending = "lost" if endpoint.is_ending else "by the broker"
+            endpoint.mqtt.skip_to_disconnect()
+            if SetWill(None) in endpoint.mqtt.link.to_broker:
+                ending = "goodbye"
+            self._parts.channel.send(arrival.slot, CancelSocket(arrival.login.hello.client_id, ending))
 
     def _review_stand_ins(self) -> None:
         """Answer the offers. A socket may be on its way, so a stand-in is closed only at twice the usual limits."""

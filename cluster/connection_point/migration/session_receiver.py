@@ -60,7 +60,7 @@ from cluster.messages import (
     client_key,
     subscription_id,
 )
-from cluster.messages.handover import DurableCut, DurableOffer, Word
+from cluster.messages.handover import DurableCut, DurableOffer, Ending, Word
 from cluster.view.routing import access_point_of
 from cluster.wire.mqtt_state import GuestLogin
 
@@ -147,12 +147,16 @@ class SessionReceiver:
         if copy is not None and (copy.donor, copy.handover) == (donor, message.handover):
             self._discard(copy)
 
-    def cancel_socket(self, client_id: str, will_hold_s: int) -> None:
-        """Stop waiting for a socket that could not be passed. Its will is held only as for any other reconnect."""
-        if (durable := self._resident_sessions.find_any(client_id)) is not None:
-            durable.residence.socket_settled()
-            if durable.mqtt is not None:
-                durable.mqtt.will_hold_s = min(durable.mqtt.will_hold_s, will_hold_s)
+    def cancel_socket(self, client_id: str, ending: Ending, will_hold_s: int) -> None:
+        """Stop waiting for a socket that could not be passed, and treat its will as after any such ending."""
+        if (durable := self._resident_sessions.find_any(client_id)) is None:
+            return
+        if (state := durable.mqtt) is not None:
+            state.will_hold_s = min(state.will_hold_s, will_hold_s)
+            if ending != "by the broker" and durable.residence.awaits_socket:  # else the will may be a newer one
+                state.will, state.will_hold_s = None if ending == "goodbye" else state.will, 0
+                durable.save()
+        durable.residence.socket_settled()
 
     def _answer(self, slot: int, handover: int, client_id: str, word: Word) -> None:
         self._channel.send(slot, AboutHandover(handover, client_id, word))

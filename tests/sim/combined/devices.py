@@ -226,7 +226,9 @@ class Device(MqttClient):
         """Close the connection without DISCONNECT."""
         if self.connections and (connection := self.connections[-1]).is_in and not connection.is_over:
             self.run.note(f"{self.name} leaves{' with DISCONNECT' * connection.said_goodbye}")
-            self._left.append(connection)
+            # After a failed pass, a plain socket cannot follow its session either, so the broker may have closed it.
+            if not (connection.socket.was_expelled and {"moves", "failed-pass"} <= self.run.features):
+                self._left.append(connection)
             connection.socket.close()
 
     async def _leave(self, connection):
