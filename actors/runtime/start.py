@@ -71,6 +71,7 @@ from cluster.messages import (
     Tick,
     WritesWait,
 )
+from cluster.metrics.groups import group_series
 from cluster.metrics.health import health_series
 from cluster.metrics.measures import Measures
 from cluster.metrics.series import Series, series_of
@@ -216,6 +217,7 @@ def _export_cluster(
         yield from series_of(COORDINATOR, 0, gauges, machine.histograms())
         yield from health_series(machine.faults())
         yield from machine.sinks.series()
+        yield from group_series(machine.groups.status())
         yield from machine.pipeline.series()
         yield from machine.service_loads.series()
         yield from more()

@@ -38,6 +38,7 @@ from cluster.client.filters import has_past
 from cluster.errors import KittiwakeError, SessionError
 from cluster.helpers.failure_policy import Evidence, Failure, FailurePolicy
 from cluster.payloads.decoded import CUT
+from cluster.wire.frames import Settle
 
 RETRY_S = (1.0, 300.0)
 """The initial and the maximum delay between two attempts."""
@@ -321,6 +322,13 @@ class Consumer:
         for _ in range(count):
             if (one := self._to_acknowledge.popleft()).position:
                 await one.ack()
+
+    def report_progress(self) -> None:
+        """Show the broker that the sink is not stalled, although this queue waits."""
+        channel = self._client._channel
+        if self._client.connected:
+            channel.protocol.send(Settle(b"", b""))
+            channel.flush()
 
     def refresh(self) -> None:
         """Update the fields of `progress` that are computed on demand."""

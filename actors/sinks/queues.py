@@ -102,6 +102,8 @@ class SinkQueues:
                 runner.next_generation = generations[generations.index(runner.queue.generation) + 1]
                 tasks.create_task(self._retire(runner))
             self._runners += waiting
+            for successor in waiting:
+                successor.predecessors = retiring
             oldest = [one for one in retiring if one.queue.generation == generations[0]]
             await _until(lambda: all(one.has_past is not None or one.queue not in self._existing() for one in oldest))
             # Read the marks only now: the retiring runners record every later row, so that the new queues skip it.
@@ -112,7 +114,7 @@ class SinkQueues:
                 successor.first_change = generations[1]
                 tasks.create_task(self._run_until(successor, lambda: not set(old) & set(self._existing())))
         for successor in waiting:
-            successor.marks = []  # the runner is kept for its counters
+            successor.marks, successor.predecessors = [], ()  # the runner is kept for its counters
         self._ended += waiting
 
     async def _marks_of(self, runner: _RetiringRunner) -> Marks:
@@ -149,6 +151,7 @@ class _WaitingRunner(SinkRunner):
     first_change = 0
     """The generation that replaces the oldest remaining one."""
     marks: Marks
+    predecessors: Sequence[SinkRunner] = ()
 
     def report(self) -> dict[str, Any]:
         row = super().report()
@@ -193,7 +196,17 @@ class _WaitingRunner(SinkRunner):
         return _Closed()
 
     async def _open_alarms(self, destination: Destination) -> list[Callable[[], Awaitable[None]]]:
-        return []
+        return [self._keep_reporting_progress]
+
+    async def _keep_reporting_progress(self) -> None:
+        """Keep the broker from taking this queue for stalled while the old ones advance."""
+        reported = 0
+        while True:
+            await asyncio.sleep(POLL_S)
+            finished = sum(one.finished for one in self.predecessors)
+            if finished != reported and self._consumer is not None:
+                reported = finished
+                self._consumer.report_progress()
 
 
 class _RetiringRunner(SinkRunner):

@@ -160,6 +160,11 @@ class SinkRunner:
             row["last_loss_s"] = max(0.0, time.time() - row["last_loss"])
         return row
 
+    @property
+    def finished(self) -> int:
+        """The number of notifications that were written or became dead letters."""
+        return self._progress.delivered + self._progress.dead_letters
+
     def answered(self, answer: Mapping[str, Any]) -> None:
         """Apply the coordinator's reply to a report."""
         self.has_backlog = "has_backlog" in answer["sinks"].get(self._name, ())
@@ -179,11 +184,10 @@ class SinkRunner:
                     log.exception("sink %s has failed", self._name)
                 self._record_failure(error)
                 self._progress.state = "failed"
-            finished = self._progress.delivered + self._progress.dead_letters
             if has_lasted := time.monotonic() - begun_s > RESTART_S_MAX:
                 delay_s = self._retry_s[0]
-            if has_lasted or finished != self._finished_before_failing:
-                self._failing_since_s, self._finished_before_failing = time.monotonic(), finished
+            if has_lasted or self.finished != self._finished_before_failing:
+                self._failing_since_s, self._finished_before_failing = time.monotonic(), self.finished
             await self.retry.wait(delay_s)
             delay_s = min(2 * delay_s, RESTART_S_MAX)
 

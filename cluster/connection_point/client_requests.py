@@ -210,7 +210,7 @@ class ClientRequests:
                 if end_session and durable is not None and connection.is_mqtt and is_moving:
                     durable.keep_for(1)  # expires in one second
                 elif end_session and durable is not None:
-                    parts.durable_sessions.end(session)
+                    parts.durable_sessions.end(session, "ended")
                 connection.endpoint.close()
             case frames.Suspended() | frames.HoldWill() if not connection.is_mqtt:
                 raise Refusal("malformed", f"{type(frame).__name__} is for MQTT")

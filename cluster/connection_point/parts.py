@@ -20,7 +20,9 @@ from cluster.connection_point.delivery.initial_delivery import InitialDelivery
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
 from cluster.connection_point.delivery.run_tokens import RunTokens
+from cluster.connection_point.durable_lifecycle.deletions import Deletions
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
+from cluster.connection_point.durable_lifecycle.expected_readers import ExpectedReaders
 from cluster.connection_point.durable_lifecycle.groups import GroupRelay
 from cluster.connection_point.durable_lifecycle.retiring import SinkBarriers
 from cluster.connection_point.filters.filter_quota import FilterQuotas
@@ -90,7 +92,7 @@ class Parts:
     """
 
     def __init__(
-        self, slot: int, incarnation: int, config: Config, key: bytes, gone: Callable[[Connection], None]
+        self, slot: int, incarnation: int, config: Config, key: bytes, gone: Callable[[Connection, str], None]
     ) -> None:
         # Shared state.
         clock = self.clock = Clock()
@@ -264,7 +266,12 @@ class Parts:
             wills=self.wills,
             watch=self.will_watch,
         )
+        run_tokens = self.run_tokens = RunTokens(table, out, journal)
+        self.deletions = Deletions(counters, connections.refusal_log)
         durable_sessions = self.durable_sessions = DurableSessions(
+            tokens=run_tokens,
+            readers=ExpectedReaders(clock, table, resident_sessions, connections.stall_ms),
+            deletions=self.deletions,
             clock=clock,
             membership=membership,
             table=table,
@@ -468,8 +475,8 @@ class Parts:
             retained=retained,
             rule_runner=rule_runner,
         )
-        run_tokens = self.run_tokens = RunTokens(table, out, journal)
         self.notification_writer = NotificationWriter(
+            deletions=self.deletions,
             config=config,
             clock=clock,
             table=table,

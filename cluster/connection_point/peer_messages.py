@@ -277,7 +277,7 @@ class PeerMessages:
                 self._membership.cluster, parts.replays.stored = message.cluster, message.stored
                 self._membership.lineage = message.lineage
                 parts.client_moves.stay()
-                parts.login.stops = False
+                parts.login.stops, parts.run_tokens.may_hold = False, True
                 # The restored sessions get their subscriptions and permissions before the last two calls admit clients.
                 parts.durable_sessions.register()
                 parts.receive_permissions.apply_to_restored()
@@ -290,6 +290,7 @@ class PeerMessages:
             case DisconnectClients(is_leaving):
                 parts.login.stops = True  # or disconnected clients would reconnect before the port closes
                 parts.availability.update()
+                parts.run_tokens.stop_holding()
                 parts.journal.tick()  # no other tick may follow
                 if not is_leaving:
                     self.is_closing = True

@@ -225,7 +225,7 @@ class GroupLeases:
         definitions |= {group_id: group.definition for group_id, group in self._groups.items()}
         rows: list[GroupStatus] = []
         for group_id, definition in sorted(definitions.items()):
-            stored = (self.stored.get(f"{group_id}/{number}") for number in range(definition.partitions))
+            stored = [one for at in range(definition.partitions) if (one := self.stored.get(f"{group_id}/{at}"))]
             members = self._groups[group_id].members if group_id in self._groups else {}
             rows.append(
                 {
@@ -235,7 +235,8 @@ class GroupLeases:
                     "per": definition.per,
                     "durable": definition.durable,
                     "partitions": definition.partitions,
-                    "backlog": sum(one.backlog for one in stored if one is not None),
+                    "backlog": sum(one.backlog for one in stored),
+                    "backlog_age_s": max((one.backlog_age_s for one in stored), default=0),
                     "members": [
                         {"client_id": name[0], "partitions": sorted(one.owned)} for name, one in members.items()
                     ],

@@ -15,6 +15,7 @@ from cluster.coordinator.pipeline import PipelineReports
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SILENT_MS, SinkReports
 from cluster.coordinator.start_gate import StartGate
+from cluster.coordinator.unread_queues import UnreadQueues
 from cluster.coordinator.waits import WaitWatch
 from cluster.health.verdict import (
     FILE_GAUGE,
@@ -36,8 +37,15 @@ class HealthWatch:
     """Remembers when things happened, which the counters and states alone do not show."""
 
     def __init__(
-        self, shared: SharedState, config: Config, sinks: SinkReports, pipeline: PipelineReports, gate: StartGate
+        self,
+        shared: SharedState,
+        config: Config,
+        sinks: SinkReports,
+        pipeline: PipelineReports,
+        gate: StartGate,
+        unread: UnreadQueues,
     ) -> None:
+        self._unread = unread
         self.pipeline = pipeline
         self.waits = WaitWatch(shared, config.timing.role_heartbeat_ms)
         self._shared = shared
@@ -98,6 +106,7 @@ class HealthWatch:
             *certificate_faults(status),
             *self.waits.faults,
             *faults_of(self._flows()),
+            *self._unread.faults(),
             *self.paused_conditions(of_tenants=False),
             *self.host_faults(),
         ]

@@ -8,6 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cluster.coordinator.shared import SharedState
+from cluster.coordinator.unread_queues import UnreadQueues
 from cluster.messages import (
     CONNECTION_POINT,
     ClientBegan,
@@ -33,8 +34,9 @@ SPREAD_MS = 1000
 class Logins:
     """Applies session messages from connection points to the SessionRegistry, and sends the replies."""
 
-    def __init__(self, shared: SharedState) -> None:
+    def __init__(self, shared: SharedState, unread: UnreadQueues) -> None:
         self._shared = shared
+        self._unread = unread
         self._latest_us = 0  # the highest login time
         self._is_spread = True  # whether all connection points were sent that time
         self._spread_ms = -SPREAD_MS
@@ -47,13 +49,17 @@ class Logins:
         match message:
             case SessionOpened():
                 self.observe(message.login_us)
+                self._unread.opened(message.client_id)
                 self._shared.out += self._shared.sessions.handle(message)
             case SessionClosed():
                 self._shared.out += self._shared.sessions.handle(message)
-            case DurableHomes() | DurableEnded():
-                if isinstance(message, DurableHomes) and self._latest_us:  # the process may be new
+            case DurableHomes():
+                if self._latest_us:  # the process may be new
                     self._shared.out.append(Send(peer, LatestLogin(self._latest_us)))
                 self._shared.sessions.update_homes(peer.slot, message)
+            case DurableEnded():
+                self._shared.sessions.update_homes(peer.slot, message)
+                self._unread.ended(message)
             case DurableMoved(client_id):
                 self._shared.sessions.update_homes(peer.slot, message)
                 self._shared.out.append(Send(peer, HomeFound(client_id, NO_CONNECTION, peer.slot, "")))
@@ -103,4 +109,5 @@ class Logins:
         address = ""  # while the home is unknown or unreachable
         if record is not None and record.join is not None and not shared.lost(record):
             address = record.join.client_address
-        return HomeFound(request.client_id, request.connection, home, address)
+        deleted = shared.stored.deleted.get(request.client_id)
+        return HomeFound(request.client_id, request.connection, home, address, deleted)

@@ -63,6 +63,7 @@ from cluster.coordinator.status_document import StatusDocument
 from cluster.coordinator.steps import Steps
 from cluster.coordinator.stored_state import Operation, StoredState
 from cluster.coordinator.target import COPIES, TargetError, sizes_in, slices_in
+from cluster.coordinator.unread_queues import UnreadQueues
 from cluster.coordinator.users import UserDistribution
 from cluster.coordinator.watcher import SliceWatcher
 from cluster.coordinator.waves import Waves
@@ -159,8 +160,9 @@ class Coordinator:
         sharing = Sharing(shared, config, operations, can_share=can_share)
         roster = self._roster = Roster(shared, placement, sharing)
         queries = self._queries = Queries()
-        self._logins = Logins(shared)
-        self._groups = GroupLeases(shared)
+        self.groups = GroupLeases(shared)
+        self._unread = UnreadQueues(shared, lambda: self.groups.stored)
+        self._logins = Logins(shared, self._unread)
         self._attributes = AttributeQueries(shared)
         waves = Waves(shared)
         newcomers = Newcomers(shared, roster)
@@ -185,11 +187,11 @@ class Coordinator:
         self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
         self.sinks = SinkReports(shared, config)
         self.reloads = Reloads(shared, config, roster, conditions)
-        self.sinks.stored = lambda: self._groups.stored
+        self.sinks.stored = lambda: self.groups.stored
         self.sinks.config = lambda: self.reloads.config
         self._gate = StartGate(shared, config, self.sinks, awaited)
         self.pipeline = PipelineReports(shared, config)
-        self.health = HealthWatch(shared, config, self.sinks, self.pipeline, self._gate)
+        self.health = HealthWatch(shared, config, self.sinks, self.pipeline, self._gate, self._unread)
         self._requests = OperatorRequests(
             shared,
             operations,
@@ -317,9 +319,10 @@ class Coordinator:
                     self._balancing.tick()
                 self._logins.tick()
                 self._conditions.tick()
-                self._groups.tick()
+                self.groups.tick()
+                self._unread.tick()
                 if self._partition_homes is not None:
-                    self._partition_homes.tick(self._groups.stored)
+                    self._partition_homes.tick(self.groups.stored)
                 self._rebalancing.tick()
                 if shared.view is not None and shared.view.epoch == self._stale_epoch and self._operations.is_idle:
                     self._steps.flush()
@@ -374,7 +377,7 @@ class Coordinator:
             case ConditionRequest() | ConditionReport() | DefinitionsInForce() | DeviceRetired() | PartReport():
                 self._conditions.handle(peer, message)
             case FromMember() | PartitionsStored():
-                self._groups.handle(peer, message)
+                self.groups.handle(peer, message)
             case UsersInForce():
                 self._users.in_force(peer, message)
             case PasswordsVerified():
@@ -450,7 +453,7 @@ class Coordinator:
         document["drains"] = self.drains.all_progress()
         if sinks := self.sinks.answer()["sinks"]:
             document["sinks"] = sinks
-        if groups := self._groups.status():
+        if groups := self.groups.status():
             document["groups"] = groups
         if (pipeline := self.pipeline.latest()) is not None:
             document["pipeline"] = msgspec.to_builtins(pipeline)
@@ -462,7 +465,7 @@ class Coordinator:
             document["environment"] = self.environment
         document["health"] = msgspec.to_builtins(self.health.faults(document))
         document["warnings"] = msgspec.to_builtins(
-            warnings_in(document) + self.health.paused_conditions(of_tenants=True)
+            [*warnings_in(document), *self.health.paused_conditions(of_tenants=True), *self._unread.warnings()]
         )
         return document
 

@@ -8,6 +8,7 @@ from cluster.conditions.mutes import HeldAlarm, Mute
 from cluster.coordinator.target import Slots, Target, Worker
 from cluster.messages import MATCHER, Definition, Install, Member, Reload, StoredSince, Users
 from cluster.messages.conditions import RetiredDevice
+from cluster.messages.sessions import Deletion
 from cluster.view.assignment import Grid
 
 BY_REQUEST, BY_LOAD = "request", "load"
@@ -86,6 +87,8 @@ class StoredState(msgspec.Struct, array_like=True):
     """The muted alarms that each sink has yet to send, by the sink's client id and the alarm's name."""
     retired: list[RetiredDevice] = []
     """The devices that operators have retired most recently. The console removes them from its lists."""
+    deleted: dict[str, tuple[Deletion, int]] = {}
+    """The cause and the unread notifications of the deleted durable sessions whose clients have not returned."""
 
     def note_output(self, path: str | None, now_us: int, *, is_cold: bool = False) -> bool:
         """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""

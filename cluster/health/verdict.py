@@ -378,7 +378,9 @@ def faults_in(status: Mapping[str, Any]) -> list[Fault]:
 
 
 def warnings_in(status: Mapping[str, Any]) -> list[Fault]:
-    """Return the warnings that accompany the verdict in a status document."""
+    """Return the warnings that accompany the verdict in a status document, or derive them if it lists none."""
+    if "warnings" in status:
+        return msgspec.convert(status["warnings"], list[Fault])
     limits = limit_findings(status, are_faults=False)
     return file_warnings(status) + store_warnings(status) + limits + _skip_warnings(status) + _sink_warnings(status)
 

@@ -105,6 +105,7 @@ class GroupStatus(TypedDict):
     durable: bool
     partitions: int
     backlog: int  # the unacknowledged notifications
+    backlog_age_s: int  # since the oldest of them was published
     members: list[Document]  # each has `client_id` and its `partitions`
 
 

@@ -29,6 +29,9 @@ class StoredPartition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     policy: str  # "" until the session has its subscription
     backlog: int  # the unacknowledged notifications
     is_drained: bool = False  # whether it is a sink's retiring queue that may end
+    backlog_age_s: int = 0  # since the publication of the oldest of those notifications
+    away_s: int = 0  # since its last connection ended; 0 while it has one
+    expires_s: int = 1  # the `away_s` at which it is deleted
 
 
 class PartitionsStored(Message, frozen=True, array_like=True, tag=212, gc=False):

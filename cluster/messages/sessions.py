@@ -11,6 +11,9 @@ import msgspec
 
 from cluster.messages.base import Message
 
+Deletion = Literal["expired", "deleted", "ended", "unsubscribed", "disconnected"]
+"""Why unread notifications were deleted; see `durable_lifecycle/deletions.py`."""
+
 
 class SessionOpened(Message, frozen=True, array_like=True, tag=25, gc=False):
     """Connection point to coordinator: a client logged in, so all but its newest connection must be closed."""
@@ -75,6 +78,8 @@ class HomeFound(Message, frozen=True, array_like=True, tag=82, gc=False):
     """The slot of the connection point that stores the session, or -1 if not known yet."""
     address: str
     """That connection point's `host:port` for clients, or "" while it is not running."""
+    deleted: tuple[Deletion, int] | None = None
+    """Why the client's previous session was deleted, and how many notifications it had not read."""
 
 
 class DurableMoved(Message, frozen=True, array_like=True, tag=84, gc=False):
@@ -87,6 +92,9 @@ class DurableEnded(Message, frozen=True, array_like=True, tag=83, gc=False):
     """Connection point to coordinator: this client's durable session was deleted."""
 
     client_id: str
+    cause: Deletion | None = None
+    """Set if the session's reader must be notified when it returns."""
+    unread: int = 0
 
 
 class ClientBegan(Message, frozen=True, array_like=True, tag=97, gc=False):

@@ -238,6 +238,15 @@ DELIVERY = (
         label="reason",
     ),
     _counter(
+        "unread_deleted",
+        CONNECTION_POINT,
+        "Unread notifications that were deleted: their durable session has `expired`, was `deleted` with its group, "
+        "sink, condition or user, or was `ended` by its client, or the client has `unsubscribed`, or has "
+        "`disconnected` without a durable session.",
+        {cause: f"unread_{cause}" for cause in ("expired", "deleted", "ended", "unsubscribed", "disconnected")},
+        label="cause",
+    ),
+    _counter(
         "repeats_dropped", CONNECTION_POINT, "Duplicate notifications discarded after a slice failed.", "duplicates"
     ),
     _counter("redelivered", CONNECTION_POINT, "Notifications of durable sessions delivered more than once."),
@@ -631,6 +640,17 @@ SINKS = (
     ),
 )
 
+GROUPS = (
+    _gauge("group_backlog", COORDINATOR, "Unacknowledged notifications of a worker group.", labels=("group", "user")),
+    _gauge(
+        "group_backlog_age_seconds",
+        COORDINATOR,
+        "Time since the oldest unacknowledged notification of a worker group was published.",
+        labels=("group", "user"),
+    ),
+    _gauge("group_members", COORDINATOR, "Members of a worker group, including standbys.", labels=("group", "user")),
+)
+
 PIPELINE_UP = _gauge(
     "pipeline_up", COORDINATOR, "1 while the pipeline runs, and 0 while it starts, has failed or is gone.", labels=()
 )
@@ -716,6 +736,7 @@ METRICS: tuple[Metric, ...] = (
     HEALTH,
     SERVICE_LOAD,
     *SINKS,
+    *GROUPS,
     *PIPELINE,
     *AUTOSCALER,
 )

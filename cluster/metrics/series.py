@@ -7,9 +7,9 @@ from itertools import accumulate
 from typing import NamedTuple
 
 from cluster.messages import COORDINATOR
-from cluster.metrics.catalogue import AUTOSCALER, HEALTH, METRICS, PIPELINE, SINKS, SLICE_LABELS, Kind, Metric
+from cluster.metrics.catalogue import AUTOSCALER, GROUPS, HEALTH, METRICS, PIPELINE, SINKS, SLICE_LABELS, Kind, Metric
 
-_REPORTED_APART = (*AUTOSCALER, *SINKS, *PIPELINE, HEALTH)
+_REPORTED_APART = (*AUTOSCALER, *SINKS, *GROUPS, *PIPELINE, HEALTH)
 
 Values = Mapping[tuple[str, ...], float]
 

@@ -798,7 +798,8 @@ class Dropped(Frame, frozen=True, array_like=True, tag=70, gc=False):
     `max_deliver`: they reached the delivery limit and went to the dead-letter file. `rejected`: the client made them
     dead letters. `closed`: the client closed their durable subscription.
     `incomplete`: a subscription with `partial` has skipped this many gaps in the stored past. `damaged`: a damaged file
-    may have left a gap of unknown size, which counts as one.
+    may have left a gap of unknown size, which counts as one. `expired`, `deleted`: they were unread in the client's
+    previous session, which has expired or was deleted.
     """
     notifications: int
     """How many notifications were dropped."""

@@ -99,6 +99,7 @@ DROPS = Row(
             (
                 Query(rate("dropped_total", by="reason"), "{{reason}}"),
                 Query(rate("dead_letters_total"), "dead letters"),
+                Query(rate("unread_deleted_total", by="cause"), "unread: {{cause}}"),
             ),
             unit="cps",
             kind="stacked",

@@ -6,6 +6,7 @@ from configs.grafana.boards import Board, Panel, Query, Row
 from configs.grafana.promql import MARKS, greatest, grown, rate, total
 
 NO_SINKS = "no sink is configured"
+NO_GROUPS = "there is no worker group"
 
 RULES = Row(
     "Rules and conditions",
@@ -115,4 +116,41 @@ SINKS = Row(
     ),
 )
 
-BOARD = Board("kittiwake-rules", "Kittiwake / Rules and sinks", "Rules, conditions and sinks.", (RULES, SINKS), MARKS)
+GROUPS = Row(
+    "Worker groups",
+    (
+        Panel(
+            "Backlog",
+            "Unacknowledged notifications of each worker group.",
+            (Query(greatest("group_backlog", by="user, group"), "{{group}} {{user}}"),),
+            width=8,
+            empty=NO_GROUPS,
+        ),
+        Panel(
+            "Age of the backlog",
+            "Time since each group's oldest unacknowledged notification was published. The dashed line is the "
+            "threshold of the alert KittiwakeGroupLags.",
+            (Query(greatest("group_backlog_age_seconds", by="user, group"), "{{group}} {{user}}"),),
+            unit="s",
+            thresholds=((300, "red"),),
+            width=8,
+            empty=NO_GROUPS,
+        ),
+        Panel(
+            "Members",
+            "Members of each worker group, including standbys.",
+            (Query(greatest("group_members", by="user, group"), "{{group}} {{user}}"),),
+            decimals=0,
+            width=8,
+            empty=NO_GROUPS,
+        ),
+    ),
+)
+
+BOARD = Board(
+    "kittiwake-rules",
+    "Kittiwake / Rules and sinks",
+    "Rules, conditions, sinks and worker groups.",
+    (RULES, SINKS, GROUPS),
+    MARKS,
+)

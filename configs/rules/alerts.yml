@@ -490,6 +490,16 @@ groups:
           description: >-
             The sink delivers, but its destination accepts notifications more slowly than they arrive. Narrow the sink's
             filter, or speed up the destination. `kittiwake sink list` shows the progress.
+      # The age also rises while a group has no member. The delay leaves time to catch up after a deployment.
+      - alert: KittiwakeGroupLags
+        expr: kittiwake_group_backlog_age_seconds > 300
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The worker group {{ $labels.group }} is {{ $value | humanizeDuration }} behind"
+          description: >-
+            The group has no member, too few, or one that is stuck. `kittiwake status` shows its members and its
+            backlog. A queue without a member drops its oldest notifications at the quota, and finally expires.
 
   - name: kittiwake-pipeline
     rules:

@@ -31,6 +31,20 @@ tests:
           - labels: 'ALERTS{alertname="KittiwakeRulesFull", alertstate="firing", severity="ticket"}'
             value: 1
 
+  - name: one group is abandoned, and another catches up
+    interval: 1m
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x90'}
+      - {series: 'kittiwake_group_backlog_age_seconds{group="billing"}', values: '400+60x30'}
+      - {series: 'kittiwake_group_backlog_age_seconds{group="routes"}', values: '600-20x30'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 10m, exp_samples: []}
+      - expr: 'ALERTS'
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KittiwakeGroupLags", alertstate="firing", group="billing", severity="ticket"}'
+            value: 1
+
   - name: one sink falls behind, and another catches up
     interval: 1m
     input_series:

@@ -155,8 +155,8 @@ def formats():
     sealed = [line for lines in checked for line in lines if line not in coordinator + sessions + outbox]
     outbox += describe_types(state=OutboxState, times=Times, entry=Entry, numbered=Numbered, interest=NormalForm)
     outbox += describe_types(summaries=Page)
-    # Earlier releases ignore the last two fields of a session's state, so each is a format of its own.
-    state, drop_totals, shared_matches = describe_types(state=SavedState)[0].rsplit("\n", 2)
+    # Earlier releases ignore the last three fields of a session's state, so each is a format of its own.
+    state, drop_totals, shared_matches, expects_reader = describe_types(state=SavedState)[0].rsplit("\n", 3)
     sessions += [state, *describe_types(notification=StoredNotification, filter=NormalForm, rule=RuleStatus)]
     sessions += describe_types(birth=SavedBirth, cut=DivisionCut)
     output = describe_columns(schema.SCHEMA) + describe_types(manifest=manifest.Line, write_ahead=write_ahead.Record)
@@ -168,7 +168,8 @@ def formats():
         Format("history", index.FORMAT, history),
         Format("signals", recording.VERSION, describe_columns(recording.SCHEMA)),
     ]
-    coordinator += describe_types(state=StoredState, operation=Operation, users=UsersDocument, autoscaler=Memory)
+    state, deleted_sessions = describe_types(state=StoredState)[0].rsplit("\n", 1)  # likewise
+    coordinator += [state, *describe_types(operation=Operation, users=UsersDocument, autoscaler=Memory)]
     coordinator += [f"{other.name}: format {other.number}" for other in others]
     scripts = postgres_sessions.SCHEMA, postgres_coordinator.TABLES, lease.TABLES, store_disk.TABLES
     tables = [" ".join(statement.split()) for script in scripts for statement in script.split(";") if statement.strip()]
@@ -182,6 +183,8 @@ def formats():
         Format("session-log", 1, describe_log()),
         Format("drop-totals", 1, [drop_totals.strip()]),
         Format("shared-matches", 1, [shared_matches.strip()]),
+        Format("expected-readers", 1, [expects_reader.strip()]),
+        Format("deleted-sessions", 1, [deleted_sessions.strip()]),
         Format("checksums", 1, sealed),
         Format("pipeline", pipeline.FORMAT, lake + describe_types(state=pipeline.State)),
         Format("postgres", postgres.FORMAT, [*tables, f"coordinator: format {store.FORMAT}"]),

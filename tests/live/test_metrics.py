@@ -14,7 +14,7 @@ from actors.launch import launch
 from actors.monitoring.discovery import FILE_NAME
 from cluster.config import ClientPort, Config, Metrics
 from cluster.messages import DATA_LAYERS
-from cluster.metrics.catalogue import AUTOSCALER, METRICS, OUTPUT, PIPELINE, SINKS
+from cluster.metrics.catalogue import AUTOSCALER, GROUPS, METRICS, OUTPUT, PIPELINE, SINKS
 from tests.live.metrics_support import NAMES, Samples, check_books, check_found_alike, scrape, targets, total
 from tests.live.recovery_support import TWO, member, strike
 from tests.live.traffic import traffic
@@ -86,7 +86,7 @@ def test_every_slice_is_found_and_scraped_and_its_counters_balance(tmp_path: Pat
                         series[name] = series.get(name, 0) + 1
                 assert max(series.values()) <= SERIES_MOST
                 exported = {name if name in NAMES else name.rpartition("_")[0] for name in series}
-                optional = (*OUTPUT, *SINKS, *PIPELINE, *AUTOSCALER)
+                optional = (*OUTPUT, *SINKS, *GROUPS, *PIPELINE, *AUTOSCALER)
                 always = {metric.name for metric in METRICS if metric not in optional} - TLS
                 assert not always - exported
             scrapes = await settled(known.values())

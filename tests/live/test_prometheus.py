@@ -23,7 +23,7 @@ from actors.monitoring.rendering import render
 from actors.monitoring.rendering.prometheus import Prometheus
 from bench.common.process import free_ports
 from cluster.config import ClientPort, Config, Metrics, OutputSettings, ProcessSettings, Transitions
-from cluster.metrics.catalogue import OUTPUT, PIPELINE, SINKS
+from cluster.metrics.catalogue import GROUPS, OUTPUT, PIPELINE, SINKS
 from cluster.uplink.metrics import UPLINK_METRICS
 from tests.live.metrics_support import check_books, check_found_alike, scrape
 from tests.live.prometheus_server import CONFIGS, PROGRAM, SCRAPE_S, prometheus
@@ -49,7 +49,7 @@ NOT_HERE = {
     "kittiwake_karp_flatt",
     "kittiwake_certificate_expires_seconds",
     "kittiwake_lanes_certificate_expires_seconds",
-    *(metric.name for metric in (*SINKS, *PIPELINE)),
+    *(metric.name for metric in (*SINKS, *GROUPS, *PIPELINE)),
     *(metric.name for metric, _ in UPLINK_METRICS),
 }
 """Metrics that may be absent, because the run is too short for the autoscaler's model and the cluster has no TLS.

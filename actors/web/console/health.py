@@ -85,4 +85,5 @@ def own_findings(status: ClusterStatus, caller: Caller) -> Iterator[Document]:
         yield {"level": "bad", "text": f"{text} The broker's operator can see why."}
     for warning in warnings_in(status):
         if warning.kind == "condition" and permission.may_define(warning.name):
-            yield {"level": "warn", "text": f"The condition {warning.name} skips readings.", "see": "alarms"}
+            state = "is paused" if warning.text.startswith(f"condition {warning.name} is paused") else "skips readings"
+            yield {"level": "warn", "text": f"The condition {warning.name} {state}.", "see": "alarms"}

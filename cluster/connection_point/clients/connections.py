@@ -46,7 +46,7 @@ class Connections:
 
     Args:
         report_deferred: Sends a session's deferred acknowledgements; called before a Bye.
-        gone: Cleans up after a closed connection, which may still have its session.
+        gone: Cleans up after a closed connection, which may still have its session. It also gets the code of `remove`.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class Connections:
         gate: Gate,
         drop_reports: DropReports,
         report_deferred: Callable[[Session], None],
-        gone: Callable[[Connection], None],
+        gone: Callable[[Connection, str], None],
     ) -> None:
         self._limits = config.client_limits
         self._flow = config.flow
@@ -244,7 +244,7 @@ class Connections:
         self.remove(connection, *LOST)
 
     def remove(self, connection: Connection, code: str = "closed", reason: str = "the client has disconnected") -> None:
-        """Remove a closed connection and clean up its session. `code` and `reason` are for events and traces."""
+        """Remove a closed connection and clean up its session. `code` and `reason` say why it ended."""
         if self._table.connections.pop(connection.number, None) is not None:
             if connection.abort_reason:
                 code, reason = "aborted", connection.abort_reason
@@ -254,7 +254,7 @@ class Connections:
         self._waiting.pop(connection.number, None)
         self._counters["connections"] = len(self._table.connections)
         self._removed.append(connection)
-        self._gone(connection)
+        self._gone(connection, code)
 
     def logged_in(self, connection: Connection) -> None:
         """Stop counting an authenticated connection towards `client_limits.waiting_clients`."""
@@ -294,7 +294,7 @@ class Connections:
             if session.durable is not None and session.durable.detached_ms is not None:
                 session.durable.detached_ms += stalled_ms  # its expiry and its will's delay
 
-    def _stall_ms(self, session: Session) -> int:
+    def stall_ms(self, session: Session) -> int:
         """Return how long a slow subscriber may block publishers before it is disconnected."""
         role_ms = session.permission.limits.stall_ms
         return self._flow.stall_ms if role_ms is None else min(role_ms, self._flow.stall_ms)
@@ -358,7 +358,7 @@ class Connections:
                 if session.stalled_ms is None:
                     session.stalled_ms = now_ms  # reset when the client consumes something
                     self._table.stalled[session.key & SESSION_MASK] = session
-                elif now_ms - session.stalled_ms > self._stall_ms(session):
+                elif now_ms - session.stalled_ms > self.stall_ms(session):
                     bye = Bye("slow", f"nothing consumed for {now_ms - session.stalled_ms} ms while publishers wait")
             if bye is not None:
                 self.refuse(connection, bye)

@@ -18,6 +18,7 @@ from cluster.connection_point.clients.drop_reports import DropReports
 from cluster.connection_point.delivery.initial_delivery import InitialDelivery
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable.session import DurableSession
+from cluster.connection_point.durable_lifecycle.deletions import Deletions
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.queue.recent import Recent
 from cluster.connection_point.state.clock import Clock
@@ -49,7 +50,9 @@ class NotificationWriter:
         connections: Connections,
         tokens: RunTokens,
         initial_delivery: InitialDelivery,
+        deletions: Deletions,
     ) -> None:
+        self._deletions = deletions
         self._flow = config.flow
         self._clock = clock
         self._table = table
@@ -120,7 +123,10 @@ class NotificationWriter:
             if subscriptions.closed_now:
                 # Purge the queue once per round rather than per subscription: a client may close thousands.
                 subscriptions.closed_now = False
+                unsettled = session.queue.unsettled
                 session.queue.keep(subscriptions.live)
+                if session.durable is not None:
+                    self._deletions.report(session.client_id, unsettled - session.queue.unsettled, "unsubscribed")
             if session.durable is not None:
                 self._flush_durable(session, session.durable)
                 continue

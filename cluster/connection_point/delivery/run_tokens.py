@@ -40,6 +40,7 @@ class RunTokens:
         self._ready: defaultdict[int, list[int]] = defaultdict(list)  # by exit point
         self._is_due = False  # whether the ready tokens are sent in this round rather than after the next tick
         self.is_saturated = False  # reported to the exit points
+        self.may_hold = True  # False while the connection point stops, because its queues will not shrink any more
         self._recoveries = 0  # a recovery invalidates all earlier tokens
 
     def hold_until_admitted(self, session: Session, position: Position, tokens: list[Token]) -> None:
@@ -47,6 +48,8 @@ class RunTokens:
 
         `position` is the queue position of those notifications.
         """
+        if not self.may_hold:
+            return
         self._hold(tokens)
         session.holds = session.holds or []
         session.holds.append((position, tokens))
@@ -86,6 +89,11 @@ class RunTokens:
         del session.holds[:released]
         if not session.holds:
             session.stalled_ms = None
+
+    def stop_holding(self) -> None:
+        self.may_hold = False
+        for session in self._table.sessions.values():
+            self.release(session, everything=True)
 
     def hurry(self) -> None:
         """Make the next `flush` send all ready acknowledgements, including those that are not urgent."""

@@ -42,8 +42,6 @@ class OwedNotification(msgspec.Struct, gc=False):
     sequence: int
     numbers: bytes  # the matching subscriptions, as a column of uint32
     payload: bytes
-    blocks: bool
-    """Whether this notification applies backpressure to its publisher while it exceeds the queue's limit."""
     given: bool = False
     """Whether it is a retained message that was queued for a new subscription."""
     facts: Facts | None = None
@@ -57,10 +55,8 @@ class OwedNotification(msgspec.Struct, gc=False):
 
     @classmethod
     def stored(cls, position: int, one: StoredNotification) -> OwedNotification:
-        """Build a notification from its on-disk form. It blocks no publisher."""
-        return cls(
-            position, one.run, one.sequence, one.numbers, one.payload, False, one.given, one.facts, one.told_under
-        )
+        """Build a notification from its on-disk form."""
+        return cls(position, one.run, one.sequence, one.numbers, one.payload, one.given, one.facts, one.told_under)
 
     def to_store(self, *, again: bool = False) -> StoredNotification:
         return StoredNotification(

@@ -53,6 +53,15 @@ class Losses:
         if sent:
             self._positions.setdefault(reason, []).append(entry.position)
 
+    def record_deleted(self, reason: str, notifications: int) -> None:
+        """Record the unread notifications of the client's previous session, which was deleted."""
+        self._make_writable()
+        self.unreported[reason] = notifications, {}
+
+    @property
+    def unknown_to_client(self) -> int:
+        return sum(notifications for notifications, _ in self.unreported.values())
+
     @property
     def has_gap(self) -> bool:
         """Whether a damaged file may have lost a part of the session, and the client does not know yet."""

@@ -21,13 +21,7 @@ from cluster.connection_point.queue.deduplication import adopt_marks
 from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.queue.marks import SessionMarks
 from cluster.wire import columns
-from cluster.wire.results import PUBLISHER_PREFIX
 
-ARRIVAL_RESULTS_MAX = 250_000
-"""How many results a condition may queue, whatever its quota, between its arrival here and its runner's login.
-
-It processes all buffered readings on arrival, and without a connection nothing slows its publishers.
-"""
 SINK_OFFSET = 1 << 16
 """A PostgreSQL sink's ledger is a ring whose size divides RESERVED, so that jump alone would reuse its last page."""
 
@@ -35,11 +29,6 @@ SINK_OFFSET = 1 << 16
 def position_after_move(session: DurableSession) -> int:
     """Return the position at which the session continues after a move. It is beyond any that this queue will use."""
     return session.queue.next + RESERVED + SINK_OFFSET * bool(sink_of(session.client_id))
-
-
-def can_spare_reader(session: DurableSession) -> bool:
-    """Return whether a partition's reader may be disconnected for a move, during which `block` prevents no drops."""
-    return session.queue.half_empty or not any(one.policy.blocks for one in session.subscriptions.values())
 
 
 def arrive(
@@ -55,6 +44,7 @@ def arrive(
     session.queue.stored = after - 1
     for number, held in subscriptions.items():
         session.save_subscription(number, held)
+    session.settlement.await_reader(is_expected=True)
     session.save()
 
 
@@ -97,7 +87,7 @@ def take_over(
     session.residence.take_over(awaits_socket=awaits_socket)
     state = decode_state(encoded)
     given = set(state.shared_matches or ())
-    session.settlement.trim_above = ARRIVAL_RESULTS_MAX if session.client_id.startswith(PUBLISHER_PREFIX) else 0
+    session.settlement.await_reader(is_expected=state.expects_reader)
     session.instance, session.expires_s = state.instance, state.expires_s
     session.settlement.max_deliver = state.max_deliver
     session.name, session.receives = state.name, state.receives

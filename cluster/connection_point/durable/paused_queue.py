@@ -69,7 +69,7 @@ class PausedQueue:
         """Append a notification for these subscriptions. `again` is True if the client may have received it."""
         index = self._next
         self._next += 1
-        copy = replace(entry, position=index, numbers=numbers, blocks=False)
+        copy = replace(entry, position=index, numbers=numbers)
         if again:
             self.again.add(index)
         self._fresh.append(index)

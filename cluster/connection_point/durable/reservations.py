@@ -110,14 +110,11 @@ class Reservations:
         last_queued = next(reversed(self._queue.entries), 0)
         reserved = self._ranges[number]
         numbers = columns.pack(columns.UINT32, [number])
-        blocks = self._settlement.blocks(numbers)
         positions = []
         for one in publications:
             assert reserved.next <= reserved.last, f"subscription {number} is given more than {RESERVED}"
             run = (one.publisher, one.instance, one.time_us)
-            self._queue.add(
-                [OwedNotification(reserved.next, run, one.sequence, numbers, one.payload, blocks, given=True)]
-            )
+            self._queue.add([OwedNotification(reserved.next, run, one.sequence, numbers, one.payload, given=True)])
             positions.append(reserved.next)
             reserved.next += 1
         self._queue.add_unstored(positions)

@@ -20,7 +20,7 @@ from cluster.connection_point.durable.losses import Losses
 from cluster.connection_point.durable.paused_queue import PausedQueue
 from cluster.connection_point.durable.queue import SessionUsage, SharedUsage, UnsettledQueue
 from cluster.connection_point.durable.reservations import Reservations
-from cluster.connection_point.durable.settlement import Settlement
+from cluster.connection_point.durable.settlement import Reader, Settlement
 from cluster.connection_point.durable.state import SavedState
 from cluster.connection_point.durable.unread import UnreadSubscriptions
 from cluster.connection_point.journal import (
@@ -179,15 +179,16 @@ class DurableSession(SessionQueue):
         self.progress.writable_ready().extend(self.queue.push(entries))
         self.save()
         self._trim()
+        examined = b""
         for entry in reversed(entries):
-            if entry.blocks:
+            if entry.numbers != examined and self.settlement.blocks(examined := entry.numbers):
                 return Position(entry.position)
         return Position(0)
 
     def _entries_of(self, chunk: Chunk, given: bool) -> list[OwedNotification]:
         told_under = fingerprint(self.receives or "") if chunk.facts else b""
         entries, runs, all_numbers, payloads = [], chunk.runs, chunk.numbers, chunk.payload
-        former, blocks = b"", False
+        former = b""  # equal matches share one object
         numbers_end = payload_end = 0
         for run, sequence, length, matches, facts in zip(
             array(columns.UINT32, chunk.run),
@@ -200,14 +201,13 @@ class DurableSession(SessionQueue):
             numbers = all_numbers[numbers_end : (numbers_end := numbers_end + 4 * matches)]
             payload = payloads[payload_end : (payload_end := payload_end + length)]
             if numbers != former:
-                former, blocks = numbers, self.settlement.blocks(numbers)
-            entries.append(OwedNotification(0, runs[run], sequence, former, payload, blocks, given, facts, told_under))
+                former = numbers
+            entries.append(OwedNotification(0, runs[run], sequence, former, payload, given, facts, told_under))
         return entries
 
     def _split_off_paused(self, entry: OwedNotification) -> bool:
         """Move a new notification's matches of paused subscriptions to their queue. Return whether others remain."""
         entry.numbers, aside = self.paused.split(entry.numbers)
-        entry.blocks = self.settlement.blocks(entry.numbers)
         if aside:
             self.paused.put(entry, aside)
         return bool(entry.numbers)
@@ -250,15 +250,15 @@ class DurableSession(SessionQueue):
 
     @property
     def last(self) -> Position:
-        return Position(self.queue.next - 1 if self.is_connected else 0)
+        return Position(0 if self.settlement.reader is Reader.AWAY else self.queue.next - 1)
 
     def admits(self, position: Position) -> bool:
         """Return whether the unsent notifications up to `position` are within the limit at which publishers wait.
 
-        The result can stay False slightly longer than necessary. An offline session is limited by its quota instead.
+        The result can stay False slightly longer than necessary.
         """
-        if not self.is_connected:
-            return True
+        if (reader := self.settlement.reader) is not Reader.CONNECTED:
+            return reader is Reader.AWAY or not position or not self.queue.is_over_quota
         head = self.progress.next_to_send()
         if head is None:
             return True
@@ -392,10 +392,7 @@ class DurableSession(SessionQueue):
         self.settlement.reports_handed = reports_handed
         self.detached_ms = None
         self.progress.attach(window)
-        if self.settlement.trim_above:  # what was kept beyond the quota after a move must not be dropped now
-            for entry in self.queue.entries.values():
-                entry.blocks = True
-        self.settlement.trim_above = 0
+        self.settlement.attach()
         self.save()
 
     def keep_for(self, expires_s: int) -> None:
@@ -404,18 +401,17 @@ class DurableSession(SessionQueue):
             self.expires_s = expires_s
             self.save()
 
-    def detach(self, now_ms: int | None) -> None:
+    def detach(self, now_ms: int | None, *, is_expected: bool = False) -> None:
         """End the connection. The notifications in flight will be sent again, flagged as redelivered.
 
-        If `now_ms` is None, the expiry period starts at the next check by `Deadlines.expired`.
+        If `now_ms` is None, the expiry period starts at the next check by `Deadlines.expired`. `is_expected` is true
+        if a reader will connect soon.
         """
         if not self.is_connected:
             return
         self.detached_ms = now_ms
-        self.settlement.detach()
+        self.settlement.detach(is_expected=is_expected)
         self.settlement.narrow_all(self.redelivered_for)
-        for entry in self.queue.entries.values():
-            entry.blocks = False  # publishers never wait for an offline client
         self.settlement.trim()
         # The stored window only flags queued notifications after a crash, and is corrected when one is queued.
         if self.queue.entries or self.mqtt is None or self.will_hold_s or self.journal.has_deferred(self):
@@ -515,6 +511,7 @@ class DurableSession(SessionQueue):
             digests=self.publishers.digests,
             reported=self.losses.reported,
             shared_matches=residence.shared_matches if is_cut else None,
+            expects_reader=self.settlement.reader is Reader.EXPECTED,
         )
 
     def on_disk(self, receipt: Any) -> None:
@@ -539,6 +536,7 @@ class DurableSession(SessionQueue):
         queue, reservations = self.queue, self.reservations
         for part in (queue, reservations, self.progress, self.paused):
             part.check()
+        assert self.is_connected == (self.settlement.reader is Reader.CONNECTED)
         upto = self.upto
         ranges = [(position, position) for position in queue.entries]
         ranges += [(max(first, upto + 1), last) for first, last in queue.settled.pairs() if last > upto]

@@ -9,10 +9,10 @@ reports which notifications it passes to the application (`Settle.handed`). For 
 counts each refusal and, when a connection ends, the first unacknowledged notification, where the application must have
 stopped. A crash of the connection point counts no delivery.
 
-While the client is connected, notifications of `block` subscriptions are kept and their publishers wait, as in any
-session (`queue/outbox.py`). The session's quota limits the notifications that match only `drop_oldest`
-subscriptions, and all notifications while the client is offline. Beyond the quota, the oldest notification that is not
-in flight or about to be sent is dropped, counted, and reported to the client.
+While the session has a `Reader`, notifications of `block` subscriptions are kept and their publishers wait, as in any
+session (`queue/outbox.py`). The session's quota limits the notifications that match only `drop_oldest` subscriptions,
+and all notifications while the reader is away. Beyond the quota, the oldest notification that is not in flight or about
+to be sent is dropped, counted, and reported to the client.
 
 A notification lists the subscriptions that it matches. To *narrow* it is to take some of them off that list, and to
 remove the notification if none is left. That does not count as a loss.
@@ -20,7 +20,9 @@ remove the notification if none is left. That does not count as a loss.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
+from enum import Enum, auto
 from itertools import takewhile
 
 from cluster.connection_point.durable.delivery_progress import DeliveryProgress
@@ -29,17 +31,29 @@ from cluster.connection_point.durable.losses import MAX_DELIVER, QUOTA, REJECTED
 from cluster.connection_point.durable.queue import UnsettledQueue
 from cluster.connection_point.journal import DeadLetter, Journal
 from cluster.connection_point.queue.interface import HeldSubscription
+from cluster.helpers.empty import NO_DEQUE
 from cluster.wire import columns
 from cluster.wire.columns import Column
 from cluster.wire.frames import REASON_BYTES
+
+
+class Reader(Enum):
+    """Whether anybody reads a queue, which alone decides whether its `block` subscriptions make publishers wait."""
+
+    CONNECTED = auto()
+    """Publishers wait while more is unsent than the limits of the section `flow` allow."""
+    EXPECTED = auto()
+    """The reader is returning or being replaced (`expected_readers.py`). Publishers wait at the quota."""
+    AWAY = auto()
+    """Publishers do not wait, and the quota applies to every notification."""
 
 
 class Settlement:
     """Removes notifications from one session's queue, and calls `changed` whenever the session needs saving."""
 
     __slots__ = (
-        "_client_id", "_journal", "_losses", "_progress", "_queue", "_subscriptions", "changed", "max_deliver",
-        "reports_handed", "trim_above",
+        "_client_id", "_droppable", "_journal", "_losses", "_progress", "_queue", "_searched_upto", "_subscriptions",
+        "changed", "max_deliver", "reader", "reports_handed", "waited_ms",
     )  # fmt: skip
 
     def __init__(
@@ -58,8 +72,11 @@ class Settlement:
         """The number of deliveries after which an unacknowledged notification becomes a dead letter."""
         self.reports_handed = False
         """Whether the connected client reports which notifications it passes to its application."""
-        self.trim_above = 0
-        """How many notifications `trim` keeps, whatever the quota. It is 0 again once the client connects."""
+        self.reader = Reader.AWAY
+        self.waited_ms = 0
+        """How long publishers have waited since the reader's last progress, except on its present connection."""
+        self._droppable: deque[int] = NO_DEQUE  # the positions up to `_searched_upto` that no `block` protects
+        self._searched_upto = 0
         self._subscriptions = subscriptions
         self._queue = queue
         self._progress = progress
@@ -95,6 +112,7 @@ class Settlement:
         if positions and not self._progress.may_have_sent(max(positions)):
             return False
         if queued := list(filter(self._queue.entries.__contains__, dict.fromkeys(positions))):
+            self.waited_ms = 0
             self._queue.remove(queued)
             self._progress.release(queued)
         return True
@@ -148,8 +166,23 @@ class Settlement:
                 self._drop(self._queue.entries[position], REJECTED, error[:REASON_BYTES])
         return True
 
-    def detach(self) -> None:
+    def attach(self) -> None:
+        self.reader, self._droppable, self._searched_upto = Reader.CONNECTED, NO_DEQUE, 0
+
+    def await_reader(self, *, is_expected: bool) -> None:
+        """Set the state of a session without a connection. Only one with a `block` subscription waits for a reader."""
+        is_expected = is_expected and any(one.policy.blocks for one in self._subscriptions.values())
+        self.reader = Reader.EXPECTED if is_expected else Reader.AWAY
+        self._droppable, self._searched_upto = NO_DEQUE, 0
+
+    def give_up_reader(self) -> None:
+        self.await_reader(is_expected=False)
+        self.trim()
+        self.changed()
+
+    def detach(self, *, is_expected: bool) -> None:
         """End the connection, and treat all notifications in flight as unacknowledged."""
+        self.await_reader(is_expected=is_expected)
         progress = self._progress
         stopped_at = min(progress.flight.keys() - progress.delayed.keys(), default=None)
         if stopped_at is not None and not self.reports_handed:
@@ -167,8 +200,8 @@ class Settlement:
     # Quota ------------------------------------------------------------------------------------------------------------
 
     def blocks(self, numbers: bytes) -> bool:
-        """Return whether the client is connected and one of these subscriptions has the block policy."""
-        if not self._progress.window:  # `is_connected`, inlined because this is on the hot path
+        """Return whether a notification of these subscriptions makes its publisher wait instead of being dropped."""
+        if self.reader is Reader.AWAY:
             return False
         for number in columns.unpack(columns.UINT32, numbers):
             subscription = self._subscriptions.get(number)
@@ -179,21 +212,41 @@ class Settlement:
     def trim(self) -> None:
         """Drop the oldest droppable notifications until the session is within its quota."""
         queue = self._queue
-        if not queue.is_over_quota or len(queue) <= self.trim_above:
+        if not queue.is_over_quota:
             return
-        if not self._progress.is_connected:
-            while len(queue) > self.trim_above and queue.is_over_quota:
+        if self.reader is Reader.AWAY:
+            while queue.entries and queue.is_over_quota:
                 self._drop(next(iter(queue.entries.values())), QUOTA)
+            return
+        if self.reader is Reader.EXPECTED:
+            self._trim_after(0)
             return
         ready = self._progress.ready  # excludes what is in flight
         spared = self._progress.spared
         while len(ready) > spared + bool(spared) and queue.is_over_quota:  # sparing must not cost the newest
             entry = queue.entries.get(ready[spared])
             if entry is not None:
-                if entry.blocks:  # its publisher waits instead
+                if self.blocks(entry.numbers):
+                    self._trim_after(entry.position)
                     return
                 self._drop(entry, QUOTA)
             del ready[spared]
+
+    def _trim_after(self, position: int) -> None:
+        """Drop unprotected notifications behind a blocking one. No publisher waits for them, so they would pile up."""
+        queue, entries = self._queue, self._queue.entries
+        if all(one.policy.blocks for one in self._subscriptions.values()):
+            return
+        # Each notification is examined once, because this runs for every batch while the queue is full.
+        new = takewhile(self._searched_upto.__lt__, reversed(entries))
+        self._droppable = self._droppable or deque()
+        self._droppable += reversed([one for one in new if not self.blocks(entries[one].numbers)])
+        self._searched_upto = queue.next - 1
+        while self._droppable and queue.is_over_quota:
+            entry = entries.get(oldest := self._droppable.popleft())
+            is_unsent = oldest > position and oldest not in self._progress.flight
+            if entry is not None and is_unsent and not self.blocks(entry.numbers):
+                self._drop(entry, QUOTA)
 
     def _drop(self, entry: OwedNotification, reason: str, error: str = "") -> None:
         """Remove a notification and record the loss. It becomes a dead letter, unless the quota is the reason."""

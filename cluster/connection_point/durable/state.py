@@ -49,6 +49,7 @@ class SavedState(msgspec.Struct, array_like=True):
     digests: bytes | None = None  # hashes of the recent publishers' names (`RecentPublishers.digests`)
     reported: Unreported = {}  # the totals of the drops that were sent to `instance`, which may have missed the last
     shared_matches: list[Match] | None = None  # with `frozen_to`: `Residence.shared_matches`
+    expects_reader: bool = False  # whether the state is `Reader.EXPECTED`
 
     @property
     def recent_digests(self) -> bytes | None:

@@ -66,7 +66,7 @@ class UnreadSubscriptions:
             return 0
         resumed = self._paused.take_out(numbers)
         for paused, matching, again in resumed:
-            entry = replace(paused, numbers=matching, blocks=self._settlement.blocks(matching))
+            entry = replace(paused, numbers=matching)
             self._progress.writable_ready().extend(self._queue.push([entry]))
             if again:
                 self._progress.flag_redelivery(entry.position)

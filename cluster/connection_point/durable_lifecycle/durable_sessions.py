@@ -13,8 +13,11 @@ from collections.abc import Iterable
 from functools import partial
 
 from cluster.connection_point.clients.sessions import SessionFactory
+from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable_lifecycle.deadlines import Deadlines
+from cluster.connection_point.durable_lifecycle.deletions import Deletions
+from cluster.connection_point.durable_lifecycle.expected_readers import ExpectedReaders
 from cluster.connection_point.filters.context_filters import ContextFilters
 from cluster.connection_point.journal import Recovered
 from cluster.connection_point.migration.client_departure import ClientDeparture
@@ -45,9 +48,12 @@ from cluster.messages import (
     subscription_id,
 )
 from cluster.messages.ids import SESSION_MASK, SUBSCRIPTION_MASK
+from cluster.messages.sessions import Deletion
 from cluster.users.gate import Gate
 from cluster.wire import columns, frames
+from cluster.wire.results import PUBLISHER_PREFIX
 from cluster.wire.sequences import Watermarks
+from cluster.wire.sink_queues import PROVISIONAL_VARIABLE, RETIRING_VARIABLE
 
 
 class DurableSessions:
@@ -72,7 +78,13 @@ class DurableSessions:
         retained: RetainedService,
         rule_runner: RuleRunner,
         replays: Replays,
+        tokens: RunTokens,
+        readers: ExpectedReaders,
+        deletions: Deletions,
     ) -> None:
+        self._tokens = tokens
+        self.readers = readers
+        self._deletions = deletions
         self._replays = replays
         self._rule_runner = rule_runner
         self._clock = clock
@@ -129,6 +141,7 @@ class DurableSessions:
         for number in {0, *texts}:  # number 0 is live by default, so it must always be set
             session.subscriptions.set_live(number, number in texts)
         session.subscriptions.closed_any = True  # matches for a subscription that was closed earlier may still arrive
+        self.readers.watch(session)
         return session
 
     def awaits(self, session: Session) -> bool:
@@ -199,8 +212,8 @@ class DurableSessions:
             self._sessions.welcome(session, *greeting)
             self._table.touched[durable.number] = session
 
-    def detach(self, session: Session, durable: DurableSession) -> None:
-        """Detach a durable session from its connection, which has ended."""
+    def detach(self, session: Session, durable: DurableSession, code: str) -> None:
+        """Detach a durable session from its connection, which has ended. `code` is as in `Connections.remove`."""
         session.connection = None
         session.greeting = None
         self._changes.update_groups(session)
@@ -208,16 +221,25 @@ class DurableSessions:
             confirm = self._mqtt_sessions.confirmation(session, durable.mqtt)
             self._publication_intake.outcomes.when_acknowledged(session, confirm)
         self._publication_intake.end(session)
-        durable.detach(self._clock.now_ms or None)  # the time is unknown before the first tick
+        now_ms = self._clock.now_ms or None  # the time is unknown before the first tick
+        durable.detach(now_ms, is_expected=self.readers.will_return(session, code))
+        self.readers.watch(session)
         self.deadlines.watch(durable)
         self._mqtt_sessions.publish_will_if_due(durable)
         self._table.touched[durable.number] = session
 
-    def end(self, session: Session) -> None:
-        """End a session that its client has closed, that has expired, or that has moved to another connection point."""
+    def end(self, session: Session, cause: Deletion | None = None) -> None:
+        """End a session and report its unread notifications. It has no `cause` if it has moved elsewhere."""
+        durable, ended = session.as_durable, DurableEnded(session.client_id)
+        # What a sink's replaced queue still holds is also in the queues of another generation.
+        is_replaced = cause == "ended" and {PROVISIONAL_VARIABLE, RETIRING_VARIABLE} & durable.context.keys()
+        if cause is not None and not is_replaced:
+            self._deletions.report(session.client_id, durable.unsettled, cause)
+            if cause != "ended" and _has_to_be_notified(durable):
+                ended = DurableEnded(session.client_id, cause, durable.unsettled + durable.losses.unknown_to_client)
         self._mqtt_sessions.publish_will(session)
         self.discard(session)
-        self._out.append(Send(COORDINATOR_PEER, DurableEnded(session.client_id)))
+        self._out.append(Send(COORDINATOR_PEER, ended))
         self._handovers.cancel(session.residence)
         self._client_departure.schedule_check()
 
@@ -227,7 +249,7 @@ class DurableSessions:
             if durable.residence.may_end and durable.has_lost_owner(self._gate):
                 session = self._table.sessions[durable.number]
                 if session.connection is None:
-                    self.end(session)
+                    self.end(session, "deleted")
 
     def discard(self, session: Session) -> None:
         """Delete a disconnected session from memory and disk, and remove its subscriptions from the matchers."""
@@ -235,6 +257,7 @@ class DurableSessions:
         self._unregistered.pop(durable.number, None)
         del self._table.sessions[durable.number]
         self._table.touched.pop(durable.number, None)
+        self._tokens.release(session, everything=True)
         for initial in durable.reservations.serving.values():
             self._retained.searches.forget(durable.number, initial)
         self._replays.forget(session)
@@ -273,6 +296,8 @@ class DurableSessions:
             raise Refusal("malformed", "Settle names a position that was never sent")
         if durable.progress.delayed:
             self._retrying[durable.number] = durable
+        if not (handed or refused):  # an empty frame reports progress on other queues; reading alone is no progress
+            durable.settlement.waited_ms = 0
         session.stalled_ms = None
         self._table.touched[durable.number] = session
 
@@ -339,4 +364,13 @@ class DurableSessions:
         if self._journal.waits_for:
             return  # the output gate would stay closed for the rest of the outage, and hold up recoveries
         for durable in self.deadlines.expired(self._clock.now_ms, self._gate):
-            self.end(self._table.sessions[durable.number])
+            cause: Deletion = "deleted" if durable.has_lost_owner(self._gate) else "expired"
+            self.end(self._table.sessions[durable.number], cause)
+
+
+def _has_to_be_notified(durable: DurableSession) -> bool:
+    """Return whether a session's reader may return, and has no other way to learn of the session's deletion."""
+    if durable.mqtt is not None or durable.client_id.startswith(PUBLISHER_PREFIX):  # MQTT has Session Present
+        return False
+    partitions = filter(None, (one.policy.partition for one in durable.subscriptions.values()))
+    return all(one.durable for one in partitions)

@@ -6,7 +6,6 @@ from collections.abc import Callable, Mapping
 
 from msgspec.msgpack import decode, encode
 
-from cluster.connection_point.durable.moving import can_spare_reader
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.durable_lifecycle.retiring import RetiringQueue
@@ -64,12 +63,12 @@ class GroupRelay:
         elif (durable := self._resident.find(message.client_id)) is not None:
             session = self._table.sessions[durable.number]
             if durable.residence.may_end and not (durable.is_connected or self._sessions.awaits(session)):
-                self._sessions.end(session)
+                self._sessions.end(session, "deleted")
 
     def sessions_for(self, slots: Mapping[str, int]) -> list[tuple[Session, int]]:
         """Return the partitions that are to move, each with its slot."""
         wanted = filter(None, map(self._resident.partitions.get, slots))
-        able = [one for one in wanted if can_spare_reader(one) and one not in self._retiring]
+        able = [one for one in wanted if one not in self._retiring]
         return [(self._table.sessions[one.number], slots[one.client_id]) for one in able]
 
     def report(self) -> None:
@@ -80,12 +79,21 @@ class GroupRelay:
             if RETIRING_VARIABLE in one.context
         }
         drained = {one for one, queue in self._retiring.items() if queue.advance()}
-        if stored := {client_id: _stored(one, one in drained) for client_id, one in partitions.items()}:
+        if stored := {client_id: _stored(one, one in drained, self._clock) for client_id, one in partitions.items()}:
             self._out.append(Send(COORDINATOR_PEER, PartitionsStored(stored)))
 
 
-def _stored(durable: DurableSession, is_drained: bool) -> StoredPartition:
+def _stored(durable: DurableSession, is_drained: bool, clock: Clock) -> StoredPartition:
     held = next(iter(durable.subscriptions.values()), None)
     if held is None:
-        return StoredPartition("", "", durable.unsettled)
-    return StoredPartition(abridged(held.filter), held.policy.text, durable.unsettled, is_drained)
+        return StoredPartition("", "", durable.unsettled, expires_s=durable.expires_s)
+    oldest = next(iter(durable.queue.entries.values() or durable.paused.entries.values()), None)
+    return StoredPartition(
+        abridged(held.filter),
+        held.policy.text,
+        durable.unsettled,
+        is_drained,
+        backlog_age_s=0 if oldest is None else max(clock.time_us - oldest.run[2], 0) // 1_000_000,
+        away_s=0 if durable.detached_ms is None else (clock.now_ms - durable.detached_ms) // 1000,
+        expires_s=durable.expires_s,
+    )

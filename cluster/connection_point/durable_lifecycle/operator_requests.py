@@ -92,7 +92,7 @@ def _queue_again(session: Session, letter: ResentLetter) -> str:
     if not durable.queue.half_empty:
         return "queue_full"  # a resent notification must not evict others
     run, packed = (letter.publisher, letter.instance, letter.time_us), columns.pack(columns.UINT32, numbers)
-    entry = OwedNotification(0, run, letter.sequence, packed, payload, False, facts=letter.rule_facts)
+    entry = OwedNotification(0, run, letter.sequence, packed, payload, facts=letter.rule_facts)
     entry.told_under = fingerprint(durable.receives or "") if entry.facts else b""
     durable.progress.writable_ready().extend(durable.queue.push([entry]))
     durable.save()
@@ -126,7 +126,7 @@ def _end_sink_sessions(
     idle = [one for one in removed if not one.is_connected and one.residence.may_end]
     ended = {one.client_id: one.unsettled for one in idle}
     for one in idle:
-        sessions.end(table.sessions[one.number])
+        sessions.end(table.sessions[one.number], "deleted")
     outcome = {"ended": ended, "busy": len(removed) - len(idle)}
     # Reply once the deletions are on disk. Batch 0 always is, so without deletions the reply is immediate.
     resident.journal.when(resident.journal.gate_batch if idle else 0, lambda: reply(outcome))

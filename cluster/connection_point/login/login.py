@@ -461,7 +461,10 @@ class Login:
         try:
             if self._client_departure.is_closed:
                 raise self._turn_away(connection)
+            is_new = self._resident_sessions.find(client_id) is None
             self.open(connection, hello)
+            if message.deleted and is_new and (durable := self._resident_sessions.find(client_id)) is not None:
+                durable.losses.record_deleted(*message.deleted)
         except Refusal as refusal:
             if home == own_slot:
                 self._release_unused_home(client_id)

@@ -106,7 +106,7 @@ class OlderLogins:
             self._handovers.when_ended(durable.residence, partial(self._out.append, ended))
         else:
             self._held_wills.adopt(session)
-            self._durable_sessions.end(session)
+            self._durable_sessions.end(session, "ended")
 
     def announce(self, client_id: str, login_us: int, *, is_clean: bool) -> None:
         """Post an MQTT login that the coordinator has not confirmed, until all connection points have applied it."""

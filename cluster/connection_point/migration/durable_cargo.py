@@ -76,8 +76,7 @@ class DurableCargo(Cargo):
             is_noticed = self._was_unnoticed and not self._release.can_follow(connection, self._receiver)
             return is_noticed or is_client_busy(session, connection)
         # An SDK client is disconnected for a departure, but not merely to even out the load.
-        always_returns = consumer_of(session.client_id) and moving.can_spare_reader(self._durable)
-        return self._redirect is None and not (session.is_condition or always_returns)
+        return self._redirect is None and not (session.is_condition or consumer_of(session.client_id))
 
     def cut(self) -> None:
         if (connection := self._release.connection_of(self.session)) is not None and connection.is_mqtt:

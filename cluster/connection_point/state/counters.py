@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, get_args
 
 from cluster.connection_point.queue.outbox import REASONS
+from cluster.messages.sessions import Deletion
 from cluster.rules import skips
 
 Counters = dict[str, int]
 
 DROPPED_FOR = {reason: f"dropped_{reason.removeprefix('drop_')}" for reason in REASONS}
 """The counter name for each reason to drop a notification. The counter `dropped` is their sum."""
+DELETED_FOR = {cause: f"unread_{cause}" for cause in get_args(Deletion)}
+"""The counter name for each cause that deletes unread notifications."""
 SKIPPED_FOR = {reason: f"rule_skipped_{reason}" for reason in skips.REASONS}
 """The counter name for each reason why a rule skips a reading. The counter `rule_skipped` is their sum."""
 LOGINS_FOR = {
@@ -30,6 +33,7 @@ def new_counters() -> Counters:
             *("refused_publish", "refused_receive", "refused_subscriptions", "refused_valid"),
             *("throttled_publish_us", "throttled_filters_us"),
             *("past_read", "past_fallbacks", "past_gaps"),
+            *DELETED_FOR.values(),
             "folded_divided",
             *("clients_moved", "clients_disconnected_to_move", "wills_outdated"),
             "mqtt_messages",

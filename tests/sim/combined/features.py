@@ -36,6 +36,7 @@ SEPARATE |= {"presence": 0.2, "suspended-worker": 0.6, "suspended-coordinator": 
 SEPARATE |= {"worker-group": 0.1, "sink": 0.06}
 SEPARATE |= {"placement": 0.08}
 SEPARATE |= {"paced": 0.7, "bursts": 0.5}
+SEPARATE |= {"small-quota": 0.6}
 """These are drawn from a random stream of their own, so a run without them does not depend on them.
 
 Add a feature at the end, where it changes no seed's other features.

@@ -13,11 +13,27 @@ import asyncio
 from contextlib import suppress
 from itertools import count
 
+from msgspec.structs import replace
+
+from cluster.connection_point.durable.session import DurableSession
 from cluster.errors import ConnectionLostError
 from cluster.wire.groups import group_of
 from tests.sim.client import require
 
 KEYS = 6
+
+
+def limit_queues(run, part_of_id):
+    """With the feature `small-quota`, let some sessions hold only a few notifications. `block` must drop none."""
+    create = DurableSession.__init__
+
+    def create_small(session, number, client_id, journal, usage, config, flow, frame_bytes):
+        if part_of_id in client_id:
+            config, flow = replace(config, queue_messages=3), replace(flow, queue_messages=8)
+        create(session, number, client_id, journal, usage, config, flow, frame_bytes)
+
+    if "small-quota" in run.features:
+        run.patch(DurableSession, "__init__", create_small)
 
 
 class HandlerError(Exception):
@@ -33,6 +49,7 @@ class WorkerGroup:
         self._names, self._published = count(), 0
         self._members, self._failing = {}, set()  # the task of each client; those whose handler raises next
         self._seen, self._finished, self._handlers = set(), set(), {}
+        limit_queues(run, "$group/billing/")
 
     async def start(self):
         async with self._client() as client:
@@ -106,6 +123,8 @@ class WorkerGroup:
             else:
                 self._failing |= {client} if change == "fail" else set()
                 client.stop()
+        if not self._members:  # the dispatcher may be waiting for one
+            self._add()
 
     def _restart_cluster(self):
         """Lose the coordinator's knowledge of the members together with all their connections."""
@@ -128,8 +147,6 @@ class WorkerGroup:
 
     async def finish(self):
         await asyncio.wait(self._tasks)
-        if not self._members:
-            self._add()
         await self.run.settled(self._unrest)
         members, self._members = self._members, {}
         for client in members:

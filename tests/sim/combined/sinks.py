@@ -27,6 +27,7 @@ from cluster.errors import KittiwakeError
 from cluster.helpers import turns
 from cluster.messages import COORDINATOR_PEER, OPERATOR, Peer, Received
 from tests.sim.client import require
+from tests.sim.combined.groups import limit_queues
 
 METERS = ("meter0", "meter1", "meter4")
 RETRY_S = (0.05, 0.2)
@@ -52,6 +53,8 @@ class ResizedSink:
         self._published, self._written = dict.fromkeys(METERS, 0), dict.fromkeys(METERS, 0)
         self._places, self._generation, self._process = {}, 0, None
         self._policy, self._restarting = self.rng.choice(("block", "drop_oldest")), asyncio.Lock()
+        if self._policy == "block":
+            limit_queues(run, "/_sink/s")
         run.patch(consumer, "random", SimpleNamespace(Random=lambda: random.Random(0)))
         run.patch(turns, "TURN_S", float("inf"))  # it is measured in real time
         run.patch(sink, "INTERNAL_USER", "boss")

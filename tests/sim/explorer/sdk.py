@@ -12,6 +12,8 @@ from tests.sim.combined.roles import BOSS
 from tests.sim.explorer.accounts import BULK_BYTES, COUNT, QUEUE_BYTES, Subscribed
 from tests.sim.explorer.operations import DONOR, KEYS
 
+SLOW_S = 2
+
 
 class Actor:
     """A client of the site. `start` returns when it is in its state, and `finish` when it has left that state."""
@@ -100,7 +102,7 @@ class BulkPublisher(Publisher):
 
     def beat(self):
         for _ in range(self.count % 3 == 0 if self.count else QUEUE_BYTES // BULK_BYTES + 4):
-            self.publish(self._topic, text="x" * BULK_BYTES)
+            self.publish(self._topic, key=KEYS[self.count % 2], text="x" * BULK_BYTES)
         self.count += 1
 
 
@@ -182,6 +184,29 @@ class Absent(Reader):
         self._slot = None
         await self._open()
         await super()._read()
+
+
+class Behind(Reader):
+    """Keeps reading while the site is busy, but more slowly than the messages come."""
+
+    async def _read(self):
+        async for one in self._stream:
+            await self._handle(one)
+            await asyncio.sleep(0 if self.site.is_free.is_set() else SLOW_S)
+
+
+class Replaced(Behind):
+    """A member of a group. Another joins as the operation begins, and this one leaves during it."""
+
+    async def _read(self):
+        first, reading = self._client, self.site.spawn(super()._read())
+        await self.site.is_operating.wait()
+        self._client = await self.site.program(f"{self.name}-2", None, **self._session)
+        self._stream = await self._client.subscribe(self._text, **self._options)
+        self.site.spawn(super()._read())
+        await asyncio.sleep(0.5)
+        first.stop()
+        await reading
 
 
 class Holder(Reader):

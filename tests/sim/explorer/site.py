@@ -67,6 +67,7 @@ class Site(Run):
     findings: the first violation for each client, and for the cluster.
     suspended: when the broker last suspended each MQTT client, to move it.
     orphans: the messages that were not acknowledged when their publisher's connection point crashed.
+    is_operating: set once the operation has begun.
     is_free: set once the slow and absent clients resume.
     """
 
@@ -83,6 +84,7 @@ class Site(Run):
         self.crashed_at = inf
         self.keys, self.has_machines = self._operation.keys, self._operation.has_machines
         self.is_free, self._is_back, self._beat = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self.is_operating = asyncio.Event()
         self._types, self._new_types, self._is_operating, self._hold, self._tasks = set(), [], False, None, set()
         self.machines = Machines(self) if self.has_machines else None
         self.network = SiteNetwork(self._config(), self.rng, SharingAssembly if self.has_workers else Assembly)
@@ -297,6 +299,7 @@ class Site(Run):
         await asyncio.sleep(START_S)
         self.note("the operation begins")
         self._is_operating = True
+        self.is_operating.set()
         self.beat()
         operation = self._loop.create_task(self._operation.run(self))
         await asyncio.sleep(STUCK_S - START_S + 0.1 if hold else 0)

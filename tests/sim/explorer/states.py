@@ -52,6 +52,10 @@ STATES = {
         kind(mqtt.Subscriber, prefix="bulk/drop", window=FULL, needs=["flood"]),
     )
     | {"quota-blocking": kind(sdk.Reader, window=FULL, prefix="bulk/block", needs=["blocked"])},
+    "behind": {
+        "behind-durable": kind(sdk.Behind, window=FULL, prefix="bulk/block", durable=True, needs=["blocked"]),
+        "behind-group": kind(sdk.Replaced, window=FULL, prefix="bulk/block", group="behind", needs=["blocked"]),
+    },
     "retained": in_all_sessions(
         "retained",
         kind(sdk.Reader, window=FULL, prefix="kept/", initial="valid", needs=["keeper"]),

@@ -31,6 +31,7 @@ from cluster.metrics.catalogue import (
     AUTOSCALER,
     BY_NAME,
     DELAY_BUCKETS_MS,
+    GROUPS,
     HEALTH,
     METRICS,
     PIPELINE,
@@ -92,7 +93,7 @@ def test_names_follow_the_rules_and_none_comes_twice() -> None:
         own = [label for label in metric.labels if label not in SLICE_LABELS] or (
             ["layer"] if metric.labels == ("layer",) else []
         )
-        if metric not in (*AUTOSCALER, *SINKS, *PIPELINE, HEALTH, SERVICE_LOAD):
+        if metric not in (*AUTOSCALER, *SINKS, *GROUPS, *PIPELINE, HEALTH, SERVICE_LOAD):
             assert len(own) == (0 if set(metric.values) == {""} else 1)
         assert not {"client", "client_id", "subscription", "publisher"} & set(metric.labels)
 

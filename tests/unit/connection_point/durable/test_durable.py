@@ -6,7 +6,7 @@ from itertools import chain, repeat
 
 import pytest
 
-from cluster.config import Config, Durable
+from cluster.config import Config
 from cluster.connection_point.durable import moving
 from cluster.messages import (
     COORDINATOR_PEER,
@@ -23,7 +23,6 @@ from cluster.wire import frames
 from cluster.wire.columns import UINT64, pack, unpack
 from tests.support.cluster.connection_point import START_MS, Edge
 from tests.support.cluster.durable import greet, live_here
-from tests.support.cluster.durable_home import Home, chunk
 from tests.unit.connection_point.retained.retained_disk_support import OTHER, Bench
 
 
@@ -204,10 +203,3 @@ def test_who_leaves_before_the_first_tick_is_expected_back_for_the_whole_time() 
         assert bench.machine.gauges()["durable_sessions"] == 1
     bench.feed(Tick(up_ms + expires_ms + 1000))
     assert bench.machine.gauges()["durable_sessions"] == 0
-
-
-def test_an_arrived_condition_loses_only_the_results_beyond_its_allowance() -> None:
-    session = Home(Durable(queue_messages=3)).session
-    session.settlement.trim_above = 10
-    session.push(chunk(1, 11))
-    assert [entry.sequence for entry in session.queue.entries.values()] == list(range(2, 12))
