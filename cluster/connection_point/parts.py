@@ -380,6 +380,7 @@ class Parts:
         )
         board.handle = self.older_logins.handle
         self.login = Login(
+            stored_wills=mqtt_sessions.stored_wills,
             clock=clock,
             membership=membership,
             table=table,

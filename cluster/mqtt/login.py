@@ -34,7 +34,7 @@ from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.subscribing import Subscribing
 from cluster.mqtt.topic_aliases import TopicAliases
 from cluster.wire.frames import VERSION, Bye, ClientFrame, Goodbye, Held, Hello, KeptIdentifiers, Pong, SetWill, Welcome
-from cluster.wire.mqtt_state import instance_of
+from cluster.wire.mqtt_state import DetachedPublication, instance_of
 
 DELIVERIES: Final = 1 << 30
 """The delivery attempts allowed per notification in a persistent session: effectively unlimited, as in MQTT."""
@@ -291,8 +291,10 @@ class MqttLogin:
         self._publishing.receipts = Receipts(self._link, instance, kept.received)
         delay_s = 0 if will is None else min(will.properties.will_delay_interval or 0, self._expiry_s)
         # Put the will first, since other requests may be blocked.
-        detached = self._publishing.detach_will(instance)
-        stored = SetWill(detached, delay_s, begins_anew=not present, ends_with_connection=not self._expiry_s)
+        stored = SetWill(
+            self.detached_will(), delay_s, begins_anew=not present, ends_with_connection=not self._expiry_s
+        )
+        self._publishing.drop_will()
         self._link.to_broker.insert(0, stored)
 
     def bye(self, frame: Bye) -> None:
@@ -308,6 +310,9 @@ class MqttLogin:
 
     def will_digest(self, user: str) -> bytes:
         return self._publishing.will_digest(user)
+
+    def detached_will(self) -> DetachedPublication | None:
+        return None if self._instance is None else self._publishing.detached_will(self._instance)
 
     def will_frames(self) -> list[ClientFrame]:
         """Return the frames that publish the client's will; none before CONNACK or after a clean DISCONNECT."""

@@ -508,11 +508,11 @@ class MqttPublishing:
     def drop_will(self) -> None:
         self._will = None
 
-    def detach_will(self, instance: int) -> DetachedPublication | None:
-        """Remove and return the will, for storage in a persistent session. `instance` identifies the connection."""
+    def detached_will(self, instance: int) -> DetachedPublication | None:
+        """Return the will in the form in which it is stored. `instance` identifies the connection."""
         if self._will is None:
             return None
-        (packet, data), self._will = self._will, None
+        packet, data = self._will
         # Use a separate instance. A later sequence would make a retransmitted QoS 2 message look like a duplicate.
         return DetachedPublication(instance ^ WILL_BIT, 1, data, *_retention(packet))
 

@@ -28,6 +28,7 @@ class NoticeBoard:
 
     def __init__(self, incarnation: int, membership: Membership, channel: PeerChannel) -> None:
         self._membership = membership
+        self.slot = membership.slot
         self._channel = channel
         self.numbers = count(first_number(incarnation) + 1)
         self.handle: Callable[[int, list[LoginNotice]], None] = lambda slot, notices: None

@@ -27,6 +27,7 @@ from cluster.connection_point.login.older_logins import OlderLogins
 from cluster.connection_point.login.referrals import Referrals
 from cluster.connection_point.login.takeovers import Takeovers
 from cluster.connection_point.migration.client_departure import ClientDeparture
+from cluster.connection_point.mqtt.stored_wills import StoredWills
 from cluster.connection_point.mqtt.wills import WillWatch
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters, decrement
@@ -92,7 +93,9 @@ class Login:
         board: NoticeBoard,
         will_watch: WillWatch,
         clocks: ClockSync,
+        stored_wills: StoredWills,
     ) -> None:
+        self._stored_wills = stored_wills
         self._order = order
         self._older_logins = older_logins
         self._board = board
@@ -352,6 +355,8 @@ class Login:
             session.greeting = None
             self._sessions.welcome(session, resumed=False, listed=[])
             self._will_watch.logged_in(session.client_id, session.login_us, digest)
+            if digest:
+                self._stored_wills.add(connection)
         else:
             self._durable_sessions.greet(session)
 

@@ -125,6 +125,8 @@ class OlderLogins:
             match notice.word:
                 case "held" | "due" if self._watch.has_returned(notice):
                     self._board.answer(slot, notice.number, has_returned=True)
+                case "held" if slot != self._board.slot and self._has_moved_here(notice):
+                    self._board.answer(slot, notice.number, has_returned=True)
                 case "due" | "login" | "clean":
                     self._apply(slot, notice)
                 case "withdrawn":
@@ -133,6 +135,11 @@ class OlderLogins:
                     durable = self._resident_sessions.find(notice.client_id)
                     if durable is not None and durable.will_hold_s:
                         durable.detached_ms = None  # restarts the hold
+
+    def _has_moved_here(self, notice: LoginNotice) -> bool:
+        """Return whether a will's own connection is here. Its donor has crashed before it deleted the stored will."""
+        session = self._table.by_client_id.get(notice.client_id)
+        return session is not None and session.login_us == notice.login_us and not session.residence.is_arriving
 
     def _apply(self, slot: int, notice: LoginNotice) -> None:
         """Apply the login that a notice names before answering, so that an older `online` cannot replace its will."""

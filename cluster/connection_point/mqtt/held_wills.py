@@ -1,10 +1,10 @@
 """Holds back the will of a client that the broker has disconnected in order to move it, or to stop.
 
 The will is dropped if the client returns to any connection point within `mqtt.will_hold_s`. A persistent session stores
-the hold with its will (`mqtt_sessions.py`). A clean session's will stays in memory here, as it did while the client was
-connected, and all connection points watch for the client's return (`wills.py`). Many such devices have a new client id
-for each connection, so a login of the same user with the same will counts too. Otherwise their "offline" would follow
-their "online".
+the hold with its will (`mqtt_sessions.py`). A clean session's will stays here, as it did while the client was connected
+(`stored_wills.py`), and all connection points watch for the client's return (`wills.py`). Many such devices have a new
+client id for each connection, so a login of the same user with the same will counts too. Otherwise their "offline"
+would follow their "online".
 
 Every clean stop counts as part of a restart. A signal cannot distinguish the two, and no subscriber could receive
 a will before the next start anyway. The stop stores the clean sessions' wills as notes (`notes.py`). Their hold begins
@@ -14,7 +14,7 @@ when the cluster serves again, and once more after a crash. It lasts longer whil
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -49,6 +49,7 @@ class _HeldWill(NamedTuple):
     owner: LoggedIn | DueWill  # identifies the user: the login while the will is only in memory, then the stored note
     will: DetachedPublication
     notice: LoginNotice
+    delete_stored: Callable[[], None] = lambda: None  # see `StoredWills.take`
 
 
 class HeldWills:
@@ -105,8 +106,12 @@ class HeldWills:
             assert isinstance(frame, PublishAgain), "a will is a detached publication"
             login = connection.login or LoggedIn(connection.permission, connection.client_id)
             self._add(connection.client_id, connection.login_us, self._clock.now_ms, login, frame.publication)
-            if self._is_stopping and connection.client_id in self.held:
-                self._store(connection.client_id)
+            if (held := self.held.get(connection.client_id)) is not None:
+                self.held[connection.client_id] = held._replace(
+                    delete_stored=self._sessions.stored_wills.take(connection)
+                )
+                if self._is_stopping:
+                    self._store(connection.client_id)
 
     def adopt(self, session: Session) -> None:
         """Keep holding the will of a persistent session that a clean start ends. That login may yet be abandoned."""
@@ -140,12 +145,13 @@ class HeldWills:
                 self.hold(connection)
 
     def _store(self, client_id: str) -> None:
-        since_ms, login, will, notice = self.held[client_id]
+        since_ms, login, will, notice, delete_stored = self.held[client_id]
         if isinstance(login, LoggedIn) and (permission := self._permission(login)) is not None:
             identity = permission.identity if permission.user else None
             note = DueWill(will, session_key=0, guest=login.guest, identity=identity, is_held=True)
             self.held[client_id] = _HeldWill(since_ms, note, will, notice)
             self._journal.write(save_note((client_id, will.instance, will.sequence), note))
+            delete_stored()
 
     def restore(self, recovered: Recovered) -> None:
         """Load the stored wills, and pass on those that were already due."""
@@ -160,7 +166,8 @@ class HeldWills:
 
     def _drop(self, client_id: str) -> None:
         if client_id in self.held:
-            _, owner, will, notice = self.held.pop(client_id)
+            _, owner, will, notice, delete_stored = self.held.pop(client_id)
+            delete_stored()
             self._board.withdraw(notice.number)
             if isinstance(owner, DueWill):
                 self._journal.write(remove_note((client_id, will.instance, will.sequence)))
@@ -179,7 +186,7 @@ class HeldWills:
             return
         self._serving_ms = self._serving_ms or self._clock.now_ms
         for _ in range(min(len(self.held), AT_ONCE)):
-            client_id, (since_ms, owner, will, notice) = next(iter(self.held.items()))
+            client_id, (since_ms, owner, will, notice, delete_stored) = next(iter(self.held.items()))
             since_ms = since_ms or self._serving_ms
             if self._clock.now_ms - since_ms < 1000 * self._settings.will_hold_s or self._sessions.is_fleet_returning:
                 self._log_wait(client_id, since_ms)
@@ -188,7 +195,7 @@ class HeldWills:
             if isinstance(owner, DueWill):
                 self._sessions.publish_noted((client_id, will.instance, will.sequence), owner, notice)
             else:
-                self._wills.publish(notice, None, self._permission(owner), will)
+                self._wills.publish(notice, None, self._permission(owner), will, delete_stored)
                 self._finished.add((client_id, will.instance))
 
     def _log_wait(self, client_id: str, since_ms: int) -> None:

@@ -62,6 +62,22 @@ def test_only_the_device_that_stays_away_has_a_will(session, interruption):
     world.wait(2 * HOLD_S)
     assert watcher.got == [("state/away", b"offline")]
     assert Scripted(world, "late", 0, "state/#").messages() == [("state/away", "offline")]
+    assert [row.publisher for row in notes(world)] == ["back"] * (session == "clean")  # it is connected
+
+
+@pytest.mark.parametrize("crash", ["crash of all", "crash of the connection point"])
+def test_a_crash_keeps_the_will_of_a_clean_session(crash):
+    world = started(watcher := KeptClient("watcher", "state/#"))
+    brief, *_ = (device(world, name, "clean") for name in ("brief", "back", "away"))
+    world.wait(1)
+    brief.say(DisconnectPacket())
+    world.wait(1)
+    INTERRUPTIONS[crash](world)
+    world.run_until(lambda: len(world.assembly.serving) == 2)
+    back = device(world, "back", "clean", slot=0)
+    world.wait(2 * HOLD_S)
+    assert watcher.got == [("state/away", b"offline")]
+    back.say(DisconnectPacket())
     assert notes(world) == []
 
 
