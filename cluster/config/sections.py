@@ -183,7 +183,7 @@ class Flow(Settings, frozen=True):
     applies.
     queue_bytes: Maximum bytes of notifications in a client's queue.
     stall_ms: A client with the `block` policy is disconnected if it blocks publishers and consumes nothing for this
-    long.
+    long. A full durable queue with that policy waits as long for its reader to return.
     batch_publications: Maximum publications per batch from an access point to the matchers.
     gather_ms: Maximum time that a message is delayed for batching while many clients send more than 300 small single
     messages per second in total. Batching saves most of their CPU cost. A process without idle time waits up to three
