@@ -10,6 +10,7 @@ from cluster.config import Config
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.clients.deletions import Deletions
 from cluster.connection_point.clients.drop_reports import DropReports
 from cluster.connection_point.clients.login_order import LoginOrder
 from cluster.connection_point.clients.notice_board import NoticeBoard
@@ -20,7 +21,6 @@ from cluster.connection_point.delivery.initial_delivery import InitialDelivery
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
 from cluster.connection_point.delivery.run_tokens import RunTokens
-from cluster.connection_point.durable_lifecycle.deletions import Deletions
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.durable_lifecycle.expected_readers import ExpectedReaders
 from cluster.connection_point.durable_lifecycle.groups import GroupRelay

@@ -44,6 +44,7 @@
     conditions         distributes and starts conditions, and expires leases
     groups             leases the partitions of worker groups to their members
     partition_homes    spreads the partitions of worker groups and sinks over the connection points
+    unread_queues      reports the queues that nobody reads, and those that were deleted unread
     users              distributes the user list
     reloads            keeps and distributes the changes to the configuration
     referrals          divides the capacity of partner clusters among the connection points

@@ -12,7 +12,7 @@ import msgspec
 from cluster.messages.base import Message
 
 Deletion = Literal["expired", "deleted", "ended", "unsubscribed", "disconnected"]
-"""Why unread notifications were deleted; see `durable_lifecycle/deletions.py`."""
+"""Why unread notifications were deleted; see `connection_point/clients/deletions.py`."""
 
 
 class SessionOpened(Message, frozen=True, array_like=True, tag=25, gc=False):

@@ -10,4 +10,5 @@ refusal_log    a rate-limited log of refused clients
 client_events  publishes connects and disconnects
 sweep          spreads periodic work over the ticks of a second
 drop_reports   reports dropped notifications to the client
+deletions      logs and counts the unread notifications that are deleted
 """

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from cluster.config import Config
 from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.clients.deletions import Deletions
 from cluster.connection_point.clients.drop_reports import DropReports
 from cluster.connection_point.delivery.initial_delivery import InitialDelivery
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable.session import DurableSession
-from cluster.connection_point.durable_lifecycle.deletions import Deletions
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.queue.recent import Recent
 from cluster.connection_point.state.clock import Clock

@@ -2,7 +2,6 @@
 
 durable_sessions   creates, restores, attaches, detaches and ends them
 deadlines          which of them to check for expiry in each second
-deletions          logs and counts the unread notifications that are deleted
 expected_readers   whether a queue without a connection makes publishers wait
 groups             relays the heartbeats of worker groups, whose partitions are durable sessions
 retiring           finds out when a sink's replaced queue may end

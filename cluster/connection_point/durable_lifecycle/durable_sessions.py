@@ -12,11 +12,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
+from cluster.connection_point.clients.deletions import Deletions
 from cluster.connection_point.clients.sessions import SessionFactory
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.durable_lifecycle.deadlines import Deadlines
-from cluster.connection_point.durable_lifecycle.deletions import Deletions
 from cluster.connection_point.durable_lifecycle.expected_readers import ExpectedReaders
 from cluster.connection_point.filters.context_filters import ContextFilters
 from cluster.connection_point.journal import Recovered

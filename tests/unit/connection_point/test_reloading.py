@@ -109,7 +109,7 @@ class Site:
     async def stall_ms(self):
         await (await self.connect()).subscribe("exists n", policy="block")
         await self.reload()
-        return max(map(self.parts.connections._stall_ms, self.parts.table.sessions.values())) == 100
+        return max(map(self.parts.connections.stall_ms, self.parts.table.sessions.values())) == 100
 
     async def expires_s(self):
         await self.reload()
