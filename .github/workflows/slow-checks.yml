@@ -16,7 +16,7 @@ jobs:
         command:
           - .ci/release slow
           - .ci/release spark
-          - .ci/release seeds machines starts releases deployment
+          - .ci/release seeds machines starts releases python deployment
           - .ci/soak 60
     uses: ./.github/workflows/checks.yml
     with:

@@ -20,6 +20,8 @@ T = TypeVar("T")
 
 CALLBACKS_MAX = 10_000
 """Maximum calls that wait behind one that does not return. Beyond that, the oldest are dropped and counted."""
+# Since Python 3.14, the current task belongs to the system thread. Before, it belonged to the loop.
+_swap_task: Any = vars(asyncio.tasks).get("_swap_current_task") if sys.version_info >= (3, 14) else None
 
 
 async def in_thread(function: Callable[[], T]) -> T:
@@ -98,16 +100,21 @@ def isolate_greenlet() -> None:
         def switched(event: str, origin_and_target: tuple[Any, Any]) -> None:
             for one in origin_and_target:
                 if one in states:
-                    (loop, hooks), states[one] = states[one], _asyncio_state()
-                    asyncio._set_running_loop(loop)
-                    sys.set_asyncgen_hooks(*hooks)
+                    states[one] = _swap_asyncio_state(*states[one])
             if previous is not None:
                 previous(event, origin_and_target)
 
         previous = greenlet.settrace(switched)
-    root.kittiwake_states[greenlet.getcurrent()] = _asyncio_state()
-    asyncio._set_running_loop(None)
+    root.kittiwake_states[greenlet.getcurrent()] = _swap_asyncio_state(None, None, sys.get_asyncgen_hooks())
 
 
-def _asyncio_state() -> tuple[object, object]:
-    return asyncio._get_running_loop(), sys.get_asyncgen_hooks()
+def _swap_asyncio_state(loop: Any, task: Any, hooks: Any) -> tuple[Any, Any, Any]:
+    """Set the system thread's running loop, current task and generator hooks, and return the former ones."""
+    former_loop, former_task, former_hooks = asyncio._get_running_loop(), None, sys.get_asyncgen_hooks()
+    if _swap_task is not None and former_loop is not None:  # it accepts only the running loop
+        former_task = _swap_task(former_loop, None)
+    asyncio._set_running_loop(loop)
+    if task is not None:
+        _swap_task(loop, task)
+    sys.set_asyncgen_hooks(*hooks)
+    return former_loop, former_task, former_hooks

@@ -51,6 +51,7 @@ TEST_PARTS = {
     "machines": "tests/live/test_machines.py",
     "starts": "tests/live/test_ready.py",
     "releases": "tests/live/test_releases.py",
+    "python": "tests/deployment/test_newest_python.py",
     "deployment": "tests/deployment/",
     "spark": "tests/spark/",
     "slow": "",

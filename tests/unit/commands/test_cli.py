@@ -31,7 +31,7 @@ from actors.commands.operations import describe_history
 from actors.commands.running import run
 from actors.commands.status import describe
 from actors.monitoring.status_text import changes, lost_members
-from actors.process.extras import EXTRA_OF
+from actors.process.extras import EXTRA_OF, missing_extra
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
 from cluster.helpers.quantities import duration_text, size_text
 from cluster.readings.times import Times
@@ -75,6 +75,15 @@ def test_without_the_broker_it_names_the_extra(command: list[str], missing: str,
     assert f"`{command[0]}` needs the extra `broker`" in done.stderr
     assert "pip install '.[broker]'" in done.stderr
     assert "Traceback" not in done.stderr
+
+
+def test_on_a_python_without_ray_it_names_the_pythons_that_have_it(monkeypatch) -> None:
+    project = (Path(__file__).parents[3] / "pyproject.toml").read_text()
+    (minor,) = re.findall(r"\"ray>.*; python_version < '3\.(\d+)'", project)
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "version_info", (3, int(minor), 0))
+        message = missing_extra("`up`", "broker", "ray")
+    assert f"with Python 3.11 to 3.{int(minor) - 1}," in message
 
 
 def test_a_missing_optional_package_is_reported_with_its_extra() -> None:
