@@ -22,6 +22,7 @@ from cluster.output.continuity import check_manifests
 from cluster.output.disk import LocalDisk, ReadableDisk
 from cluster.output.identity import id_files
 from cluster.output.manifest import Segment, newest, read_manifest, read_newest, slot_folder, slots_in
+from cluster.output.pairing import check_pairing
 from cluster.output.write_ahead import file_named
 
 ATTEMPTS: Final = 20
@@ -37,6 +38,7 @@ class OutputCopy:
         self._unlisted: set[str] = set()  # segments in the archive that no copied manifest lists
         if config.store.url is None:  # the copy would silently lack the segments that no manifest lists
             check_manifests(self._disk, self._local)
+            check_pairing(self._disk, self._local)
 
     def log_name(self, config: Config) -> str:
         """Return the output's name in the store."""

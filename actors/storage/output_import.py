@@ -19,6 +19,7 @@ from cluster.output.disk import Disk, LocalDisk, write_whole
 from cluster.output.errors import OutputError
 from cluster.output.identity import id_files
 from cluster.output.manifest import FOLDER, newest, read_newest, slot_folder, slots_in
+from cluster.output.pairing import check_pairing
 from cluster.output.write_ahead import PAYLOADS_FILE, file_named, read_wal
 
 
@@ -46,6 +47,7 @@ def import_output(config: Config, folder: Path | None = None) -> list[str]:
         slots = slots_in(source)
         for slot in slots:
             _check_same_log(source, disk, slot)
+        check_pairing(source if any(newest(source.names(slot_folder(one))) for one in slots) else disk, source)
         for path, data in id_files(source).items():
             _copy(disk, path, data)
         files: dict[str, bytes] = {}

@@ -9,6 +9,7 @@ from cluster.config import Config
 from cluster.output.continuity import all_slots
 from cluster.output.disk import LocalDisk, local_folder
 from cluster.output.errors import OutputError
+from cluster.output.pairing import check_pairing
 from cluster.output.rebuilding import repair_manifest
 from cluster.output.running_lock import join
 
@@ -18,7 +19,8 @@ def join_output(config: Config) -> ExitStack:
 
     The lock stops readers from converting write-ahead files to Parquet. Each exit point holds it too. The launcher's
     lock covers the gap between one exit point's death and the start of its replacement. Raises OutputError if the lock
-    cannot be taken. A local log's manifest is rebuilt if it is damaged, missing or outdated.
+    cannot be taken, or if the write-ahead files belong to another log. A local log's manifest is rebuilt if it is
+    damaged, missing or outdated.
 
     With a store, no lock is needed: the call only registers the output there, and may raise StoreError.
     """
@@ -26,12 +28,15 @@ def join_output(config: Config) -> ExitStack:
         _set_permissions(config)
         if config.store.url is None and config.output_folder is not None:
             disk = LocalDisk(config.output_folder)
+            check_pairing(disk, disk)
             for slot in all_slots(disk):
                 repair_manifest(disk, slot)
             return join(disk)
         from actors.storage.output_storage import open_storage
 
         with closing(open_storage(config)) as storage:
+            if config.store.url is None:
+                check_pairing(storage.disk, storage.write_ahead)
             return storage.join()
     except OSError as error:
         reason = error.strerror or str(error)

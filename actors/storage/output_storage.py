@@ -96,7 +96,7 @@ def open_named(named: Config, cluster: Config) -> OutputStorage:
     address = _address(named)
     if cluster.output.path is not None and address == _address(cluster):
         return open_storage(cluster if isinstance(address, Path) else named)  # a remote URI may have its own keys
-    # Write-ahead files do not name their log, so those in the data directory would be sealed into this one.
+    # The write-ahead files in the data directory belong to another log, which those of earlier releases do not show.
     disk, _ = output_places(named)
     if isinstance(disk, LocalDisk):
         return LocalOutput(disk, disk)

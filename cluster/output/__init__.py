@@ -14,6 +14,7 @@ Rows are first appended to write-ahead files, and later sealed: converted to Par
     rebuilding    replaces a lost manifest
     scrubbing     finds damaged files while the log is being written
     identity      the log's ID, which readers save with their offsets
+    pairing       keeps write-ahead files with their own log
     slot_log      commits segments, and fences old writers
     publishing    copies manifests from a store to object storage
     tidying       compaction and retention

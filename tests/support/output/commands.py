@@ -36,16 +36,21 @@ def kittiwake(*arguments: object) -> Any:
     return CliRunner().invoke(main, ["output", *map(str, arguments)])
 
 
-def write(folder, messages, *, keeps, seals=True):
-    """Append (content, attributes) pairs as a new writer of slot 0."""
-    disk = LocalDisk(folder)
-    writer = SlotWriter(disk, disk, 0, Claim(f"run {random.random()}", 1))
-    writer.keep_payloads(keeps)
+def append(writer, messages):
+    """Append (content, attributes) pairs as one record."""
     encoded = [msgspec.msgpack.encode(content_attributes(content, 8192) | rest) for content, rest in messages]
     count, lengths = len(encoded), pack(UINT32, map(len, encoded))
     hits = MatcherHits(pack(UINT32, range(count)), bytes(4 * count), b"", b"", b"", lengths, b"".join(encoded))
     run = MatchedRun("p", 1, writer.next + 1, count, 0, 1_700_000_000_000_000, 0)
     writer.append([Matched(1, count, [run], [hits])], run.time_us)
+
+
+def write(folder, messages, *, keeps, seals=True):
+    """Append (content, attributes) pairs as a new writer of slot 0."""
+    disk = LocalDisk(folder)
+    writer = SlotWriter(disk, disk, 0, Claim(f"run {random.random()}", 1))
+    writer.keep_payloads(keeps)
+    append(writer, messages)
     if seals:
         writer.rotate()
         writer.seal_all()

@@ -7,16 +7,19 @@ import pytest
 from actors.commands.analyse_options import _locate
 from actors.commands.output import storage_of
 from actors.storage.output_import import _find_source
+from actors.storage.output_lock import join_output
 from actors.storage.output_storage import open_storage
 from actors.storage.waiting import once
 from cluster.config import load_config
 from cluster.output.adopting import STILL_WRITTEN
 from cluster.output.disk import open_disk, write_whole
-from cluster.output.manifest import Claim, slot_folder
+from cluster.output.errors import OutputError
+from cluster.output.identity import retire_ids
+from cluster.output.manifest import FOLDER, Claim, slot_folder
 from cluster.output.reader import open_log
 from cluster.output.tidying import TidySettings
 from cluster.wire.content import Content
-from tests.support.output.commands import kittiwake, row, write
+from tests.support.output.commands import append, kittiwake, row, write
 from tests.support.output.written_rows import write_rows
 
 READINGS = [(Content(), {"n": number}) for number in range(3)]
@@ -58,6 +61,8 @@ def test_a_crashed_cluster_recovers_its_rows_after_a_compaction_without_its_conf
         if path.name.startswith("manifest-"):  # as if the cluster had written to the URI
             write_whole(open_disk(place), slot_folder(0), path.name, data)
             path.unlink()
+        elif path.name.startswith("id-"):
+            write_whole(open_disk(place), FOLDER, path.name, data)
     (tmp_path / "other").mkdir()
     assert "0 rows sealed" in kittiwake("compact", place, "--config", configured(tmp_path / "other", "output")).output
     assert "sealed 3 rows" in kittiwake("tail", place, "--config", configured(tmp_path, place)).output
@@ -93,3 +98,53 @@ def test_a_log_in_object_storage_is_identified_by_its_server_and_path(tmp_path, 
     monkeypatch.setattr("actors.storage.output_storage.open_disk", lambda _: open_disk("memory://unused"))
     with storage_of(named, configured(tmp_path, "s3://bucket/log?endpoint_override=http://127.0.0.1:9")) as storage:
         assert (str(storage.write_ahead) == f"{tmp_path}/data/output") == is_own
+
+
+def crash(config, rows):
+    """Leave a write-ahead file with this many rows, after one row in a segment."""
+    with closing(open_storage(config).take_over(0, Claim("crashed", 1), TidySettings(), once)) as log:
+        append(log.writer, READINGS[:1])
+        log.writer.rotate()
+        log.writer.seal_all()
+        if rows:
+            append(log.writer, READINGS[:rows])
+        left = files_in(config.directory)
+    for path, data in left.items():
+        if path.name.startswith("wal-"):
+            path.write_bytes(data)
+
+
+CHANGES = [("file://{}/old", "file://{}/new"), ("file://{}/old", "output"), ("output", "memory://{}/new")]
+
+
+@pytest.mark.parametrize("places", CHANGES)
+def test_a_changed_path_is_refused_until_the_rows_are_in_their_own_log(tmp_path, places):
+    old, new = (load_config(configured(tmp_path, one.format(tmp_path))) for one in places)
+    crash(old, 3)
+    with pytest.raises(OutputError, match=f"has rows of the log at {open_storage(old).disk}, but output.path is"):
+        join_output(new)
+    assert "has rows of the log" in open_storage(new).seal_ended().failed[0]
+    assert open_storage(old).seal_ended().rows == 3
+    join_output(new).close()
+
+
+def test_a_file_without_rows_does_not_pass_its_offset_to_a_new_log(tmp_path):
+    crash(load_config(configured(tmp_path, f"file://{tmp_path}/old")), 0)
+    new = load_config(configured(tmp_path, f"file://{tmp_path}/new"))
+    with join_output(new), closing(open_storage(new).take_over(0, Claim("run", 1), TidySettings(), once)) as log:
+        assert log.writer.next == 0
+
+
+@pytest.mark.parametrize("case", ["moved", "restored elsewhere", "lost its id", "earlier release"])
+def test_a_log_keeps_its_write_ahead_files(tmp_path, monkeypatch, case):
+    folder = tmp_path / "log"
+    if case == "earlier release":
+        monkeypatch.setattr("cluster.output.slot_writer.FileHead", lambda *fields: ["begin", *fields[:2]])
+    crash(load_config(configured(tmp_path, folder.as_uri())), 3)
+    if case == "lost its id":
+        next(folder.glob("*/id-*")).unlink()
+    else:
+        folder = folder.rename(tmp_path / "moved")
+    if case == "restored elsewhere":
+        retire_ids(open_disk(folder))
+    assert open_storage(load_config(configured(tmp_path, folder.as_uri()))).seal_ended().rows == 3
