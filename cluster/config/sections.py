@@ -131,6 +131,8 @@ class ClientLimits(Settings, frozen=True):
     sources share a reserve of another quarter.
     computed_steps: Maximum cost per publication of the distinct expressions in one user's filters, per connection
     point. `a - b` takes 3 steps. Clients without a user count as one user.
+    worst_case_steps: Maximum cost of one user's rules, and of the text searches in that user's expressions, for a
+    publication with the longest lists and strings. It applies like `computed_steps`.
     """
 
     connections: Positive = 200_000
@@ -148,6 +150,7 @@ class ClientLimits(Settings, frozen=True):
     sources: Annotated[int, Meta(ge=0)] = 1_000
     cluster_sources: Annotated[int, Meta(ge=0)] = 20_000
     computed_steps: Annotated[int, Meta(ge=0)] = 10_000
+    worst_case_steps: Annotated[int, Meta(ge=0)] = 50_000
 
 
 class FilterSettings(Settings, frozen=True):

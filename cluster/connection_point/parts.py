@@ -296,7 +296,7 @@ class Parts:
             table=table,
             out=out,
             gate=gate,
-            filter_quotas=FilterQuotas(config.client_limits.computed_steps),
+            filter_quotas=FilterQuotas(config.client_limits),
             config=config,
             changes=changes,
             durable_sessions=durable_sessions,

@@ -8,8 +8,6 @@ again with empty state. The *version* counts the changes of the whole list.
 
 from __future__ import annotations
 
-from functools import lru_cache
-
 from msgspec.structs import replace
 
 from cluster.conditions.asking import accepted_tree
@@ -19,15 +17,14 @@ from cluster.conditions.placement import check_place
 from cluster.config import Config
 from cluster.coordinator.divisions import parts_after
 from cluster.coordinator.stored_state import StoredState
-from cluster.errors import FilterError, NotPermittedError, RefusedError
+from cluster.errors import NotPermittedError, RefusedError
 from cluster.helpers.quota import may_take
-from cluster.language.computations import steps_of_tree
 from cluster.language.inputs import tree_inputs
 from cluster.language.limits import WIDEST_LIMITS
-from cluster.language.text import template_of_text
 from cluster.messages import ConditionReport, Definition
 from cluster.messages.conditions import ConditionState, PartReport
 from cluster.rules.carrying import can_carry
+from cluster.rules.cost import FREE, CostAccount, cost_of_text
 from cluster.rules.expression import is_stateful
 from cluster.rules.needs import value_needs
 from cluster.rules.parser import parse_rule
@@ -145,19 +142,15 @@ class DefinitionList:
             raise RefusedError(reason, code="too_many", limit=user_limit)
 
     def _check_steps(self, wanted: Definition) -> None:
-        """Refuse a filter whose new expressions make those of its owner's conditions too expensive."""
-        steps, limit = dict(_steps(wanted.filter)), self.config.client_limits.computed_steps
-        new = set(steps)
-        for one in self.by_name.values() if steps else ():
-            if one.user == wanted.user:
-                new.difference_update(_steps(one.filter))
-                steps |= _steps(one.filter) if one.name != wanted.name else {}
-        if new and (total := sum(steps.values())) > limit:
-            reason = (
-                f"the filters of this user's conditions and shared rules would take {total:,} steps per publication, "
-                f"but client_limits.computed_steps is {limit:,}"
-            )
-            raise RefusedError(reason, code="too_many", limit=limit)
+        """Refuse a condition that makes the expressions of its owner's conditions too expensive."""
+        if (cost := cost_of_text(wanted.filter, wanted.rule)) == FREE:
+            return
+        own = {one.name: cost_of_text(one.filter, one.rule) for one in self.by_name.values() if one.user == wanted.user}
+        account = CostAccount(self.config.client_limits)
+        for one in own.values():
+            account.count(one, 1)
+        if refusal := account.refusal([(own.get(wanted.name, FREE), cost)], "conditions and shared rules"):
+            raise RefusedError(refusal[0], code="too_many", limit=refusal[1])
 
     def configure(self) -> None:
         """Synchronise the list with the configuration. Unchanged conditions keep their state."""
@@ -312,14 +305,6 @@ def _keeps_state(former: Definition, wanted: Definition) -> bool:
     if wanted.past and not state_replaces_replay:
         return False
     return bool(former.of) == bool(wanted.of) and can_carry(old, new)
-
-
-@lru_cache(4096)
-def _steps(filter: str) -> dict[str, int]:
-    try:  # `accepted_tree` would also normalise the filter, which can take 250 ms
-        return steps_of_tree(template_of_text(filter, WIDEST_LIMITS))
-    except FilterError:
-        return {}  # it never reaches the matchers
 
 
 def _attributes_read(condition: Definition) -> frozenset[str]:

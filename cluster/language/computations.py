@@ -35,6 +35,7 @@ from cluster.language.expression import (
     PresentValue,
     Quantified,
     Tested,
+    children,
     elements_of,
     rewritten,
     walk,
@@ -144,11 +145,16 @@ def _computation(identity: str, node: Node, derive: Callable[..., dict[str, Any]
     nodes = list(walk(node))
     lists = [max(one.path.split("*"), key=len) for one in nodes if isinstance(one, Element)]
     needs = max(lists + [one.name for one in nodes if isinstance(one, PresentValue)], key=len, default="")
-    listed = sum(len(getattr(one.predicate, "values", ())) for one in nodes if isinstance(one, Tested))
-    steps = len(nodes) + listed
-    if lists:
-        steps = LIST_STEPS if isinstance(node, Element) else len(nodes) * _FULL_LIST_STEPS + listed * LIST_STEPS
+    steps = LIST_STEPS if isinstance(node, Element) else steps_of_node(node, per_element=bool(lists))
     return Computation(name, partial(derive, name), node, steps, needs.encode())
+
+
+def steps_of_node(node: Node, *, per_element: bool = False) -> int:
+    """Return the steps of interpreting an expression for the longest list."""
+    per_element = per_element or isinstance(node, Quantified)
+    listed = len(getattr(node.predicate, "values", ())) if isinstance(node, Tested) else 0
+    own = _FULL_LIST_STEPS + listed * LIST_STEPS if per_element else 1 + listed
+    return own + sum(steps_of_node(one, per_element=per_element) for one in children(node))
 
 
 @lru_cache(1024)

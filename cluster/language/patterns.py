@@ -5,9 +5,9 @@ All compare code points, without case folding or Unicode normalisation. In a LIK
 backslash, and is an error anywhere else. `matches` takes an MQTT topic filter, here called a topic pattern.
 
 LIKE is not translated to a regular expression, because `.*a.*a.*a.*b` backtracks for minutes on a long run of a's.
-Instead, the segments between `%` signs are matched greedily from the left, with `str.find` or, if a segment contains
-`_`, with the shift-and algorithm. The worst case is n * m / 64 word operations for a string of n and a pattern of m
-characters.
+Instead, the segments between `%` signs are matched greedily from the left, with `str.find`. A segment that contains `_`
+has a fixed length, so a short one is safe as a regular expression. A long one uses the shift-and algorithm, whose worst
+case is n * m / 64 word operations for a string of n and a pattern of m characters.
 
 Source: shift-and, Baeza-Yates and Gonnet, A new approach to text searching, CACM 35(10), 1992.
 """
@@ -24,6 +24,7 @@ MATCHES = "matches"
 OPERATORS = ("starts_with", "ends_with", "contains", "like", MATCHES)
 
 _ANY_ONE = None  # represents the `_` wildcard in a parsed segment
+_SHORT_SEGMENT = 64  # characters
 _Piece = list[str | None]
 _WITHOUT_ANY_ONE = re.compile(r"(?:[^\\_]++|\\[%_\\])*+")
 _TEXT_OR_SIGN = re.compile(r"([^\\%]+)|\\(.)|%")
@@ -103,7 +104,8 @@ def topic_matches(topic_filter: str, topic: str) -> bool:
         return True
     if topic.startswith("$") and topic_filter[0] in "+#":
         return False  # [4.7.2-1]
-    wanted, levels = topic_filter.split("/"), topic.split("/")
+    wanted = topic_filter.split("/")
+    levels = topic.split("/", len(wanted))  # a long topic costs no more
     for number, level in enumerate(wanted):
         if level == "#":
             return True
@@ -136,14 +138,32 @@ def simplify_like(pattern: str) -> tuple[str, str]:
     return "like", pattern
 
 
+def passes(operator: str, text: str) -> int:
+    """Return how often a string operator may have to read the whole string: 0 if it reads only its ends."""
+    if operator != "like":
+        return int(operator == "contains")
+    most = 0
+    for piece in filter(None, split_like(text)[1:-1]):  # each continues where the former has matched
+        if _ANY_ONE not in piece:
+            most = max(most, 1)
+        elif piece[0] is _ANY_ONE or len(piece) > _SHORT_SEGMENT:
+            most = max(most, len(piece))
+        else:  # attempts overlap only where the segment accepts its own first character
+            most = max(most, piece.count(piece[0]) + piece.count(_ANY_ONE))
+    return most
+
+
 class _Segment:
     """A compiled part of a LIKE pattern between two `%` wildcards."""
 
-    __slots__ = ("_literal", "_masks", "_wild", "length")
+    __slots__ = ("_literal", "_masks", "_search", "_wild", "length")
 
     def __init__(self, piece: _Piece) -> None:
         self.length = len(piece)
         self._literal = None if _ANY_ONE in piece else "".join(character for character in piece if character)
+        self._search = None
+        if self._literal is None and self.length <= _SHORT_SEGMENT:
+            self._search = re.compile("".join(re.escape(one) if one else "." for one in piece), re.DOTALL).search
         # Bit i of a character's mask is set if position i accepts it. `_wild` is the mask of all other characters.
         self._wild = sum(1 << index for index, character in enumerate(piece) if character is _ANY_ONE)
         self._masks: dict[str, int] = {}
@@ -155,6 +175,8 @@ class _Segment:
         """Return the index of the segment's first match in text[start:end], or -1."""
         if self._literal is not None:
             return text.find(self._literal, start, end)
+        if self._search is not None:
+            return found.start() if (found := self._search(text, start, end)) else -1
         state = 0
         last = 1 << self.length - 1
         for index in range(start, end):

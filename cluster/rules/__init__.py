@@ -30,6 +30,7 @@ See docs/reference/rules.md for the language.
     summary            the partial aggregates that a gateway sends for a report
     kinds              chooses among these rules
     needs              the attributes, types and order that a rule needs from its readings
+    cost               limits what one user's filters and rules compute
     skips              counts the readings that a rule skips, by reason
     table              holds a rule's rows, and charges them to a memory budget
     clocks             the clock of one key, and the detection of steps of the broker's clock

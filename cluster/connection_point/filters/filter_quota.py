@@ -1,4 +1,4 @@
-"""Limits each user's filters: their size by the role's `filter_bytes`, and their cost by `computed_steps`.
+"""Limits each user's filters: their size by the role's `filter_bytes`, and their cost as `rules/cost.py` decides.
 
 Only a client's request to add or enlarge a filter is rejected. Filters that are recovered from disk, migrate here, or
 grow through a role change are always accepted, so a user can exceed the quota.
@@ -7,48 +7,41 @@ grow through a role change are always accepted, so a user can exceed the quota.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
-from cluster.language.computations import steps_of
+from cluster.config import ClientLimits
 from cluster.messages import SubscriptionChange
+from cluster.rules.cost import FREE, Cost, CostAccount, cost_of
+from cluster.rules.parsed import ParsedRule
 from cluster.users.document import UNLIMITED, Limits
+
+_UNCHARGED = FREE, None
 
 
 @dataclass(slots=True, weakref_slot=True)
 class FilterAccount:
     """The total size and cost of one user's filters across all sessions."""
 
-    steps_max: int
-    steps: int = 0
-    """The steps of the filters' computations. The matchers share a computation, so each counts once."""
-    uses: dict[str, int] = field(default_factory=dict)
-    """The number of filters that use each computation."""
+    costs: CostAccount
     size: int = 0
     is_full: bool = False
     """Whether a filter was rejected and no space has been freed since."""
     limits: Limits = UNLIMITED
     """The quotas of the user's role."""
 
-    def count(self, computations: Mapping[str, int], change: int) -> None:
-        """Add (+1) or remove (-1) a filter that has these computations, given as their steps by name."""
-        for name, steps in computations.items():
-            before = self.uses.pop(name, 0)
-            if before + change:
-                self.uses[name] = before + change
-            self.steps += steps * (bool(before + change) - bool(before))
-
 
 class FilterQuotas:
     """The filter-size accounts of all users. An account is dropped when no session refers to it."""
 
-    def __init__(self, steps_max: int) -> None:
-        self._anonymous = FilterAccount(steps_max)
+    def __init__(self, limits: ClientLimits) -> None:
+        self._limits = limits
+        self._anonymous = FilterAccount(CostAccount(limits))
         self.accounts: WeakValueDictionary[str, FilterAccount] = WeakValueDictionary()
 
     def account(self, user: str) -> FilterAccount:
         """Return a user's account. Clients without a user share one."""
-        return self.accounts.setdefault(user, FilterAccount(self._anonymous.steps_max)) if user else self._anonymous
+        return self.accounts.setdefault(user, FilterAccount(CostAccount(self._limits))) if user else self._anonymous
 
 
 class HeldFilters(dict[int, SubscriptionChange]):
@@ -57,23 +50,23 @@ class HeldFilters(dict[int, SubscriptionChange]):
     Modify it only by item assignment and `del`; other dict methods bypass the accounting.
     """
 
-    __slots__ = ("_computations", "account", "size")
+    __slots__ = ("_charged", "account", "size")
 
     def __init__(self) -> None:
         super().__init__()
         self.size = 0
         self.account: FilterAccount | None = None
         """The user's account that is also charged; None for a condition."""
-        self._computations: dict[int, dict[str, int]] | None = None  # by subscription; most sessions have none
+        self._charged: dict[int, tuple[Cost, ParsedRule | None]] | None = None  # most sessions have none
 
     def __setitem__(self, number: int, change: SubscriptionChange) -> None:
         self._grow(change.size - self._size_of(number))
-        self._compute(number, steps_of(change.normal_form))
+        self._charge(number, change.normal_form, self._rule_of(number))
         super().__setitem__(number, change)
 
     def __delitem__(self, number: int) -> None:
         self._grow(-self._size_of(number))
-        self._compute(number, {})
+        self._charge(number, None, self._rule_of(number))
         super().__delitem__(number)
 
     def charge_to(self, account: FilterAccount | None) -> None:
@@ -81,18 +74,20 @@ class HeldFilters(dict[int, SubscriptionChange]):
         if account is not self.account:
             size = self.size
             self._grow(-size)
-            for computations in (self._computations or {}).values():
+            for cost, _ in (self._charged or {}).values():
                 if self.account is not None:
-                    self.account.count(computations, -1)
+                    self.account.costs.count(cost, -1)
                 if account is not None:
-                    account.count(computations, 1)
+                    account.costs.count(cost, 1)
             self.account = account
             self._grow(size)
 
-    def refusal(self, forms: Mapping[int, bytes], limit: int | None) -> tuple[str, int] | None:
+    def refusal(
+        self, forms: Mapping[int, bytes], limit: int | None, rules: Mapping[int, ParsedRule | None] = {}
+    ) -> tuple[str, int] | None:
         """Return why these encoded filters, by subscription number, exceed a quota, and that quota; None if they fit.
 
-        `limit` is the role's `filter_bytes`.
+        `limit` is the role's `filter_bytes`. A subscription that is not in `rules` keeps its rule.
         """
         account = self.account
         if account is None:
@@ -104,30 +99,33 @@ class HeldFilters(dict[int, SubscriptionChange]):
                 f"this user's filters take {account.size:,} bytes and this needs {growth:,} more, but the role's "
                 f"limits.filter_bytes is {limit:,}: close subscriptions or durable sessions, or raise the limit"
             ), limit
-        former = {number: self._compute(number, steps_of(form)) for number, form in forms.items()}
-        steps = account.steps
-        for number, computations in former.items():
-            self._compute(number, computations)
-        if steps <= max(account.steps, account.steps_max):
-            return None
-        return (
-            f"the expressions in this user's filters would take {steps:,} steps per publication, but "
-            f"client_limits.computed_steps is {account.steps_max:,}: close subscriptions, raise the limit, or share "
-            "an expression by writing a - b > 2 instead of a > b + 2"
-        ), account.steps_max
+        changes = [
+            (self._cost_of(number), cost_of(form, rules[number] if number in rules else self._rule_of(number)))
+            for number, form in forms.items()
+        ]
+        return account.costs.refusal(changes, "subscriptions")
 
-    def _compute(self, number: int, computations: dict[str, int]) -> dict[str, int]:
-        """Replace a subscription's computations, and return the former ones."""
-        if not computations and not self._computations:
-            return {}
-        held = self._computations = self._computations or {}
-        former = held.pop(number, {})
-        if computations:
-            held[number] = computations
-        if self.account is not None:
-            self.account.count(computations, 1)
-            self.account.count(former, -1)
-        return former
+    def set_rule(self, number: int, rule: ParsedRule | None) -> None:
+        """Charge a subscription for the rule that it runs from now on."""
+        self._charge(number, self[number].normal_form if number in self else None, rule)
+
+    def _charge(self, number: int, form: bytes | None, rule: ParsedRule | None) -> None:
+        cost = cost_of(form, rule)
+        if cost is FREE and rule is None and not self._charged:
+            return
+        charged = self._charged = self._charged or {}
+        former, _ = charged.pop(number, _UNCHARGED)
+        if cost is not FREE or rule is not None:
+            charged[number] = cost, rule
+        if self.account is not None and cost is not former:
+            self.account.costs.count(cost, 1)
+            self.account.costs.count(former, -1)
+
+    def _cost_of(self, number: int) -> Cost:
+        return self._charged.get(number, _UNCHARGED)[0] if self._charged else FREE
+
+    def _rule_of(self, number: int) -> ParsedRule | None:
+        return self._charged.get(number, _UNCHARGED)[1] if self._charged else None
 
     def _size_of(self, number: int) -> int:
         return self[number].size if number in self else 0

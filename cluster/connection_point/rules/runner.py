@@ -208,6 +208,7 @@ class RuleRunner:
         backlog, retained = Backlog(for_backlog), Backlog(for_backlog)
         subscription = RuleSubscription(session, number, filter, parsed, running_rule, backlog, retained, self._taken)
         session.rule_subscriptions[number] = subscription
+        session.subscriptions.held.set_rule(number, parsed)
         self._count += 1
         self.store.count += session.durable is not None
         self.store.changed(subscription)
@@ -268,6 +269,7 @@ class RuleRunner:
         """Stop a subscription's rule, and delete its state in memory and on disk."""
         subscription = session.rule_subscriptions.pop(number, None)
         if subscription is not None:
+            session.subscriptions.held.set_rule(number, None)
             self._count -= 1
             self.store.count -= session.durable is not None
             self.store.erase(subscription)

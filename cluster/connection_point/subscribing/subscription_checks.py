@@ -109,7 +109,7 @@ class SubscriptionChecks:
         except FilterNotPermittedError:
             self._counters["refused_receive"] += 1
             raise
-        self._check_quota(session, frame.number, accepted.normal_form)
+        self._check_quota(session, frame.number, accepted)
         return accepted, replay
 
     def warning(self, session: Session, accepted: AcceptedSubscription) -> tuple[str, int]:
@@ -146,8 +146,9 @@ class SubscriptionChecks:
             self._counters["refused_subscriptions"] += limit < self._limits.subscriptions
             raise RefusedError(f"{limit} subscriptions are open", code="too_many", limit=limit)
 
-    def _check_quota(self, session: Session, number: int, form: bytes) -> None:
-        if refusal := session.subscriptions.held.refusal({number: form}, session.permission.limits.filter_bytes):
+    def _check_quota(self, session: Session, number: int, accepted: AcceptedSubscription) -> None:
+        forms, rules = {number: accepted.normal_form}, {number: accepted.rule}
+        if refusal := session.subscriptions.held.refusal(forms, session.permission.limits.filter_bytes, rules):
             reason, limit = refusal
             self._counters["refused_subscriptions"] += 1
             raise RefusedError(reason, code="too_many", limit=limit)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 
 from cluster.config import ClientLimits, Config
@@ -137,3 +139,58 @@ async def test_a_test_of_each_element_is_charged_for_the_longest_list():
             await client.subscribe(f"any(tags) contains '{n}'")
         with pytest.raises(RefusedError, match="10,752 steps"):
             await client.subscribe("any(tags) contains 'x'")
+
+
+async def accepted(subscribe, text, most=120):
+    """Return the subscriptions of this form that are accepted."""
+    held = []
+    for n in range(most):
+        try:
+            held.append(await subscribe(text.format(n=n)))
+        except RefusedError as error:
+            if "client_limits.worst_case_steps is 50,000" not in str(error):
+                raise
+            break
+    return held
+
+
+@pytest.mark.parametrize("is_condition", [False, True])
+@pytest.mark.parametrize(
+    ("text", "count"),
+    [
+        ("true then when any(cells) * {n} == -1 per all", 33),
+        ("kind == 'pack' then only any(cells) == {n}", 52),
+        ("true then show count(x where any(cells) == {n}) as c every 1m", 51),
+        ("n > {n} or device == 'a' then when text contains 'x' per all", 97),
+        ("true then when lower(text) like '%a_a_a%' per all", 16),
+        ("lower(text) like '%a{n}%b%' then only n > 0", 97),
+        # Ordinary fleets: shared work, cheap rules, and rules that never run for the same reading.
+        ("n == {n} and lower(text) contains 'error' then only n > 0", 120),
+        ("lower(a{n}) like 'on%' then when mean(t, 5m) > {n} and last(h) < 3 per all", 120),
+        ("kind == 'pack' and device == {n} then when any(faults) == 'hot' per all", 120),
+        ("topic matches 'packs/{n}/#' then when any(faults) == 'hot' per all", 120),
+        ("topic matches 'packs/+/{n}' then when any(faults) == 'hot' per all", 120),
+    ],
+)
+@simulated
+async def test_rules_and_searches_are_charged_for_the_longest_lists_and_strings(text, count, is_condition):
+    names = map("c{}".format, itertools.count())
+    async with LocalCluster() as cluster, cluster.connect() as client:
+        subscribe = (lambda text: client.define(next(names), text)) if is_condition else client.subscribe
+        assert len(await accepted(subscribe, text)) == count
+
+
+@simulated
+async def test_a_rule_is_charged_to_its_user_until_it_ends():
+    text = "true then when any(cells) == {n} per all"
+    async with LocalCluster(users=users()) as cluster, connect(cluster, "bo") as other:
+        async with connect(cluster, "ana/1") as first, connect(cluster, "ana/2") as second:
+            streams = await accepted(first.subscribe, text)
+            assert not await accepted(second.subscribe, text)
+            assert await accepted(other.subscribe, text, most=1)
+            await streams[0].update(text.format(n=-1))
+            await streams[1].update("true then when n > 0 per all")
+            await streams[2].close()
+            assert len(await accepted(second.subscribe, text)) == 2
+        async with connect(cluster, "ana/3") as third:
+            assert len(await accepted(third.subscribe, text)) == len(streams)
