@@ -5,7 +5,6 @@ NumPy, pandas and Arrow are recognised without importing them, because the SDK d
 
 import sys
 import time
-from collections.abc import Iterable
 from datetime import UTC, date, datetime, timedelta
 from datetime import time as time_of_day
 from decimal import Decimal
@@ -17,6 +16,13 @@ from cluster.helpers.log_once import warn_once
 
 PLAIN_TYPES = frozenset({bool, int, float, str, type(None)})
 TICKS_PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
+
+_EXACT_S = 2**33  # a float has every microsecond below this: 272 years
+_ROUNDED_DECIMAL = "a Decimal has more digits than a float, so it arrives rounded; publish str(value) to keep them"
+_ROUNDED_TIME = (
+    "a time or duration arrives rounded, because it has nanoseconds or is too large for a float to hold its "
+    "microseconds; round it first, or publish it as text or as an integer"
+)
 
 ValueLike = SupportsFloat | str | date | time_of_day | timedelta | Enum | UUID
 """A value that the SDK converts to an attribute value. Numbers include `Decimal` and NumPy's scalars."""
@@ -38,17 +44,36 @@ def plain_value(value: Any) -> Any:
         if value.tzinfo is None:
             warn_naive("UTC")
             value = value.replace(tzinfo=UTC)
-        return value.timestamp()
+        seconds = value.timestamp()
+        if not -_EXACT_S < seconds < _EXACT_S or type(value) is not datetime:
+            _check_time(value, seconds)
+        return seconds
     if isinstance(value, (date, time_of_day)):
         return value.isoformat()
     if isinstance(value, timedelta):  # that of pandas has nanoseconds, which must be rounded as in a column
-        return _numpy_seconds(value.to_timedelta64()) if hasattr(value, "to_timedelta64") else value.total_seconds()
+        if hasattr(value, "to_timedelta64"):
+            return _numpy_seconds(value.to_timedelta64())
+        if abs(seconds := value.total_seconds()) >= _EXACT_S and value.microseconds:
+            warn_once(_ROUNDED_TIME)
+        return seconds
     if isinstance(value, Decimal):
-        return int(value) if value.as_tuple().exponent == 0 else float("nan" if value.is_nan() else value)
+        if value.as_tuple().exponent == 0:
+            return int(value)
+        number = float("nan" if value.is_nan() else value)
+        is_doubtful = len(str(value)) > sys.float_info.dig or abs(number) < sys.float_info.min
+        if is_doubtful and value.is_finite() and Decimal(repr(number)) != value:
+            warn_once(_ROUNDED_DECIMAL, with_stack=True)
+        return number
     if isinstance(value, UUID):
         return str(value)
     plain = plain_value(value.value) if isinstance(value, Enum) else _library_scalar(value)
     return plain if type(plain) in PLAIN_TYPES else value
+
+
+def _check_time(value: datetime, seconds: float) -> None:
+    is_too_large = abs(seconds) >= _EXACT_S and value.microsecond and value.replace(tzinfo=None) != datetime.max
+    if is_too_large or getattr(value, "nanosecond", 0):
+        warn_once(_ROUNDED_TIME)
 
 
 def _library_scalar(value: Any) -> Any:
@@ -56,10 +81,13 @@ def _library_scalar(value: Any) -> Any:
     if isinstance(shape, tuple) and not shape and callable(getattr(value, "item", None)):
         if getattr(value, "mask", False):  # a gap in a masked array
             return None
-        is_time = getattr(getattr(value, "dtype", None), "kind", None) in ("M", "m")
-        return _numpy_seconds(value) if is_time else value.item()  # `item` would return a count of nanoseconds
+        code = getattr(getattr(value, "dtype", None), "char", None)
+        if code == "f":  # a float32 of 20.1 would otherwise become 20.100000381469727, and fail `== 20.1`
+            return float(imported("numpy", "format_float_scientific")(value.dtype.type(value.item())))
+        return _numpy_seconds(value) if code in ("M", "m") else value.item()  # `item` would count nanoseconds
     if isinstance(value, imported("pyarrow", "Scalar") or ()):
-        return plain_value(value.as_py())
+        is_float32 = value.type == "float32"
+        return plain_value((value.cast("string").cast("float64") if is_float32 else value).as_py())
     return None if value is imported("pandas", "NA") else value
 
 
@@ -74,12 +102,19 @@ def _numpy_seconds(value: Any) -> Any:
     return tick_seconds([int(value.astype(f"{value.dtype.kind}8[{unit}]").astype("int64"))], unit)[0]
 
 
-def tick_seconds(ticks: Iterable[int | None], unit: str) -> list[float | None]:
+def tick_seconds(ticks: list[int | None], unit: str) -> list[float | None]:
     """Convert times or durations that count a unit of TICKS_PER_SECOND to seconds, rounded to microseconds."""
     per_second = TICKS_PER_SECOND[unit]
     if unit == "ns":  # `round` is slow, so it is called only where it has an effect
-        return [None if n is None else round(n / per_second, 6) if n % 1000 else n / per_second for n in ticks]
-    return [None if n is None else n / per_second for n in ticks]
+        return [None if n is None else _rounded(n, per_second) if n % 1000 else n / per_second for n in ticks]
+    end = float(_EXACT_S)
+    return [None if n is None else s if -end < (s := n / per_second) < end else _rounded(n, per_second) for n in ticks]
+
+
+def _rounded(ticks: int, per_second: int) -> float:
+    if ticks % per_second:
+        warn_once(_ROUNDED_TIME)
+    return round(ticks / per_second, 6)
 
 
 def imported(module: str, name: str) -> Any:

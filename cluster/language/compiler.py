@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any
 
 import msgspec
@@ -15,6 +15,7 @@ import msgspec
 from cluster.errors import FilterError
 from cluster.helpers import fast_paths
 from cluster.helpers.cut_lists import is_whole
+from cluster.helpers.empties import EMPTY, LIST, empties_in
 from cluster.language import expression
 from cluster.language.expression import (
     TESTED,
@@ -47,6 +48,7 @@ Memory = Any
 Evaluator = Callable[[Attributes, Memory], Any]
 
 _ELEMENT = "\0element"  # the name under which a comparison sees a list's current element
+_lower = lru_cache(64)(str.lower)  # `any(tags) == lower(text)` would otherwise convert the text for each element
 _ARITHMETIC: dict[str, Callable[[Any, Any], Any]] = {
     "+": operator.add,
     "-": operator.sub,
@@ -56,10 +58,14 @@ _ARITHMETIC: dict[str, Callable[[Any, Any], Any]] = {
 
 
 class Compiler:
-    """Compiles expressions. The values of `$names` are looked up in `context` on every evaluation."""
+    """Compiles expressions. The values of `$names` are looked up in `context` on every evaluation.
 
-    def __init__(self, context: Mapping[str, Scalar]) -> None:
+    With `decides_empty`, `any` is false and `all` is true for an empty list. Otherwise both are unknown.
+    """
+
+    def __init__(self, context: Mapping[str, Scalar], *, decides_empty: bool = False) -> None:
         self._context = context
+        self._decides_empty = decides_empty
 
     def compile(self, node: Node) -> Evaluator:
         """Compile a node to a function that returns its value. A condition returns True, False or None (unknown)."""
@@ -88,8 +94,8 @@ class Compiler:
 
             return absolute
         if isinstance(node, Lowered):
-            text = self._value(node.operand)
-            return lambda attributes, memory: one.lower() if type(one := text(attributes, memory)) is str else None
+            text, lower = self._value(node.operand), str.lower if expression.free_elements(node) else _lower
+            return lambda attributes, memory: lower(one) if type(one := text(attributes, memory)) is str else None
         if isinstance(node, Element):
             return lambda attributes, memory: attributes[_ELEMENT]
         return self._rule_function(node)
@@ -101,7 +107,7 @@ class Compiler:
         if isinstance(node, Compared):
             return _compared(node, self._value(node.left), self._value(node.right))
         if isinstance(node, Quantified):
-            return _quantified(node.element, self._condition(node.condition))
+            return _quantified(node.element, self._condition(node.condition), self._decides_empty)
         if isinstance(node, Tested) and isinstance(node.operand, PresentValue | Element):
             name = _ELEMENT if isinstance(node.operand, Element) else node.operand.name
             # Test the attribute itself, not its value, so that `is null` can distinguish null from absent.
@@ -199,13 +205,22 @@ def _predicate(predicate: Predicate, context: Mapping[str, Scalar]) -> Callable[
     return holds
 
 
-def _quantified(element: Element, condition: Evaluator) -> Evaluator:
+def is_empty_list(path: str, attributes: Attributes) -> bool:
+    """Return whether a reading shows that a path has no elements, because a list on the path is empty."""
+    if EMPTY not in attributes or not is_whole(path, attributes) or expression.elements_of(path, attributes):
+        return False
+    levels = path.split(".")
+    lists = [expression.path_pattern(".".join(levels[:at])) for at, level in enumerate(levels) if level == "*"]
+    return any(kind == LIST and one.fullmatch(name) for name, kind in empties_in(attributes) for one in lists)
+
+
+def _quantified(element: Element, condition: Evaluator, decides_empty: bool) -> Evaluator:
     path, decisive = element.path, element.quantifier == "any"
 
     def quantified(attributes: Attributes, memory: Memory) -> bool | None:
         elements = expression.elements_of(path, attributes)
         if not elements:
-            return None
+            return not decisive if decides_empty and is_empty_list(path, attributes) else None
         result = not decisive if is_whole(path, attributes) else None
         scope = dict(attributes)
         for value in elements:

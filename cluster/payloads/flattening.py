@@ -2,7 +2,7 @@
 
 An attribute's name is its path, joined by dots; a list element is named by its index. Values in lists are added last,
 shortest list first. A waveform of a thousand samples therefore displaces neither the other values nor a pair of
-coordinates.
+coordinates. An empty list or object counts as the shortest list, and is recorded in EMPTY.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from operator import length_hint
 from typing import Any, Final
 
 from cluster.helpers.cut_lists import CUT, WHOLE_LISTS, is_in_list, may_lack_elements, outer_list, whole_lists
+from cluster.helpers.empties import EMPTY, LIST, OBJECT, Empty, empties_in, empties_text
 from cluster.payloads.decoded import Value
 from cluster.payloads.sharing import Described, Trace
 from cluster.payloads.text import number_if_obvious
@@ -73,7 +74,7 @@ class Collector:
 
     __slots__ = (
         "_lists_queued", "_string_bytes", "capacity", "cut", "cut_names", "found", "is_blind", "lists",
-        "skipped", "skips", "trace",
+        "names_empties", "skipped", "skips", "trace",
     )  # fmt: skip
 
     def __init__(self, capacity: int, string_bytes: int, *, traces: bool = False) -> None:
@@ -90,9 +91,14 @@ class Collector:
         self.is_blind = False
         """Whether something was skipped that may contain names, which `skips` therefore lacks."""
         self.trace = Trace() if traces else None
-        self.lists: list[tuple[int, int, str, list[Any], int]] = []
-        """A heap of the lists that `expand_lists` has yet to add: (length, arrival order, prefix, list, depth)."""
+        self.lists: list[tuple[int, int, str, Any, int]] = []
+        """A heap of the lists that `expand_lists` has yet to add: (length, arrival order, prefix, list, depth).
+
+        An empty list or object has its entry for EMPTY in place of the list.
+        """
         self._lists_queued = 0
+        self.names_empties = True
+        """Whether to add EMPTY. The SDK adds it itself, and only if there is space."""
 
     def add_members(self, members: Iterable[tuple[Any, Any]], prefix: str = "", depth: int = 0) -> None:
         """Add the scalars and nested objects among these names and values, and queue the lists.
@@ -108,6 +114,8 @@ class Collector:
             if kind is dict or kind is list:
                 if depth >= NESTING or len(name) >= NAME_BYTES:
                     self.skip(name, has_names=True)
+                elif not value:
+                    self._queue_empty(name, OBJECT if kind is dict else LIST)
                 elif kind is dict:
                     self.add_members(value.items(), name + ".", depth + 1)
                 else:
@@ -198,19 +206,37 @@ class Collector:
         return text[:-1]
 
     def queue_list(self, elements: list[Any], prefix: str = "", depth: int = 0) -> None:
-        if self._lists_queued >= _STEPS_PER_ATTRIBUTE * self.capacity:
+        if not elements:
+            self._queue_empty(prefix.removesuffix("."), LIST)
+        elif self._lists_queued >= _STEPS_PER_ATTRIBUTE * self.capacity:
             self.skip(prefix, count=len(elements), has_names=True)
-        elif elements:
+        else:
             self._lists_queued += 1
             heapq.heappush(self.lists, (len(elements), self._lists_queued, prefix, elements, depth))
+
+    def _queue_empty(self, name: str, kind: str) -> None:
+        if not self.names_empties:
+            return
+        if len(self.lists) < _STEPS_PER_ATTRIBUTE * self.capacity and _fits(name, NAME_BYTES):
+            heapq.heappush(self.lists, (0, 0, name, (name, kind), 0))
+        else:
+            self.skip(name)
 
     def expand_lists(self, space_bytes: int) -> None:
         """Add the elements of the queued lists, while the attributes stay within `capacity` and `space_bytes`."""
         found, steps_left = self.found, _STEPS_PER_ATTRIBUTE * self.capacity
         scalar_count = len(found)
         space_bytes = min(space_bytes - encoded_bytes(found), LIST_BYTES)
+        empties: list[Empty] = []
         while self.lists:
             length, _, prefix, elements, depth = heapq.heappop(self.lists)
+            if not length:
+                if EMPTY in found or len(found) < self.capacity:
+                    found.setdefault(EMPTY, "")  # before longer lists take the space
+                    empties.append(elements)
+                else:
+                    self.skip(prefix)
+                continue
             taken = elements[: max(min(steps_left, self.capacity - len(found)), 0)]
             steps_left -= len(taken)
             if length > len(taken):
@@ -223,6 +249,11 @@ class Collector:
                     named = ((at, name) for at, one in enumerate(taken) for name, _ in named_values([one]))
                     self.trace.copied_all((name_prefix + name, f"{prefix}{at}.value") for at, name in named)
             self.add_members(zip(map(str, range(length)), taken, strict=False), prefix, depth)
+        if empties:
+            found[EMPTY] = empties_text(empties + empties_in(found))
+            if not self.is_valid(found[EMPTY]):
+                del found[EMPTY]
+                self.skip(EMPTY)
         from_lists = dict(list(found.items())[scalar_count:])
         if encoded_bytes(from_lists) > space_bytes:
             for name, value in from_lists.items():
@@ -245,12 +276,19 @@ class Collector:
         return bool(value - value == 0.0) if kind is float else kind is bool or value is None
 
 
-def flattened(document: dict[Any, Any], attributes: int = ATTRIBUTES, string_bytes: int = STRING_BYTES) -> Collector:
+def flattened(
+    document: dict[Any, Any],
+    attributes: int = ATTRIBUTES,
+    string_bytes: int = STRING_BYTES,
+    *,
+    names_empties: bool = True,
+) -> Collector:
     """Collect the attributes of an object that arrives without a topic, such as a line of a file.
 
     They are those of an MQTT message with the same payload, but the object may state its own `topic`.
     """
     collector = Collector(attributes - 2, string_bytes)  # a message needs two for its topic and its payload
+    collector.names_empties = names_empties
     has_topic = "topic" in document and collector.is_valid(document["topic"])
     collector.add_members(member for member in document.items() if not (has_topic and member[0] == "topic"))
     collector.expand_lists(LIST_BYTES + encoded_bytes(collector.found))

@@ -56,4 +56,6 @@ def _without(node: Any, path: tuple[str, ...]) -> Any:
         return None
     if type(node) is list:
         return [(_without(one, path[1:]) or {}) if at == int(path[0]) else one for at, one in enumerate(node)]
-    return node | {path[0]: _without(node[path[0]], path[1:]) or {}}
+    if rest := _without(node[path[0]], path[1:]):
+        return node | {path[0]: rest}
+    return {name: one for name, one in node.items() if name != path[0]}  # an empty object would be named in EMPTY

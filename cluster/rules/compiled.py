@@ -45,10 +45,11 @@ class RowMemory(Compiler):
         nodes: The expressions, which share accumulators for identical function calls.
         limit: Maximum number of values in an exact window, and of distinct values counted by `how_many`.
         context: The values of `$names`, looked up on every evaluation.
+        decides_empty: As in `Compiler`.
     """
 
-    def __init__(self, *nodes: Node | None, limit: int, context: Context) -> None:
-        super().__init__(context)
+    def __init__(self, *nodes: Node | None, limit: int, context: Context, decides_empty: bool = False) -> None:
+        super().__init__(context, decides_empty=decides_empty)
         self._limit = limit
         self._functions: list[RowFunction] = []  # the distinct stateful calls; a key's memory has one item for each
         self._index_of: dict[str, int] = {}  # the index in `_functions`, by `_accumulator_name`

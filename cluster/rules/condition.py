@@ -11,6 +11,9 @@ Each key has this state machine:
 
 `until` defaults to "`when` is false". An unknown result causes no transition. Values expire from windows over time, so
 a condition can start or end without a reading. It is then evaluated with the attributes of the key's newest reading.
+
+An empty list can end a condition, because `any` is false for it and `all` is true. It starts none: a battery without
+cells would otherwise raise `all(cells) < 3`.
 """
 
 from __future__ import annotations
@@ -20,9 +23,11 @@ from typing import Any
 
 import msgspec
 
+from cluster.helpers.empties import EMPTY
 from cluster.language.context import Context
+from cluster.language.expression import Quantified, walk
 from cluster.language.tree import Scalar
-from cluster.rules.compiled import Attributes, RowMemory
+from cluster.rules.compiled import Attributes, Evaluator, Memory, RowMemory
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.rows import (
     ROW_SIZE,
@@ -53,13 +58,27 @@ class ConditionRow(SavedRow, array_like=True, tag=10):
     """When the condition last ended. Before format 5, `since_us` held this time in the state ENDING."""
 
 
+def _not_started_by_empty_lists(when: Evaluator) -> Evaluator:
+    def holds(attributes: Attributes, memory: Memory) -> Any:
+        result = when(attributes, memory)
+        if EMPTY not in attributes:
+            return result
+        if (as_missing := when({**attributes, EMPTY: None}, memory)) is not None:  # as with `is not true`
+            return as_missing
+        return False if result is False else None
+
+    return holds
+
+
 class ConditionRule(ExpressionRule):
     """Emits "entered" when a key's condition starts, and "left" when it ends."""
 
     def __init__(self, parsed: ParsedRule, limits: RuleLimits, context: Context) -> None:
         assert parsed.when is not None
-        self._memory = RowMemory(parsed.when, parsed.until, limit=limits.parts, context=context)
+        self._memory = RowMemory(parsed.when, parsed.until, limit=limits.parts, context=context, decides_empty=True)
         self._when = self._memory.compile(parsed.when)
+        if any(isinstance(node, Quantified) for node in walk(parsed.when)):
+            self._when = _not_started_by_empty_lists(self._when)
         self._until = None if parsed.until is None else self._memory.compile(parsed.until)
         self._lasting_us = parsed.lasting or 0
         self._ended_for_us = parsed.ended_for or 0

@@ -30,7 +30,6 @@ from cluster.language.expression import (
     NotTrue,
     Placed,
     PresentValue,
-    Quantified,
     RuleFunction,
     Tested,
     ValueNode,
@@ -135,27 +134,12 @@ def _stuck_alarm(filter: Tree, parsed: ParsedRule) -> str:
             f"the alarm can never end: the filter admits no reading for which {expression_text(end)} is "
             f"{str(outcome).lower()}; the filter must also match normal readings"
         )
-    return _empty_list_hint(parsed)
+    return ""
 
 
 def rule_hint(parsed: ParsedRule | None) -> str:
     """Return a warning that needs no analysis of the filter, and so is quick enough for an event loop, or ""."""
-    return "" if parsed is None else never_true(parsed) or _empty_list_hint(parsed)
-
-
-def _empty_list_hint(parsed: ParsedRule) -> str:
-    if parsed.when is not None and parsed.until is None and _seeks_element(parsed.when):
-        when = expression_text(parsed.when)
-        return f"an empty list does not end the alarm; if the list can be empty, add: until ({when}) is not true"
-    return ""
-
-
-def _seeks_element(node: Node) -> bool:
-    """Return whether an expression searches a list such as that of a device's faults, which is normally empty."""
-    match node:
-        case Quantified(element, Compared("==") | Tested(_, Membership() | StringMatch() | tree.KindTest())):
-            return element.quantifier == "any"
-    return isinstance(node, AllOf | AnyOf) and any(map(_seeks_element, node.operands))
+    return "" if parsed is None else never_true(parsed)
 
 
 def _needs_told(node: Node) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from cluster.language.compiler import is_empty_list
 from cluster.language.context import Context
 from cluster.language.expression import (
     AnyOf,
@@ -139,6 +140,7 @@ class ValueCheck:
         uses_any = uses_any or any(isinstance(node, Aggregate) and node.operand is None for node in walk(*nodes))
         self._needs = {} if uses_any else value_needs(parsed)
         self._needs_all = parsed.rule == "top"
+        self._lists = list(filter(is_path, self._needs)) if parsed.rule == "when" else []
         memory = RowMemory(limit=1, context=context)
         is_memoryless = parsed.rule in ("when", "only") and not is_stateful(*nodes)
         self._conditions = [memory.compile(node) for node in nodes] if is_memoryless else []
@@ -148,6 +150,8 @@ class ValueCheck:
         name = unfit_name(self._needs, attributes)
         if name is None or self._needs_all:
             return name
+        if self._lists and any(is_empty_list(path, attributes) for path in self._lists):  # it may end the alarm
+            return None
         if self._conditions:  # a stateless rule can use the reading unless all its conditions evaluate to unknown
             return name if all(condition(attributes, []) is None for condition in self._conditions) else None
         fits_none = all(unfit_name({other: kinds}, attributes) for other, kinds in self._needs.items())

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from cluster.language import tree
+from cluster.language.compiler import is_empty_list
 from cluster.language.expression import elements_of, is_path
 from cluster.payloads.device_messages import READING, message_kind
 from cluster.payloads.presets import SIDE_TOPICS, STANDARD_TOPICS
@@ -72,6 +73,8 @@ class SideMessages:
     def is_used(self, attributes: Mapping[str, Any]) -> bool:
         """Return whether `when` or `silent` uses a message."""
         if self._counts_all or self.is_sign_of_life(attributes):
+            return True
+        if any(is_path(name) and is_empty_list(name, attributes) for name in self._needs):
             return True
         present = (
             name for name in self._needs if name in attributes or (is_path(name) and elements_of(name, attributes))

@@ -6,32 +6,39 @@ rejected:
     nested mappings     flattened with dots: {"wind": {"speed": 3.5}} -> {"wind.speed": 3.5}
     models              as mappings of their fields (`models.py`)
     lists, tuples       with `flatten_lists`, as in an MQTT payload: {"power": [20, 0]} -> {"power.0": 20, "power.1": 0}
+    empty lists, dicts  named in one attribute (`helpers/empties.py`)
     other values        converted by `plain_value`, or rejected
 
 A dict of plain values with previously seen names takes a fast path of about 1 µs for six attributes. Everything else
 takes a slow path that produces the same bytes or a precise error.
+
+A model is also decoded again, to warn if subscribers will not get an equal one. That would double the cost, so it is
+done once for each *form*: the class, the attribute names, and the types of the values that had to be converted.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from datetime import datetime
 from typing import Any
 
 import msgspec
 
-from cluster.client.core.models import Publishable, unpack_model
+from cluster.client.core.models import Publishable, round_trip_fault, unpack_model
 from cluster.errors import RejectedError
 from cluster.helpers import fast_paths
+from cluster.helpers.empties import EMPTY, LIST, OBJECT, Empty, empties_in, empties_text
 from cluster.helpers.log_once import warn_once
 from cluster.helpers.values import PLAIN_TYPES, plain_value
 from cluster.payloads.flattening import INTEGER_END, INTEGER_LOWEST, LIST_BYTES, NAME_BYTES, NESTING, flattened
 
 Value = bool | int | float | str | None
 
+_NESTED = (list, tuple, Mapping)
 _KNOWN_NAMES = 4096
 _COUNTED_EXCESS = 4096
 """How many attributes beyond the limit are validated, only to report their number."""
-_EMPTY_ELEMENT = "an empty list or dict in the list {} does not reach subscribers; publish None in its place"
+_NO_SPACE_FOR_EMPTY = f"a publication has no space for {EMPTY}, so its empty lists and dicts do not arrive"
 
 
 class Limits(msgspec.Struct, frozen=True):
@@ -40,6 +47,15 @@ class Limits(msgspec.Struct, frozen=True):
     attributes: int = 256
     string_bytes: int = 64 * 1024
     publication_bytes: int = 1024 * 1024 - 64
+
+
+class _Found(msgspec.Struct, gc=False):
+    """What flattening has noticed in one publication."""
+
+    has_list: bool = False
+    empties: list[Empty] = []
+    converted: list[object] = []
+    """The name and type of each value that is not plain, and whether it is a time without a zone."""
 
 
 class AttributePacker:
@@ -51,9 +67,7 @@ class AttributePacker:
         self._encode = msgspec.msgpack.Encoder().encode
         # A cache of names that passed validation, cleared when it exceeds _KNOWN_NAMES.
         self._known: set[object] = set()
-        self._has_list = False
-        """Whether `_flatten` has found a list in the current publication."""
-        self._has_warned = False
+        self._checked_forms: set[object] = set()  # bounded likewise
 
     def pack(self, attributes: Publishable) -> bytes:
         """Encode a publication's attributes as msgpack.
@@ -62,16 +76,42 @@ class AttributePacker:
             RejectedError: An attribute is invalid or a limit is exceeded. The message names it.
         """
         limits = self.limits
-        if type(attributes) is not dict:
-            attributes = reading_of(attributes)
-        is_small_dict = type(attributes) is dict and len(attributes) <= limits.attributes
-        if fast_paths.ENABLED and is_small_dict and self._plain(attributes):
-            packed = self._encode(attributes)
+        reading = attributes if type(attributes) is dict else reading_of(attributes)
+        is_small_dict = type(reading) is dict and len(reading) <= limits.attributes
+        if fast_paths.ENABLED and is_small_dict and self._plain(reading):
+            packed = self._encode(reading)
+            if reading is not attributes and type(attributes) not in self._checked_forms:
+                self._check_model(attributes, type(attributes), reading)
         else:
-            packed = self._encode(self._flattened(attributes))
+            found = _Found()
+            flat = self._flattened(reading, found)
+            packed = self._encode_with_empties(flat, found.empties) if found.empties else self._encode(flat)
+            if reading is not attributes:
+                form = hash((type(attributes), *flat, *found.converted, *found.empties))
+                if form not in self._checked_forms:
+                    self._check_model(attributes, form, flat)
         if len(packed) > limits.publication_bytes:
             raise RejectedError(f"the publication takes {len(packed)} bytes, the limit is {limits.publication_bytes}")
         return packed
+
+    def _check_model(self, model: Any, form: object, flat: Mapping[str, Value]) -> None:
+        if len(self._checked_forms) > _KNOWN_NAMES:
+            self._checked_forms.clear()
+        self._checked_forms.add(form)
+        if fault := round_trip_fault(model, dict(flat)):
+            warn_once(f"subscribers will not decode an equal {_kind(model)}: {fault}", with_stack=True)
+
+    def _encode_with_empties(self, flat: dict[str, Value], empties: list[Empty]) -> bytes:
+        """Add EMPTY to `flat` and encode it. A publication that fits the limits only without EMPTY is not rejected."""
+        limits, text = self.limits, empties_text(empties + empties_in(flat))
+        is_valid = 0 <= _utf8_bytes(text, limits.string_bytes) <= limits.string_bytes
+        if is_valid and len(flat) + (EMPTY not in flat) <= limits.attributes:
+            packed = self._encode(flat | {EMPTY: text})
+            if len(packed) <= limits.publication_bytes:
+                flat[EMPTY] = text
+                return packed
+        warn_once(_NO_SPACE_FOR_EMPTY)
+        return self._encode(flat)
 
     def _plain(self, attributes: Mapping[Any, Any]) -> bool:
         """Return whether the attributes can be encoded as they are, without conversion or further validation."""
@@ -96,13 +136,12 @@ class AttributePacker:
                 return False
         return True
 
-    def _flattened(self, attributes: Mapping[str, Any]) -> dict[str, Value]:
+    def _flattened(self, attributes: Mapping[str, Any], found: _Found) -> dict[str, Value]:
         flat: dict[str, Value] = {}
-        self._has_list = False
-        document = self._flatten(attributes.items(), "", 0, flat)
+        document = self._flatten(attributes.items(), "", 0, flat, found)
         if len(flat) > self.limits.attributes:
             raise RejectedError(f"the publication has {len(flat)} attributes, the limit is {self.limits.attributes}")
-        if self._has_list:
+        if found.has_list:
             flat = self._as_payload(document) | flat
         if len(self._known) + len(flat) > _KNOWN_NAMES:
             self._known.clear()
@@ -113,41 +152,30 @@ class AttributePacker:
         """Return the attributes of the same MQTT payload, in which `[{"name": "t", "value": 1}]` also yields a `t`."""
         limit = self.limits.attributes
         # `flattened` reserves two attributes for an MQTT message's topic and payload.
-        collector = flattened(document, limit + 2 - ("topic" in document), self.limits.string_bytes)
+        attributes = limit + 2 - ("topic" in document)
+        collector = flattened(document, attributes, self.limits.string_bytes, names_empties=False)
         if collector.cut:
             raise RejectedError(f"the publication's lists exceed the limit of {limit} attributes or {LIST_BYTES} bytes")
         return collector.found
 
     def _flatten(
-        self, members: Iterable[tuple[Any, Any]], prefix: str, depth: int, flat: dict[str, Value]
+        self, members: Iterable[tuple[Any, Any]], prefix: str, depth: int, flat: dict[str, Value], found: _Found
     ) -> dict[str, Any]:
         """Validate the members and add them to `flat`. Return them still nested, with only the types of JSON."""
         if depth > NESTING:
             raise RejectedError(f"attribute {_shown(prefix)} is nested more than {NESTING} deep, which is the limit")
         document: dict[str, Any] = {}
         for key, value in members:
-            if not isinstance(key, str):
-                raise RejectedError(f"attribute name {_shown(key)} is a {_kind(key)}; names are strings")
-            key = str.__str__(key)
+            if type(key) is not str:
+                if not isinstance(key, str):
+                    raise RejectedError(f"attribute name {_shown(key)} is a {_kind(key)}; names are strings")
+                key = str.__str__(key)
             name = prefix + key
-            if type(value) not in PLAIN_TYPES and isinstance(value := unpack_model(value), (Mapping, list, tuple)):
-                if value and len(name) > NAME_BYTES:  # each member would copy it
-                    _check_name(name)
-                if isinstance(value, Mapping):
-                    document[key] = self._flatten(value.items(), name + ".", depth + 1, flat)
-                elif not self.flatten_lists:
-                    raise RejectedError(
-                        f"attribute {_shown(name)} is a {_kind(value)}; connect with flatten_lists=True to publish it"
-                    )
-                else:
-                    elements = ((str(index), element) for index, element in enumerate(value))
-                    document[key] = list(self._flatten(elements, name + ".", depth + 1, flat).values())
-                    if not self._has_warned and any(map(_is_empty, document[key])):
-                        # Only the publisher can notice this, because no attribute shows that an element is missing.
-                        self._has_warned = True
-                        warn_once(_EMPTY_ELEMENT.format(_shown(name)))
-                    self._has_list = True  # after the warning, whose handler may publish
-                continue
+            if (kind := type(value)) not in PLAIN_TYPES:
+                found.converted += (name, kind, kind is datetime and value.tzinfo is None)
+                if kind is dict or (kind is not datetime and isinstance(value := unpack_model(value), _NESTED)):
+                    document[key] = self._flatten_nested(name, value, depth + 1, flat, found)
+                    continue
             if len(flat) > self.limits.attributes + _COUNTED_EXCESS:
                 raise RejectedError(
                     f"the publication has more than {len(flat)} attributes, the limit is {self.limits.attributes}"
@@ -159,8 +187,25 @@ class AttributePacker:
             flat[name] = document[key] = self._value(name, value)
         return document
 
+    def _flatten_nested(self, name: str, value: Any, depth: int, flat: dict[str, Value], found: _Found) -> Any:
+        is_mapping = type(value) is dict or isinstance(value, Mapping)
+        if not value:
+            found.empties.append((name, OBJECT if is_mapping else LIST))
+        elif len(name) > NAME_BYTES:  # each member would copy it
+            _check_name(name)
+        if is_mapping:
+            return self._flatten(value.items(), name + ".", depth, flat, found)
+        if not self.flatten_lists:
+            raise RejectedError(
+                f"attribute {_shown(name)} is a {_kind(value)}; connect with flatten_lists=True to publish it"
+            )
+        found.has_list = True
+        elements = ((str(index), element) for index, element in enumerate(value))
+        return list(self._flatten(elements, name + ".", depth, flat, found).values())
+
     def _value(self, name: str, value: Any) -> Value:
-        value = plain_value(value)
+        if type(value) not in PLAIN_TYPES:
+            value = plain_value(value)
         if value is None or type(value) is bool:
             return value
         if type(value) is int:
@@ -190,14 +235,9 @@ class AttributePacker:
 def reading_of(publication: Publishable) -> Mapping[str, Any]:
     """Return a mapping unchanged, or a model's fields. Raises RejectedError for anything else."""
     reading = unpack_model(publication)
-    if not isinstance(reading, Mapping):
+    if type(reading) is not dict and not isinstance(reading, Mapping):
         raise RejectedError(f"a publication is a mapping of names to values, not a {_kind(reading)}")
     return reading
-
-
-def _is_empty(value: Any) -> bool:
-    """Return whether a value is a list or dict that contains nothing but empty lists and dicts."""
-    return type(value) in (dict, list) and all(map(_is_empty, value.values() if type(value) is dict else value))
 
 
 def _utf8_bytes(value: str, limit: int) -> int:

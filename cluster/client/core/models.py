@@ -19,6 +19,7 @@ from typing import Annotated, Any, ClassVar, Protocol
 import msgspec
 
 from cluster.errors import DecodeError
+from cluster.helpers.empties import EMPTY, LIST, empties_in
 from cluster.helpers.values import imported
 
 CLASSES_CACHED = 1024
@@ -76,11 +77,16 @@ def decoder_of(model: type) -> Callable[[dict[str, Any]], Any]:
     if not is_pydantic:
         msgspec.msgpack.Decoder(model)  # raises for an unsupported annotation
         _refuse_custom_types(msgspec.inspect.type_info(model), set())
-    shape = _shape(model, {})
+    known: dict[Any, _Shape] = {}
+    shape = _shape(model, known)
+    # Times stay numbers where pydantic reads them correctly, because the class's validators may expect numbers.
+    seconds_max = -1 if any(map(_reads_milliseconds, known)) else PYDANTIC_SECONDS_MAX
 
     def decode(attributes: dict[str, Any]) -> Any:
         try:
-            document = _nested(attributes, shape)
+            if EMPTY in attributes:
+                attributes = _with_empties(attributes, shape)
+            document = _nested(attributes, shape, seconds_max)
             if is_pydantic:
                 return _validate_pydantic(model, document)
             # Without `strict`, numbers become datetimes and timedeltas again.
@@ -89,6 +95,28 @@ def decoder_of(model: type) -> Callable[[dict[str, Any]], Any]:
             raise DecodeError(f"the attributes do not fit {model.__name__}: {_reason(error)}") from error
 
     return decode
+
+
+def round_trip_fault(model: Any, attributes: dict[str, Any]) -> str:
+    """Return how decoding a model's attributes into its class fails to give an equal model, or ""."""
+    try:
+        decoded = decoder_of(type(model))(attributes)
+    except DecodeError:
+        return "its attributes do not fit the class"
+    except Exception:  # `decode` raises the same for this class, whatever is published
+        return ""
+    sent, received = (one if isinstance(one := unpack_model(m), dict) else {} for m in (model, decoded))
+    if hasattr(model, "__pydantic_serializer__"):  # which omits fields, and turns nested models into dicts
+        sent, received = ({name: getattr(m, name) for name in model.__pydantic_fields__} for m in (model, decoded))
+    try:
+        return next((f"{name} arrives with another value or type" for name in sent if sent[name] != received[name]), "")
+    except Exception:  # a value that cannot be compared, such as an array that a serializer has converted
+        return ""
+
+
+def _reads_milliseconds(kind: Any) -> bool:
+    config = getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})
+    return isinstance(config, dict) and config.get("val_temporal_unit") == "milliseconds"
 
 
 def _refuse_custom_types(node: Any, seen: set[int]) -> None:
@@ -158,11 +186,18 @@ def _pydantic_names(name: str, field: Any) -> list[str]:
     return [one for one in (*aliases, name, field.serialization_alias) if isinstance(one, str)]
 
 
-def _shape(annotation: Any, known: dict[type, _Shape]) -> _Shape | None:
+def _shape(annotation: Any, known: dict[Any, _Shape]) -> _Shape | None:
     """Return an annotation's shape. `known` has the models seen so far, because a model may contain itself."""
     kind, arguments = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
     if kind is Annotated:
         return _shape(arguments[0], known)
+    if type(kind).__name__ in ("TypeAliasType", "NewType"):
+        if kind in known:  # the alias contains itself
+            return _ANY
+        known[kind] = _ANY
+        aliased = _shape(kind.__supertype__ if hasattr(kind, "__supertype__") else kind.__value__, known)
+        del known[kind]
+        return aliased
     if kind in (UnionType, typing.Union):
         if len(arguments) == 2 and NoneType in arguments:
             return _shape(next(one for one in arguments if one is not NoneType), known)
@@ -190,14 +225,35 @@ def _shape(annotation: Any, known: dict[type, _Shape]) -> _Shape | None:
     return None
 
 
-def _distant_time(unix_s: float) -> datetime | float:
+def _with_empties(flat: dict[str, Any], shape: _Shape | None) -> dict[str, Any]:
+    """Replace EMPTY by an attribute for each empty list or dict that the class has a place for."""
+    empties: dict[str, Any] = {}
+    for name, kind in empties_in(flat):
+        inner, rest = shape, name
+        while inner and rest not in inner.fields and "." in rest:
+            head, _, after = rest.partition(".")
+            if inner.others is None and head not in inner.fields:
+                break
+            inner, rest = inner.fields.get(head, inner.others), after
+        place = inner.fields.get(rest, inner.others) if inner else None
+        # Devices send {} for an absent object, which is no instance of a model that needs a single value.
+        if place and all(place.fields[names[0]] for names in place.required):
+            is_list = kind == LIST if place is _ANY else place.is_list
+            empties[name] = [] if is_list else _nested({}, place, 0)
+    return empties | {name: value for name, value in flat.items() if name != EMPTY}
+
+
+def _time_of(unix_s: float) -> datetime | float:
     if unix_s == _LATEST.timestamp():  # the float is rounded up, into the year 10000
         return _LATEST
     return datetime.fromtimestamp(unix_s, UTC) if _EARLIEST.timestamp() <= unix_s < _LATEST.timestamp() else unix_s
 
 
-def _nested(flat: dict[str, Any], shape: _Shape | None, absent: tuple[int, ...] = ()) -> Any:
-    """Restore the nesting. `absent` has the ids of the enclosing shapes without attributes, to end a recursion."""
+def _nested(flat: dict[str, Any], shape: _Shape | None, seconds_max: float, absent: tuple[int, ...] = ()) -> Any:
+    """Restore the nesting, and convert the times beyond `seconds_max` to datetimes.
+
+    `absent` has the ids of the enclosing shapes without attributes, to end a recursion.
+    """
     assert shape is not None, "a single value has no members"
     members: dict[str, Any] = {}
     groups: dict[str, dict[str, Any]] = {}
@@ -207,18 +263,18 @@ def _nested(flat: dict[str, Any], shape: _Shape | None, absent: tuple[int, ...] 
             if dot and shape.fields.get(head, shape.others):
                 groups.setdefault(head, {})[rest] = value
                 continue
-        if type(value) is float and abs(value) > PYDANTIC_SECONDS_MAX and shape.fields.get(name, shape.others) is _TIME:
-            value = _distant_time(value)
+        if type(value) is float and abs(value) > seconds_max and shape.fields.get(name, shape.others) is _TIME:
+            value = _time_of(value)
         members[name] = value
     for name, group in groups.items():
-        members[name] = _nested(group, shape.fields.get(name, shape.others))
+        members[name] = _nested(group, shape.fields.get(name, shape.others), seconds_max)
     for published, name in shape.renamed.items():
         if published in members and name not in members:
             members[name] = members.pop(published)
-    for names in shape.required:  # an empty list or dict is published as no attribute at all
+    for names in shape.required:  # earlier releases do not name the empty lists and dicts
         inner = shape.fields[names[0]]
         if inner and members.keys().isdisjoint(names) and id(inner) not in (id(_ANY), *absent):
-            members[names[0]] = [] if inner.is_list else _nested({}, inner, (*absent, id(inner)))
+            members[names[0]] = [] if inner.is_list else _nested({}, inner, seconds_max, (*absent, id(inner)))
     if (shape.is_list or shape is _ANY) and "0" in members:
         # A list of name and value pairs also has an attribute for each name, which only repeats an element.
         count = sum(map(str.isdecimal, members)) if shape.is_list else len(members)

@@ -8,6 +8,7 @@ encodes its rows without a Python call per value. If a column has a nested or do
 from __future__ import annotations
 
 import math
+import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
@@ -153,7 +154,10 @@ def _pandas_values(column: Any) -> Any:
         ticks[column.isna()] = None
         return _seconds(ticks.tolist(), column.unit, getattr(column, "tz", ""))
     if hasattr(column, "categories"):  # `to_numpy` would turn integers into floats if there is a gap
-        return column.tolist()
+        return list(column.to_numpy("float32")) if column.categories.dtype == "float32" else column.tolist()
+    if column.dtype.kind == "f" and column.dtype.itemsize == 4:
+        numbers, array = column.to_numpy("float32", na_value=math.nan), imported("pyarrow", "array")
+        return list(numbers) if array is None else _arrow_values(array(numbers))  # Arrow converts much faster
     is_numpy = type(column) is imported("pandas.arrays", "NumpyExtensionArray")
     return (column.to_numpy() if is_numpy else column.to_numpy(object, na_value=None)).tolist()
 
@@ -161,14 +165,47 @@ def _pandas_values(column: Any) -> Any:
 def _polars_values(column: Any) -> Any:
     if unit := getattr(column.dtype, "time_unit", None):
         return _seconds(column.to_physical().to_list(), unit, getattr(column.dtype, "time_zone", ""))
+    if "Float32" in str(column.dtype):
+        as_text, as_double = (_polars_type(column.dtype, imported("polars", one)) for one in ("String", "Float64"))
+        column = column.cast(as_text).cast(as_double)
     return column.to_list()
+
+
+def _polars_type(kind: Any, float32: Any) -> Any:
+    """Replace each float32 in a type. By way of text, it becomes the shortest decimal, as in `plain_value`."""
+    if hasattr(kind, "fields"):
+        return type(kind)({one.name: _polars_type(one.dtype, float32) for one in kind.fields})
+    if hasattr(kind, "inner"):
+        inner = _polars_type(kind.inner, float32)
+        return type(kind)(inner, kind.size) if hasattr(kind, "size") else type(kind)(inner)
+    return float32 if str(kind) == "Float32" else kind
 
 
 def _arrow_values(column: Any) -> Any:
     types = imported("pyarrow", "types")
     if types.is_timestamp(column.type) or types.is_duration(column.type):
         return _seconds(column.cast("int64").to_pylist(), column.type.unit, getattr(column.type, "tz", ""))
-    return column.to_pylist(maps_as_pydicts="strict") if types.is_nested(column.type) else column.to_pylist()
+    if (as_text := _arrow_type(column.type, "string")) != column.type:
+        column = column.cast(as_text).cast(_arrow_type(column.type, "float64"))
+    if "map<" not in str(column.type):
+        return column.to_pylist()
+    try:
+        return column.to_pylist(maps_as_pydicts="strict")
+    except TypeError as error:
+        raise RejectedError(f"a column of maps needs pyarrow 21 or later, and plain keys: {error}") from error
+
+
+def _arrow_type(kind: Any, float32: str) -> Any:
+    """Like `_polars_type`."""
+    arrow = sys.modules["pyarrow"]
+    if arrow.types.is_struct(kind):
+        return arrow.struct([one.with_type(_arrow_type(one.type, float32)) for one in kind])
+    if arrow.types.is_map(kind):
+        return arrow.map_(kind.key_field, kind.item_field.with_type(_arrow_type(kind.item_type, float32)))
+    has_values = isinstance(kind, arrow.ListType | arrow.LargeListType | arrow.FixedSizeListType | arrow.DictionaryType)
+    if has_values and (inner := _arrow_type(kind.value_type, float32)) != kind.value_type:
+        return inner if arrow.types.is_dictionary(kind) else arrow.large_list(inner)
+    return arrow.type_for_alias(float32) if arrow.types.is_float32(kind) else kind
 
 
 def _seconds(ticks: list[int | None], unit: str, zone: object) -> list[float | None]:

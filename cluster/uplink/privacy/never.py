@@ -10,7 +10,7 @@ from cluster.language.filter import parse
 from cluster.language.inputs import tree_inputs
 from cluster.payloads.reader import PayloadReader
 from cluster.uplink.privacy.copies import Account
-from cluster.uplink.privacy.names import nested_views
+from cluster.uplink.privacy.names import Names, nested_views
 from cluster.uplink.reading import Reading
 from cluster.wire.content import take_content
 
@@ -21,6 +21,7 @@ class Never:
     def __init__(self, text: str, payloads: PayloadReader) -> None:
         self.tree = parse(text).tree
         self._names, self._payloads = tree_inputs(self.tree), payloads
+        self.paths = Names(self._names)
 
     def label(self, account: Account) -> str:
         """Return the label under which a reading is withheld, or "" if the filter is certainly false for it."""

@@ -13,6 +13,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from cluster.helpers.cut_lists import CUT, WHOLE_LISTS, is_in_list, may_lack_elements
+from cluster.helpers.empties import EMPTY, empties_in, empties_text
 from cluster.language.covering import names_of
 from cluster.language.evaluate import evaluate
 from cluster.language.filter import parse
@@ -201,6 +202,11 @@ class Privacy:
             attributes, masked = self._redact_attributes(raw, account.seen, secret, computed, implied)
         except UndecidedError:
             return Withheld("coarsen")
+        if EMPTY in raw:
+            attributes.pop(EMPTY, None)
+            public = [one for one in empties_in(raw) if self._may_name(one[0], is_removed)]
+            if public and not is_removed(EMPTY):
+                attributes[EMPTY] = empties_text(public)
         # A boolean or a small number may equal a hidden one by chance or be its copy. That cannot be decided, so the
         # reading stays on the site.
         if account.may_copy_any:
@@ -229,6 +235,15 @@ class Privacy:
                 return Withheld("payload")
         reading.attributes, reading.content = attributes, content
         return self._redact_metadata(reading, topic, masked, is_result=bool(computed.names))
+
+    def _may_name(self, empty: str, is_removed: Callable[[str], bool]) -> bool:
+        """Return whether the name of an empty list or object may leave, because its members could."""
+        member = f"{empty}.0"
+        if is_removed(member) or (self._never is not None and member in self._never.paths):
+            return False
+        if self._hides_values and {"", "value"} & set(empty.split(".")):  # the topic or a sibling has its real name
+            return False
+        return self._only is None or member in self._only
 
     def _redact_metadata(self, reading: Reading, raw_topic: Any, masked: Mask, *, is_result: bool) -> Leaves:
         """Hide what the key, the publisher and the time reveal, after the attributes have been redacted."""

@@ -62,7 +62,7 @@ def test_nesting_is_flattened() -> None:
         "wind.gust.max": 9,
         "t": 1,
     }
-    assert packed({"wind": {}}) == {}
+    assert packed({"wind": {}}) == {"kittiwake.empty": "wind{}"}
     assert packed(types.MappingProxyType({"a": 1})) == {"a": 1}
 
 

@@ -21,7 +21,6 @@ import pytest
 from cluster.client.core.attributes import AttributePacker
 from cluster.client.core.models import decoder_of
 from cluster.errors import DecodeError, RejectedError, SessionError
-from cluster.helpers import log_once
 from cluster.testing import LocalCluster
 from cluster.wire.dead_letters import pending_letters
 from tests.support.cluster.faults import session_disks
@@ -109,19 +108,6 @@ def test_a_nested_model_may_have_no_attributes_or_another_name():
     field = (list[int], pydantic.Field(alias="p"))
     by_name = pydantic.create_model("M", power=field, __config__={"populate_by_name": True})
     assert [decoder_of(by_name)(one).power for one in ({"p.0": 1}, {"power.0": 1}, {})] == [[1], [1], []]
-
-
-@pytest.mark.parametrize("rows", [[[1], []], [[], [1]], [{"tags": []}]])
-@pytest.mark.filterwarnings("error")
-def test_a_publisher_is_warned_once_of_an_element_without_attributes(rows, caplog, monkeypatch):
-    monkeypatch.setattr(log_once, "_logged", set())
-    model, packer = make_dataclass("M", [("rows", list[list[int] | None])]), AttributePacker(flatten_lists=True)
-    for whole in (model([]), model([[1], None])):
-        assert decoder_of(model)(attributes_of(whole)) == whole
-    assert not caplog.messages
-    assert packer.pack({"rows": rows}) == packer.pack({"rows": rows})
-    (record,) = caplog.records
-    assert (record.name, "an empty list or dict in the list 'rows'" in record.message) == ("kittiwake", True)
 
 
 @pytest.mark.parametrize("alias", ["serialization_alias", "validation_alias"])

@@ -90,6 +90,7 @@ def test_lists_are_reached_by_index():
         "rx.0.gw.id": "g",
         "m.0.0": 1,
         "m.2.0": 2,
+        "kittiwake.empty": "m.1[]",
     }
     assert read('{"a":[1],"b":2}', lists=False) == {"b": 2}
     assert read('{"a":[{"t":1},{"t":2}]}', root="a.0") == {"t": 1}

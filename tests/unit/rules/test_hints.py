@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.payloads.flattening import flattened
 from cluster.rules.hints import never_true, subscription_hints
 from cluster.rules.parser import parse_rule
-from cluster.testing import LocalCluster
-from tests.support.conversation import simulated
-from tests.support.rules.conditions import rest
 
 PREVIOUS = "includes the current reading; previous(temp) is the value before it"
 
@@ -101,19 +97,3 @@ def test_what_can_never_work_gets_one_hint(text, hint) -> None:
 )
 def test_what_can_work_gets_no_hint(text) -> None:
     assert subscription_hints(text, ["warm"]) == []
-
-
-@simulated
-async def test_the_sdk_logs_how_an_empty_list_can_end_an_alarm(caplog) -> None:
-    text = "exists k then when any(faults) == 'hot' {} per k"
-    async with LocalCluster() as cluster, cluster.connect() as client:
-        await client.subscribe(text.format(""))
-        assert "an empty list" in caplog.text
-        caplog.clear()
-        await client.define("stuck", text.format(""))
-        advice = caplog.messages[-1].partition("add: ")[2]
-        await client.define("hot", text.format(advice))
-        results = await client.subscribe("condition == 'hot'")
-        for faults in (["hot"], []):
-            await client.publish(flattened({"k": 1, "faults": faults}).found)
-        assert [one.attributes["what"] for one in await rest(results)] == ["entered", "left"]

@@ -336,3 +336,19 @@ def test_only_does_not_make_an_incomplete_list_look_whole(cells):
     assert [parse(f"{word}(cells) > 3").evaluate(left.attributes) for word in ("any", "all")] == [True, None]
     assert "anabel" not in repr(left)
     assert leaving(privacy(only=["t"]), message(payload)).attributes == {"t": 1}
+
+
+@pytest.mark.parametrize(
+    ("rules", "named"),
+    [
+        ({"without": ["people.*"]}, "faults[]"),
+        ({"only": ["faults", "topic"]}, "faults[]"),
+        ({"never": "exists people"}, "faults[]"),
+        ({"without": ["faults.*", "people"]}, None),
+        ({"without": ["name"]}, "faults[],people.Alice[]"),
+    ],
+)
+def test_an_empty_list_is_named_only_if_its_elements_could_leave(rules, named):
+    left = leaving(privacy(**rules), message({"n": 1, "faults": [], "people": {"Alice": []}}))
+    assert left.attributes.get("kittiwake.empty") == named
+    assert (b"Alice" in left.content.payload) == ("Alice" in str(named))
