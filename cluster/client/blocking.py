@@ -582,7 +582,7 @@ class BlockingStream(Generic[StreamT]):
         if self._stream._may_prefetch:
             limit = max(limit, ahead if 0 < ahead < TAKE_MAX else TAKE_MAX)
         async with asyncio.timeout(timeout_s):
-            self._taken.extend(await self._stream._take_out(limit))
+            self._taken.extend(await self._stream._prefetch(limit))
 
     def __enter__(self) -> Self:
         self._stream._is_in_block = True

@@ -33,7 +33,8 @@ class Channel:
         """The latest connection attempt; None before the first one and after the client has closed."""
         self.stay_home: Callable[[], None] = lambda: None
         """Call this before a request that a partner cluster cannot serve; see `ClientConnection._stay_home`."""
-        self.requeued: Callable[[Inbox], None] = lambda _: None  # call this after `ClientProtocol.keep`
+        self.requeued: Callable[[Inbox, bool], None] = lambda *_: None
+        """Call this after `ClientProtocol.keep`, with whether to warn if the subscriptions are not resumed."""
         self.dependants: list[Callable[[ConnectionLostError], None]] = []
         """Functions that close the client's other connections when it ends. Each removes itself from this list."""
         self.closing = False

@@ -489,6 +489,7 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
             end_session: Whether to also delete the durable session with its subscriptions and notifications. If the
                 client is disconnected at that moment, the session remains until it expires.
         """
+        self._close_drained()
         await self._connection.close(seconds_of(timeout_s, "timeout_s"), end_session=end_session)
 
     def __await__(self) -> Generator[Any, Any, Client]:

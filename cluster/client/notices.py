@@ -92,7 +92,7 @@ class Notices:
             return
         inbox.warned = True
         delivery = self._protocol.delivery
-        waiting = [*(inbox.returned or ()), *inbox.queue]
+        waiting = list(inbox.queue) if delivery.positions is None else delivery.unsettled.waiting_for(inbox)
         if self._protocol.durable is None:
             where = "in this program, and those above its buffer limit are lost"
         elif self._protocol.sets_aside:

@@ -9,12 +9,13 @@ from __future__ import annotations
 import abc
 import asyncio
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Literal
 
 from msgspec.structs import replace
 
+from cluster.client.abandonment import weakly
 from cluster.client.channel import Channel, copy_error
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.notification import Notification
@@ -46,10 +47,11 @@ else:
 LIFETIME_CHECK_S = 0.5
 """How often a subscription whose lifetime is over checks whether a lost connection has kept it from ending."""
 ENDED_IDLE_S = 5.0
-"""How long an ended durable subscription stays open at the broker while nobody reads it, outside `async with`."""
+"""How long an ended durable subscription that nothing else will close stays open while nobody reads it."""
+ENDED_CHECK_S = 0.25
+"""How often an ended durable subscription checks whether its notifications are finished."""
 TURN_NS = 5_000_000
 """How long a reader may work through a backlog before other tasks run."""
-MAX_DELIVER = 20  # the broker's default
 DISCARDING = (
     "%s: closing %r discards %d unread notifications and any at the broker; to keep them, close only the client"
 )
@@ -61,6 +63,10 @@ Initial = Literal["none", "valid"]
 
 def _end_of(error: KittiwakeError) -> KittiwakeError | Literal["closed"]:
     return "closed" if error.code == "expired" else error
+
+
+def _exception_at(end: KittiwakeError | Literal["closed"]) -> Exception:
+    return copy_error(end) if isinstance(end, KittiwakeError) else StopAsyncIteration()
 
 
 class Stream(abc.ABC):
@@ -81,6 +87,8 @@ class Stream(abc.ABC):
 
     _may_prefetch = True  # whether a blocking stream may fetch more than its reader has asked for
     _is_in_block = False  # whether a `with` block will close the stream
+    _on_close: Literal["discard", "keep", "interrupt"] = "discard"
+    """What closing does with durable subscriptions. "interrupt" keeps them too, and warns unless they are resumed."""
 
     def __init__(self, channel: Channel, streams: dict[Inbox, Stream], policy: Policy = "block") -> None:
         self._channel = channel
@@ -96,8 +104,8 @@ class Stream(abc.ABC):
         self._end: KittiwakeError | Literal["closed"] | None = None
         self._handed: list[Notification] = []
         """The durable notifications returned last, which are acknowledged when the application requests more."""
-        self._unacknowledged: dict[int, Notification] = {}
-        """With `manual_ack`, the returned notifications by position. Acknowledged ones are removed lazily."""
+        self._is_manual = channel.protocol.durable is not None and channel.protocol.durable.manual
+        self._idle_since_s: float | None = None  # since when an ended stream has not been read
 
     @property
     def dropped(self) -> Mapping[str, int]:
@@ -162,7 +170,8 @@ class Stream(abc.ABC):
         if limit < 1:
             raise ValueError(f"limit is {limit}, at least 1 is needed")
         taken = await self._take_out(limit)
-        self._hand([notification for notification in taken if notification.position])
+        if taken and taken[0].position:
+            self._hand(taken)
         return taken
 
     async def take_columns(self, limit: int = 1024, *, names: Iterable[str] | None = None) -> Columns:
@@ -185,6 +194,13 @@ class Stream(abc.ABC):
         """
         return DecodedStream(model, self.take, self._channel, self._inbox)
 
+    async def _prefetch(self, limit: int) -> list[Notification]:
+        """Like `_take_out`, for a blocking stream, which hands the notifications out later."""
+        taken = await self._take_out(limit)
+        if self._may_prefetch and self._delivery.positions is not None:
+            self._delivery.unsettled.hand(self._inbox, taken, is_prefetch=True)
+        return taken
+
     async def _take_out(self, limit: int) -> list[Notification]:
         """Like `take`, but the caller must pass durable notifications to `_hand` when the application gets them."""
         if self._handed:
@@ -196,42 +212,33 @@ class Stream(abc.ABC):
             return []
         delivery = self._delivery
         taken = [queue.popleft() for _ in range(min(limit, len(queue)))]
+        if delivery.positions is not None:
+            return taken
         for notification in taken:
-            if not notification.position:
-                delivery.took(notification)
+            delivery.took(notification)
         if delivery.taken >= delivery.report_at:
             self._channel.flush_soon()
         return taken
 
-    def _hand(self, notifications: Iterable[Notification]) -> None:
+    def _hand(self, notifications: Sequence[Notification]) -> None:
         """Record that the application has received these durable notifications."""
-        redelivered = False
+        self._idle_since_s = None
+        self._delivery.unsettled.hand(self._inbox, notifications)
+        if self._is_manual:
+            self._delivery.taken += len(notifications)
+        else:
+            self._handed += notifications
         for notification in notifications:
-            positions = notification._positions
-            assert positions is not None, "a position without a durable session"
-            positions.hand(notification.position)
-            redelivered = redelivered or notification.redelivered
-            if positions.manual:
-                self._delivery.took(notification)
-                if len(self._unacknowledged) > 2 * positions.outstanding:
-                    self._unacknowledged = {
-                        p: one for p, one in self._unacknowledged.items() if positions.is_pending(p)
-                    }
-                self._unacknowledged[notification.position] = notification
-            else:
-                self._handed.append(notification)
-        if redelivered:
-            # Report now: a redelivered notification may crash the program again, and must count towards max_deliver.
-            self._channel.report_consumed()
-        if self._inbox.failure is not None and not self._is_in_block and isinstance(self, _Subscribed):
-            self._end_if_due()
+            if notification.redelivered:  # it may crash the program again, and must count towards max_deliver
+                self._channel.report_consumed()
+                break
 
     def _acknowledge_previous(self) -> None:
         """Acknowledge the previously returned durable notifications, because the application has requested more."""
         handed, self._handed = self._handed, []
         delivery = self._delivery
-        for notification in handed:
-            delivery.took(notification)
+        delivery.unsettled.finish(self._inbox, handed)
+        delivery.taken += len(handed)
         if delivery.taken >= delivery.report_at:
             self._channel.flush_soon()
 
@@ -244,39 +251,31 @@ class Stream(abc.ABC):
         return self
 
     async def __aexit__(self, *exception: object) -> None:
-        protocol = self._channel.protocol
         has_failed = bool(exception) and exception[0] is not None
-        if (has_failed or self._channel.stopped) and protocol.durable is not None and self._end is None:
-            self._channel.check_loop()
-            self._keep()  # acknowledges nothing, because another task's handler may have failed or been cancelled
+        if self._on_close == "discard" and (has_failed or self._channel.stopped):
+            self._on_close = "keep" if self._channel.stopped else "interrupt"
         await self.close()
 
     def _keep(self) -> None:
-        """Return the durable subscriptions and their unacknowledged notifications to the session."""
-        protocol = self._channel.protocol
-        assert protocol.durable is not None
-        self._requeue(protocol.durable.max_deliver or MAX_DELIVER)
-        protocol.keep(self._inbox)
-        self._channel.report_consumed()  # so that each attempt counts towards max_deliver
-        if not self._channel.stopped:
-            self._channel.requeued(self._inbox)
+        """Return the durable subscriptions and their unfinished notifications to the session.
+
+        This acknowledges nothing, because a handler may have failed or been cancelled, even in another task.
+        """
+        if self._channel.protocol.durable is not None and self._end is None:
+            self._channel.check_loop()
+            self._handed = []
+            self._channel.protocol.keep(self._inbox)
+            self._finish("closed")
+            self._discard()
+            self._channel.report_consumed()  # so that each attempt counts towards max_deliver
+            self._channel.requeued(self._inbox, self._on_close == "interrupt")
 
     def _unfetch(self) -> None:
         """Take back what a blocking stream has fetched but not returned, so that closing treats it as unread."""
         fetched = self._inbox.fetched.copy()
         self._inbox.fetched.clear()
-        # Only durable notifications still hold credit.
+        # The fetch has released the credit of those that are not durable.
         self._queue.extendleft(one if one.position else replace(one, _holders=0) for one in reversed(fetched))
-
-    def _requeue(self, max_deliver: int) -> None:
-        """Put the returned but unacknowledged notifications back at the front of the queue."""
-        handed, self._handed = [*self._unacknowledged.values(), *self._handed], []
-        queued = {one.position for one in (*self._queue, *(self._inbox.returned or ()))}  # already redelivered
-        for one in reversed(handed):
-            if one._positions and one.position not in queued and one._positions.requeue(one.position, max_deliver):
-                one.redelivered = True
-                one._holders += one._positions.manual  # `_hand` has released this stream's hold
-                self._queue.appendleft(one)
 
     async def _readable(self) -> None:
         """Wait until the reader may take a notification from the queue. Raise if the stream has ended."""
@@ -302,9 +301,7 @@ class Stream(abc.ABC):
     async def _arrival(self) -> None:
         """Wait until notifications may have arrived. Raise if the stream has ended."""
         if self._end is not None:
-            if isinstance(self._end, KittiwakeError):
-                raise copy_error(self._end)
-            raise StopAsyncIteration
+            raise _exception_at(self._end)
         self._channel.check_loop()
         if self._channel.stopped:
             self._channel.report_consumed()
@@ -386,6 +383,9 @@ class _Subscribed(Stream):
         """
         if self._channel.failure is None:
             self._channel.check_loop()
+        if self._on_close != "discard":
+            self._end_if_due()
+            self._keep()
         if self._gone is None:
             delivery, inbox = self._delivery, self._inbox
             has_backlog = inbox.queue or inbox.aside or (delivery.crowded and delivery.wide is None)
@@ -418,26 +418,44 @@ class _Subscribed(Stream):
     async def _arrival(self) -> None:
         if self.closed and self._handed and not self._channel.stopped:
             self._acknowledge_previous()  # another task has taken the last notification
+        self._idle_since_s = None
         self._end_if_due()
+        # The loop must not wait for what is unfinished elsewhere, as the program may acknowledge only afterwards.
+        end = self._inbox.end if self._end is None and not self._channel.stopped else None
+        if end is not None and not self._delivery.unsettled.awaits_retry(self._inbox):
+            raise _exception_at(_end_of(end))
         await super()._arrival()
 
-    def _end_if_due(self, *, is_idle: bool = False) -> None:
-        """End the stream if the broker has ended one of its subscriptions.
-
-        That deletes a durable queue at the broker, so it waits for the application to read the rest. Outside a `with`
-        block, the application may never return. A group cannot wait, as its other subscriptions keep its queue filled.
-        """
+    def _end_if_due(self) -> None:
+        """Unsubscribe if the broker has ended one of the stream's subscriptions, once its backlog is finished."""
         delivery, inbox = self._delivery, self._inbox
-        if inbox.failure is None or self._end is not None or (is_idle and (self._is_in_block or self._channel.stopped)):
+        if inbox.failure is None or self._end is not None:
+            self._idle_since_s = None
             return
         self._cancel_end_timer()
-        is_reading = (self.pending or self._handed) if self._is_in_block else (self.pending and not is_idle)
-        waits = inbox.returned is not None or (is_reading and delivery.wide is None and len(self._numbers) == 1)
-        if waits and delivery.can_defer_ends:
-            loop = self._channel.running_loop
-            self._end_timer = loop.call_later(ENDED_IDLE_S, lambda: self._end_if_due(is_idle=True))
-        else:
+        if not delivery.can_defer_ends or delivery.unsettled.is_drained(inbox):
             self._lose(inbox.failure)
+        elif self._is_forgotten():
+            self._acknowledge_previous()
+            self._lose(inbox.failure)
+        else:
+            self._end_timer = self._channel.running_loop.call_later(ENDED_CHECK_S, weakly(self._check_end))
+
+    def _check_end(self) -> None:
+        self._end_if_due()
+        self._wake()  # a refused notification may have become a dead letter
+
+    def _is_forgotten(self) -> bool:
+        """Return whether the program has left an ended stream to its lifetime, as after reading a single reply.
+
+        Such subscriptions would otherwise pile up until the session reaches its limit.
+        """
+        now_s = self._channel.running_loop.time()
+        is_plain = self._on_close == "discard" and len(self._numbers) == 1 and not self._is_manual
+        is_in_use = self._is_in_block or self._channel.stopped or self._inbox.is_returning or self._delivery.wide
+        if self._idle_since_s is None or is_in_use or not is_plain:
+            self._idle_since_s = now_s
+        return now_s - self._idle_since_s >= ENDED_IDLE_S
 
     def _lose(self, error: KittiwakeError) -> None:
         """End the stream with this error after its queued notifications, and close its remaining subscriptions."""
@@ -453,6 +471,8 @@ class _Subscribed(Stream):
 
     def _watch_lifetime(self) -> None:
         """Start a timer for the lifetime in an ordinary session, where a reconnect restarts the broker's timer."""
+        if self._delivery.positions is not None:
+            return
         self._cancel_end_timer()
         lifetimes = [one for one in map(lifetime_s, self._filters) if one is not None]
         protocol, loop = self._channel.protocol, asyncio.get_running_loop()
@@ -464,7 +484,7 @@ class _Subscribed(Stream):
             else:
                 self._lose(RefusedError("the lifetime is over", code="expired"))
 
-        if lifetimes and self._delivery.positions is None and self._end is None:
+        if lifetimes and self._end is None:
             self._end_timer = loop.call_later(min(lifetimes), check)
 
     def _cancel_end_timer(self) -> None:
@@ -654,18 +674,18 @@ class Notifications(Stream):
     async def close(self) -> None:
         """Close this stream, so that later notifications go to the subscriptions' own streams again.
 
-        Queued notifications are discarded. In a durable session, the broker redelivers the discarded notifications on
-        the next connection.
+        Queued notifications are discarded. In a durable session, they return to those streams instead.
         """
-        self._acknowledge_previous()
+        if self._on_close == "discard":
+            self._acknowledge_previous()
+        self._keep()
         self._finish("closed")
         self._discard()
 
     def _abandon(self) -> None:
         if self._end is None:
             self._unfetch()
-            if self._channel.protocol.durable is not None:
-                self._keep()
+            self._keep()
             self._finish("closed")
             self._discard()
 

@@ -247,6 +247,7 @@ class SubscribingClient:
         subscription._numbers = (id,)
         self._streams[subscription._inbox] = subscription
         self._protocol.take_up((id,), subscription._inbox)
+        subscription._end_if_due()
         self._channel.flush_soon()
         return subscription
 
@@ -434,7 +435,7 @@ class SubscribingClient:
         """
         kept = taken_up if not stream._inbox.closed else {}
         if kept:
-            self._protocol.put_back(kept, stream._inbox)
+            self._protocol.put_back(kept)
             self._schedule_held_check()
         stream._numbers = tuple(number for number in numbers if number not in kept)
         stream._unsubscribe()
@@ -464,11 +465,16 @@ class SubscribingClient:
                     stream._end_if_due()
         self._report_later()
 
+    def _close_drained(self) -> None:
+        """Unsubscribe the ended subscriptions that are finished, so that the next run does not find them in `held`."""
+        if self._protocol.delivery.unsettled.ends and self._channel.loop is asyncio.get_running_loop():
+            self._arrived(list(self._streams))
+
     def _answered(self, request: Request) -> None:
         if request.settled is not None:
             request.settled(request)
         if request.kind == "set aside" and request.error is not None:
-            self._arrived(self._protocol.delivery.inboxes)  # wake readers of the restored notifications
+            self._arrived(list(self._streams))  # wake readers of the restored notifications
         if request.kind == "restore" and request.error is not None:
             self._not_restored(request.number, request.error)
 
@@ -481,9 +487,10 @@ class SubscribingClient:
 
     # Unread streams
 
-    def _requeued(self, inbox: Inbox) -> None:
+    def _requeued(self, inbox: Inbox, warns: bool) -> None:
         self._arrived(self._protocol.delivery.inboxes)
-        asyncio.get_running_loop().call_later(HELD_S, self._notices.interrupted, inbox)
+        if warns:
+            asyncio.get_running_loop().call_later(HELD_S, self._notices.interrupted, inbox)
 
     def _schedule_held_check(self) -> None:
         """Schedule a check in HELD_S seconds for an earlier program's subscriptions that are still not resumed."""

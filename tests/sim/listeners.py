@@ -26,6 +26,7 @@ from cluster.wire.codec import FrameReader
 from tests.sim.client import NEVER, require
 from tests.sim.program import FORMER_MS
 from tests.sim.rule_logs import COUNTING, RULES, RuleLogs
+from tests.support.clients.inboxes import consume
 
 if TYPE_CHECKING:
     from tests.sim.world import World
@@ -168,9 +169,7 @@ class Listener:
         """Drain the inboxes and record the results."""
         for number, inbox in self._inboxes.items():
             while inbox.queue:
-                one = inbox.queue.popleft()
-                self.protocol.delivery.took(one)
-                self._note(number, one)
+                self._note(number, consume(self.protocol.delivery, inbox))
 
     def _note(self, number: int, one: Notification) -> None:
         self._listeners.world.note(

@@ -27,6 +27,7 @@ from cluster.wire.codec import FrameReader, decode_server_frame
 from cluster.wire.columns import UINT32, unpack
 from cluster.wire.frames import ACKNOWLEDGE_MATCHED, Notify
 from tests.sim.client import NEVER, Publication, Received, Session, State, require
+from tests.support.clients.inboxes import consume
 
 WINDOW = 4
 ALL_HAS_COME = b"all that was underway has come"
@@ -410,9 +411,8 @@ class Program:
         filled = [inbox for inbox in self.inboxes if inbox.queue]
         if filled:
             inbox = self._world.rng.choice(filled)
-            one = inbox.queue.popleft()
+            one = consume(self.protocol.delivery, inbox)
             self.inboxes[inbox] -= 1
-            self.protocol.delivery.took(one)
             if self.manual:
                 self.taken.append(one)
             else:

@@ -53,6 +53,7 @@ from cluster.messages import (
 )
 from cluster.testing.assembly import Assembly
 from cluster.wire.codec import decode_message, encode_message
+from tests.support.clients.inboxes import consume
 
 START_US = 1_750_000_000_000_000
 LAYERS = ("connection_point", "access_point", "matcher", "exit_point")
@@ -185,7 +186,7 @@ class Subscriber(Client):
 
     def work(self):
         while self.inbox.queue:
-            one = self.inbox.queue.popleft()
+            one = consume(self.protocol.delivery, self.inbox)
             if one.what == "restarted":
                 assert self.protocol.durable is None, f"the rule of {self.name} has restarted"
                 self.received.clear()
@@ -194,7 +195,6 @@ class Subscriber(Client):
             else:
                 self.received[one.publisher].append((one.attributes["n"], one.what if RULE in self.text else ""))
                 self.position = one.position
-            self.protocol.delivery.took(one)
         self.protocol.report_consumed()
         self.write()
 

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.sim.replay import MUTANTS, SCHEDULES, Subscriber, World, interrupted_at_the_start, run
+from tests.support.clients.inboxes import consume
 from tests.support.selection import seeds, slow
 
 
@@ -67,7 +68,7 @@ def test_a_rule_emits_the_same_results_on_the_past_as_it_did_live(rule):
                 for one, found in results.items():
                     found += one.inbox.queue
                     while one.inbox.queue:
-                        one.protocol.delivery.took(one.inbox.queue.popleft())
+                        consume(one.protocol.delivery, one.inbox)
                     one.write()
 
     def publish(count):

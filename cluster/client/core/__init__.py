@@ -14,7 +14,7 @@ notification   the notification object that applications receive
 inbox          the queue of one stream
 columns        decoding of Notify frames
 positions      acknowledgements in a durable session
-durable        moving durable notifications between inboxes and back to the broker
+unsettled      the owner of a durable session's notifications until they are finished
 served         deduplication of retained messages
 unread         detection of streams that are not being read
 move           draining the old connection during a migration

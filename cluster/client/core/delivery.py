@@ -19,14 +19,14 @@ After a reconnect, the broker restarts its count, and queued notifications no lo
 flapping connection, the client reduces its requested window by however much the queues exceed one window.
 
 In a durable session, the broker redelivers everything unacknowledged. A notification that is still queued keeps its
-credit and the copy is skipped (`positions.py`). It counts as consumed only when the application requests the next one.
+credit and the copy is skipped (`positions.py`). Durable notifications have no holders: `unsettled.py` owns them.
 """
 
 from __future__ import annotations
 
 import struct
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Container, Iterable
 from itertools import repeat
 
 import msgspec
@@ -36,7 +36,8 @@ from cluster.client.core.inbox import Inbox
 from cluster.client.core.notification import Notification, decode_numbers
 from cluster.client.core.positions import Positions
 from cluster.client.core.served import LiveCopies, Served, ServedInContext, ServedPast
-from cluster.errors import CodecError, KittiwakeError, RefusedError
+from cluster.client.core.unsettled import QUEUED, RETURNING, Claims, End, Unsettled
+from cluster.errors import CodecError, RefusedError
 from cluster.wire.codec import decode
 from cluster.wire.frames import GIVEN, REDELIVERED, Dropped, Facts, Notify, NotifyPast, NotifyValid, Skipped
 from cluster.wire.sequences import Watermarks
@@ -60,6 +61,7 @@ class _Ended(msgspec.Struct):
 
 
 _ended = msgspec.msgpack.Decoder(_Ended)
+_DurableRoute = tuple[tuple[int, ...], tuple[Inbox, ...], Claims]  # subscription ids, their queues, and their claims
 
 
 class Delivery:
@@ -93,17 +95,16 @@ class Delivery:
         """The acknowledgement state of a durable session, or None in other sessions."""
         self.left_behind: Inbox | None = None
         """The inbox for an earlier program's durable subscriptions that this program has not resumed yet."""
-        self.failures: dict[int, KittiwakeError] = {}
-        """The errors of restored subscriptions that failed before the application resumed them, by number."""
+        self.unsettled = Unsettled()
         self.can_defer_ends = False
         """Whether the session is durable, and the broker repeats a subscription's end after a pause."""
         self._inboxes: dict[int, Inbox] = {}
         self._closing_numbers: set[int] = set()
         """Numbers of subscriptions whose stream is closed, but for which the broker may still send notifications."""
-        self.detached: dict[Inbox, tuple[int, ...]] = {}
-        """The inboxes of ended streams that may have unread notifications, with their former subscription numbers."""
+        self.detached: set[Inbox] = set()
+        """The inboxes of ended streams that may have unread notifications."""
         self._routes_stale = True
-        """Whether `_reset_routes` must rebuild the three caches below. It is lazy, as subscriptions open in bulk."""
+        """Whether `_reset_routes` must rebuild the caches below. It is lazy, as subscriptions open in bulk."""
         self._sole_inbox: Inbox | None = None  # the inbox that receives everything, if there is one
         self._sole_numbers: tuple[int, ...] | None = None  # set if the client has only one subscription
         self._routes: dict[bytes, tuple[tuple[int, ...], tuple[Inbox, ...], int]] = {}
@@ -111,6 +112,7 @@ class Delivery:
 
         Maps encoded subscription numbers to (their ids, their queues, the number of flow-controlled queues).
         """
+        self._durable_routes: dict[bytes, _DurableRoute] = {}  # the same for a durable session
         self.set_aside_any = False  # whether some inbox may be set aside as unread
         self._is_crowded_by_bytes = False  # whether `weigh` last found half of the byte limit in use
         self._received_before = 0
@@ -137,6 +139,7 @@ class Delivery:
         self._served_in_context.numbers.discard(number)
         self._served.pop(number, None)
         self._pasts.pop(number, None)
+        self.unsettled.ends.pop(number, None)
         inbox = self._inboxes.pop(number, None)
         if inbox is not None:
             inbox.numbers.discard(number)
@@ -145,35 +148,35 @@ class Delivery:
     def detach(self, inbox: Inbox) -> None:
         """Stop routing notifications to the inbox. Those already queued can still be read."""
         inbox.closed = True
-        self.detached.setdefault(inbox, tuple(inbox.numbers))
+        self.detached.add(inbox)
         for number in inbox.numbers:
-            if self._inboxes.pop(number, None) is not None:
+            if self._inboxes.get(number) is inbox:
+                del self._inboxes[number]
                 self._closing_numbers.add(number)
-        inbox.numbers.clear()
         if self.wide is inbox:
             self.wide = None
         self._routes_stale = True
 
     def close(self, inbox: Inbox) -> None:
-        """Detach the inbox, discard its notifications and release their credit."""
-        wide = self.wide is inbox
+        """Detach the inbox, discard its subscriptions' notifications and release their credit."""
+        was_wide = self.wide is inbox
         self.detach(inbox)
-        for notification in (*inbox.queue, *(inbox.returned or ())):
-            if notification._positions is None or wide:
-                # Durable notifications left in the client-wide stream stay unacknowledged, and are redelivered later.
-                self.took(notification, again=wide)
-            else:
-                notification._holders -= 1
-                if notification._holders == 0:
-                    notification._positions.pass_over(notification.position)
+        self.detached.remove(inbox)
+        if self.positions is None:
+            for notification in inbox.queue:
+                self.took(notification)
+        elif was_wide:
+            self.refill([*self.inboxes, *self.detached])
+        elif inbox.numbers:
+            self.unsettled.discard(inbox.numbers)
         inbox.queue.clear()
-        inbox.returned = None
-        del self.detached[inbox]
+        inbox.numbers.clear()
+        inbox.is_returning = False
         self._prune_detached()
 
     def _prune_detached(self) -> None:
-        if self.wide is None or self.positions is None:  # otherwise `DurableInboxes.scatter` may refill the empty ones
-            self.detached = {other: numbers for other, numbers in self.detached.items() if other.queue}
+        if self.wide is None or self.positions is None:  # otherwise they are refilled when the wide inbox closes
+            self.detached = {inbox for inbox in self.detached if inbox.queue}
 
     def inbox_of(self, number: int) -> Inbox | None:
         return self._inboxes.get(number)
@@ -193,20 +196,24 @@ class Delivery:
         """Route all notifications to this inbox instead of the others, until it is closed."""
         assert self.wide is None, "a client-wide stream is open"
         self._prune_detached()
-        self.wide = inbox
+        self.wide, inbox.is_wide = inbox, True
         self._routes_stale = True
+        if self.positions is not None:  # a resumed session's backlog arrives right after the login
+            self.refill([*self.inboxes, *self.detached])
 
     def abandon(self) -> None:
         """Stop routing notifications to any stream, because the client has ended. Queued ones can still be read."""
         self._inboxes.clear()
         self._served.clear()
         self._closing_numbers.clear()
+        self.unsettled.clear()
         self.wide = None
         self._routes_stale = True
 
     def _reset_routes(self) -> None:
         self._routes_stale = False
         self._routes.clear()
+        self._durable_routes.clear()
         self._sole_inbox = None if self.wide is None or self.wide.aside else self.wide
         self._sole_numbers = None
         numbers = self._inboxes
@@ -219,15 +226,58 @@ class Delivery:
         if self._sole_inbox is not None and len(numbers) == 1:
             self._sole_numbers = tuple(numbers)
 
+    # Durable sessions
+
+    def refill(self, inboxes: Collection[Inbox]) -> None:
+        """Rebuild these inboxes from `unsettled`. While the client-wide inbox is open, it gets their notifications."""
+        ends, returning = self.unsettled.ends, self.unsettled.returning
+        for inbox in inboxes:
+            inbox.clear()
+            inbox.failure = next((ends[number].error for number in inbox.numbers if number in ends), None)
+            inbox.is_returning = not inbox.numbers.isdisjoint(returning)
+        self.unsettled.fill(inboxes if self.wide is None else [self.wide])
+
+    def move(self, numbers: Collection[int], target: Inbox) -> None:
+        """Give these subscriptions, with their queued notifications, to another inbox."""
+        sources = self._inboxes_of(numbers)
+        for source in sources:
+            source.numbers.difference_update(numbers)
+        for number in numbers:
+            self.open(number, target)
+        self.refill({*sources, target})
+
+    def _inboxes_of(self, numbers: Iterable[int]) -> set[Inbox]:
+        return set(filter(None, map(self._inboxes.get, numbers)))
+
+    def give_back(self, numbers: Collection[int], unread: Collection[int], request: object) -> list[int]:
+        """Start `Unsettled.give_back`, and return the positions of all other notifications, which the client keeps."""
+        positions = self.positions
+        assert positions is not None, "a session that is not durable"
+        returned = self.unsettled.give_back(numbers, unread, request)
+        self.refill(self._inboxes_of(numbers))
+        return [position for position in positions.unsettled() if positions.offset + position not in returned]
+
+    def given_back(self, numbers: Collection[int]) -> None:
+        """Discard the unread notifications that were returned to the broker, once it confirms that it has them."""
+        self.unsettled.given_back(numbers)
+        # Ending the stream now would delete this backlog. The broker reports the end again after redelivering it.
+        for number in numbers if self.can_defer_ends else ():
+            self.unsettled.ends.pop(number, None)
+        self.refill(self._inboxes_of(numbers))
+
+    def keep_returned(self, numbers: Collection[int]) -> None:
+        """Cancel `give_back`, because the broker has refused the request or the session has changed."""
+        self.unsettled.keep_returned(numbers)
+        self.refill(inboxes := self._inboxes_of(numbers))
+        for inbox in inboxes:
+            self.share_again(inbox)
+
     # Unread streams
 
     @property
     def inboxes(self) -> list[Inbox]:
-        """The inboxes of all streams, including `left_behind` while it is returning notifications to the broker."""
-        inboxes = dict.fromkeys(self._inboxes.values())
-        if self.left_behind is not None and self.left_behind.returned is not None:
-            inboxes[self.left_behind] = None
-        return list(inboxes)
+        """The inboxes of all open subscriptions."""
+        return list(dict.fromkeys(self._inboxes.values()))
 
     @property
     def buffer_limit(self) -> int:
@@ -272,19 +322,14 @@ class Delivery:
 
     # Credit
 
-    def took(self, notification: Notification, *, again: bool = False) -> None:
-        """Record that the application has consumed a notification from one stream.
+    def took(self, notification: Notification) -> None:
+        """Record that the application has consumed a notification from one stream of a session that is not durable.
 
         `Stream.__anext__` inlines this.
-
-        Args:
-            again: Whether it was discarded unread, so that a durable session must redeliver it.
         """
         notification._holders -= 1
         if notification._holders == 0:
             self.taken += 1
-            if notification._positions is not None:
-                notification._positions.took(notification.position, again=again)
 
     def report(self) -> int | None:
         """Return the number of consumed notifications to report to the broker, or None if it has not changed."""
@@ -340,14 +385,20 @@ class Delivery:
         self.window = self.full_window
         self._report_step = max(1, self.window // 4)
         self.report_at = self._report_step
+        if self.positions is not None:
+            positions.offset = self.positions.offset + self.positions.highest
         self.positions = positions
+        if self.unsettled.returning:
+            self.keep_returned(set(self.unsettled.returning))
+        for inbox in self.inboxes:
+            self.share_again(inbox)
 
     def _restart_credit(self) -> int:
         """Exempt the queued notifications from flow control, and return a window that allows for their memory."""
         inboxes = {*self._inboxes.values(), *self.detached}
         if self.wide is not None:
             inboxes.add(self.wide)
-        if self.positions is None:  # a durable session needs them for `DurableInboxes.collect`
+        if self.positions is None:  # a durable session needs them for `open_wide`
             self.detached.clear()
         queued: set[int] = set()
         for inbox in inboxes:
@@ -499,7 +550,9 @@ class Delivery:
         if self._routes_stale:
             self._reset_routes()
         touched: set[Inbox] = set()
-        seen = positions.highest  # a redelivery is never given back; see `durable.py`
+        seen = positions.highest  # a redelivery is never given back; see `unsettled.py`
+        routes, returning = self._durable_routes, self.unsettled.returning
+        add, offset = self.unsettled.add, positions.offset
         start = ids_start = 0
         for run, sequence, length, match_count, position, flags, facts in zip(
             of_run,
@@ -515,19 +568,22 @@ class Delivery:
             if not positions.arrived(position):
                 self.taken += 1
             elif facts is not None and facts.what == "ended":
-                touched |= self._end_rule(frame.numbers[ids_start:ids_end], frame.payload[start:end])
+                touched |= self._end_rule(frame.numbers[ids_start:ids_end], frame.payload[start:end], offset + position)
                 self.taken += 1
                 positions.pass_over(position)
             else:
                 key = frame.numbers[ids_start:ids_end]
-                ids, inboxes, _ = self._routes.get(key) or self._cache_route(key)
+                if returning and position > seen:
+                    ids, inboxes, claims = self._durable_route(key, returning)
+                else:
+                    ids, inboxes, claims = routes.get(key) or self._durable_route(key)
                 payload = frame.payload[start:end]
                 notification = Notification(
                     run,
                     sequence,
                     payload,
                     ids,
-                    len(inboxes),  # _holders
+                    0,  # _holders
                     None,  # _decoded
                     position,
                     bool(flags & REDELIVERED),
@@ -536,9 +592,11 @@ class Delivery:
                     facts,
                 )
                 for inbox in inboxes:
-                    (inbox.queue if inbox.returned is None or position <= seen else inbox.returned).append(notification)
+                    inbox.queue.append(notification)
                 touched.update(inboxes)
-                if not inboxes:
+                if claims:
+                    add(offset + position, notification, claims.copy())
+                else:
                     self.taken += 1
                     positions.pass_over(position)
             start, ids_start = end, ids_end
@@ -546,6 +604,17 @@ class Delivery:
             # No stream wakes up to report these, and a replay waits for the space that they take in the broker's queue.
             self.report_at = self.taken
         return touched
+
+    def _durable_route(self, key: bytes, returning: Container[int] = ()) -> _DurableRoute:
+        ids = decode_numbers(key)
+        claims: Claims = {one: RETURNING if one in returning else QUEUED for one in ids if one in self._inboxes}
+        inboxes = dict.fromkeys(self.wide or self._inboxes[one] for one in claims if claims[one] is QUEUED)
+        route = ids, tuple(inboxes), claims
+        if len(self._durable_routes) >= _ROUTES_KEPT:
+            self._durable_routes.clear()
+        if not returning:
+            self._durable_routes[key] = route
+        return route
 
     def notify_retained(self, frame: NotifyValid, *, counted: bool) -> set[Inbox]:
         """Dispatch the retained messages that the subscription has not received yet. Otherwise like `notify`.
@@ -623,15 +692,14 @@ class Delivery:
             touched |= self.deliver(one.run, one.sequence, one.payload, one.numbers, counted=counted, facts=facts)
         return touched
 
-    def _end_rule(self, numbers: bytes, payload: bytes) -> set[Inbox]:
+    def _end_rule(self, numbers: bytes, payload: bytes, place: int = 0) -> set[Inbox]:
         """Record why the broker ended a subscription, and return the inbox whose stream must end."""
         number, error = decode_numbers(numbers)[0], decode(_ended, payload).error()
         inbox = self._inboxes.get(number)
         if inbox is None:
             return set()
-        if inbox is self.left_behind:
-            self.failures[number] = error
-            return set()
+        if place:
+            self.unsettled.ends[number] = End(error, place)
         inbox.failure = error
         return {inbox}
 

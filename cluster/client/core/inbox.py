@@ -16,14 +16,15 @@ class Inbox:
     """One stream's queue of unread notifications, and the state used to detect that it is not being read.
 
     Attributes:
-        queue: The stream pops notifications from the left and passes them to `Delivery.took`.
+        queue: The stream pops notifications from the left and passes them to `Delivery.took` or `Unsettled.hand`.
         fetched: Notifications that a blocking stream has moved out of `queue`. Its reader's thread pops them.
         dropped: The number of dropped notifications, by reason.
         skipped: The number of readings that the rules of the stream's subscriptions have skipped, by reason.
         numbers: The stream's subscription numbers, maintained by `Delivery`.
+        is_wide: Whether it receives the notifications of all subscriptions.
         attribute: The key attribute of a `latest_per_key` policy.
         aside: Whether the stream is set aside as unread, and so uses no shared credit (`unread.py`).
-        returned: Durable notifications that are being given back to the broker, or None.
+        is_returning: Whether durable notifications of the stream are being given back to the broker.
         head: The value of `first` at the last inspection.
         idle: The number of inspections for which `head` has not changed.
         was_read: Whether an inspection has ever seen the stream make progress.
@@ -34,7 +35,7 @@ class Inbox:
 
     __slots__ = (
         *("aside", "attribute", "closed", "dropped", "head", "idle", "failure", "numbers", "overflows", "idle_limit"),
-        *("fetched", "is_abandoned", "policy", "queue", "returned", "skipped", "warned", "was_read"),
+        *("fetched", "is_abandoned", "is_returning", "is_wide", "policy", "queue", "skipped", "warned", "was_read"),
     )
 
     def __init__(self, policy: str = BLOCK) -> None:
@@ -43,7 +44,7 @@ class Inbox:
         self.dropped: Counter[str] = Counter()
         self.skipped: Counter[str] = Counter()
         self.numbers: set[int] = set()
-        self.closed = self.is_abandoned = False
+        self.closed = self.is_abandoned = self.is_returning = self.is_wide = False
         try:
             parsed = policy_of(policy)
         except PolicyError:
@@ -51,7 +52,6 @@ class Inbox:
         self.policy, self.attribute = parsed.name, parsed.attribute or ""
         self.aside = self.overflows = self.warned = self.was_read = False
         self.failure: KittiwakeError | None = None
-        self.returned: deque[Notification] | None = None
         self.head: Notification | None = None
         self.idle = self.idle_limit = 0
 
@@ -65,12 +65,16 @@ class Inbox:
 
     @property
     def end(self) -> KittiwakeError | None:
-        """The `failure`, unless the notifications before it are being given back; see `DurableInboxes.given_back`."""
-        return self.failure if self.returned is None else None
+        """The `failure`, unless the notifications before it are being given back; see `Delivery.given_back`."""
+        return None if self.is_returning else self.failure
 
     @property
     def lossy(self) -> bool:
         return self.policy not in (BLOCK, DISCONNECT)
+
+    def clear(self) -> None:
+        self.queue.clear()
+        self.head = None  # so that this does not count as reading
 
     def shed(self, most: int, totals: Counter[str]) -> None:
         """Drop notifications until at most `most` are queued, if the overflow policy allows it.

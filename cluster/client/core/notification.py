@@ -44,7 +44,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
     _holders: int
     """The number of streams that have yet to consume this notification.
 
-    At 0 or below, the notification uses no flow control credit.
+    At 0 or below, the notification uses no flow control credit. Durable sessions use `Unsettled` instead.
     """
     _decoded: dict[str, Value] | None = None
     position: int = 0
@@ -63,6 +63,8 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     _facts: Facts | None = None
     _content: Content | None = None
+    _is_suspect: bool = False
+    """Whether it may be what made the application fail, so that it must not share a batch with others."""
 
     @property
     def attributes(self) -> dict[str, Any]:
@@ -248,7 +250,6 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
             asyncio.get_running_loop().call_later(delay_s, self._of_session().refuse_later(self.position))
         else:
             self._of_session().refuse(self.position)
-        self._holders = 0  # so that advancing the stream does not acknowledge it
 
     async def reject(self, reason: str = "") -> None:
         """Make this notification a dead letter now, unless it is already acknowledged.

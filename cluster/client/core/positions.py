@@ -47,6 +47,9 @@ class Positions:
         self.can_reject = False
         """Whether the broker supports rejections."""
         self.manual = manual
+        self.offset = 0
+        """Added to a position, it orders the notifications of all the sessions that one client has had."""
+        self.refused: set[int] = set()  # the positions in that state
         self.drops: Counter[tuple[str, int | None]] = Counter()
         """The totals of the Dropped frames, by reason and subscription number. None counts the notifications."""
         self.changed = changed
@@ -118,6 +121,7 @@ class Positions:
     def _set_state(self, position: int, state: State) -> None:
         self.queued += (state == "queued") - (self._outstanding[position] == "queued")
         self._outstanding[position] = state
+        (self.refused.add if state == "refused" else self.refused.discard)(position)
 
     def hand(self, position: int) -> None:
         """Record that the application received a notification. Receiving it on several streams counts once."""
@@ -125,17 +129,20 @@ class Positions:
             self._handed_out.add(position)
             self._unsent_handouts.add(position)
 
-    def took(self, position: int, *, again: bool = False) -> None:
-        """Record that a notification was consumed, which acknowledges it unless acknowledgement is manual.
+    def is_handed(self, position: int) -> bool:
+        return position in self._handed_out
 
-        Args:
-            again: Whether it was discarded unread, and must be redelivered on the next connection.
-        """
+    def took(self, position: int) -> None:
+        """Record that a notification was consumed, which acknowledges it unless acknowledgement is manual."""
         if self._outstanding.get(position) == "queued":
-            if self.manual or again:
-                self._set_state(position, "taken")
+            if self.manual:
+                self._outstanding[position] = "taken"
+                self.queued -= 1
             else:
                 self._settle(position)
+
+    def is_outstanding(self, position: int) -> bool:
+        return position in self._outstanding
 
     def is_pending(self, position: int) -> bool:
         """Return whether a notification is neither acknowledged nor refused."""
@@ -232,9 +239,11 @@ class Positions:
 
     def _remove(self, position: int) -> State | None:
         self._handed_out.discard(position)
-        self._delayed_refusals.pop(position, None)
-        self._requeued.pop(position, None)
         self._unsent_handouts.discard(position)
+        if self.refused or self._requeued:
+            self.refused.discard(position)
+            self._requeued.pop(position, None)
+        self._delayed_refusals.pop(position, None)
         return self._outstanding.pop(position, None)
 
     def _settle(self, position: int) -> None:
@@ -242,7 +251,7 @@ class Positions:
         if state is None:
             return
         self.queued -= state == "queued"
-        if position > self.upto:
+        if self._outstanding and position > next(iter(self._outstanding)):  # above `upto`, without the call
             self._acked_ahead.add(position)
             self._unsent_acks.append(position)
 
@@ -274,6 +283,7 @@ class Positions:
     def check(self) -> None:
         assert list(self._outstanding) == sorted(self._outstanding)
         assert self.queued == list(self._outstanding.values()).count("queued")
+        assert self.refused == {one for one, state in self._outstanding.items() if state == "refused"}
         assert all(one <= self.highest for one in self._acked_ahead)
         assert self._unsent_handouts | self._handed_out <= self._outstanding.keys()
         assert not self._acked_ahead & self._outstanding.keys()

@@ -30,7 +30,6 @@ import msgspec
 
 from cluster.client.core.attributes import Limits
 from cluster.client.core.delivery import Delivery
-from cluster.client.core.durable import DurableInboxes
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.move import FormerSession
 from cluster.client.core.outcomes import Arrived, Ended, Moving, Opened, Outcome, Restored, Warned
@@ -81,6 +80,7 @@ from cluster.wire.frames import (
 SERVER_FRAME_BYTES_MAX = 64 * 1024 * 1024
 """The frame size limit. It also detects text protocols: any four ASCII letters, read as a length, exceed it."""
 SILENT_TICKS_MAX = 3
+MAX_DELIVER = 20  # the broker's default
 LOGIN_RETRIES = 20
 """How many times in a row a reconnecting client retries a refused login.
 
@@ -142,7 +142,6 @@ class ClientProtocol:
         self.sources = Sources()
         self.delivery = Delivery(receive_window)
         self.requests.cursor_of = self.delivery.cursor_of
-        self.durable_inboxes = DurableInboxes(self.delivery)
         self._unread = Unread(self.delivery)
         self.welcome: Welcome | None = None
         """The broker's reply to the latest login (the Welcome frame)."""
@@ -437,7 +436,7 @@ class ClientProtocol:
                 positions.over = SessionError(self.session_change)
             changed = positions.changed if positions is not None else self.positions_changed
             positions = Positions(manual=self.durable.manual, changed=changed, window=self.delivery.full_window)
-            self.durable_inboxes.session_began(positions)
+            self.delivery.session_began(positions)
             self._session = welcome.session
             self.sessions += 1
         else:
@@ -448,7 +447,9 @@ class ClientProtocol:
             if not self.requests.knows(number):
                 self.requests.adopt(number, filter, policy)
                 self.left_behind[number] = (filter, policy)
-        self.durable_inboxes.leave_behind(self.left_behind)
+        self.delivery.left_behind = self.delivery.left_behind or Inbox()
+        for number in self.left_behind:
+            self.delivery.open(number, self.delivery.left_behind)
         self._count_missed_drops(welcome, positions)
         return set(struct.unpack(f"<{len(welcome.held) // 4}I", welcome.held))
 
@@ -478,29 +479,28 @@ class ClientProtocol:
         """Resume an earlier program's subscriptions, moving them and their notifications to the inbox."""
         for number in numbers:
             del self.left_behind[number]
-        self.durable_inboxes.take_up(numbers, inbox)
+        self.delivery.move(numbers, inbox)
         if self.delivery.left_behind is not None and self.delivery.left_behind.aside:
             self._set_aside_outdated = True
 
-    def put_back(self, taken: Mapping[int, tuple[str, str]], inbox: Inbox) -> None:
+    def put_back(self, taken: Mapping[int, tuple[str, str]]) -> None:
         """Undo `take_up`, given the former entries of `left_behind`."""
+        assert self.delivery.left_behind is not None, "a session that is not durable"
         self.left_behind |= taken
-        self.durable_inboxes.put_back(taken, inbox)
+        self.delivery.move(taken, self.delivery.left_behind)
 
     def keep(self, inbox: Inbox) -> None:
-        """Preserve the durable subscriptions and notifications of an interrupted stream, for a later one to resume."""
+        """Preserve the durable subscriptions and unfinished notifications of a stream that is about to be closed."""
+        assert self.durable is not None, "not durable"
         delivery, requests = self.delivery, self.requests
-        if inbox is delivery.wide:
-            self.durable_inboxes.scatter(inbox)
+        delivery.unsettled.release(inbox, self.durable.max_deliver or MAX_DELIVER)
+        if inbox.is_wide:
             return
-        # Only inboxes that are not paused can merge. Cancelling a return in flight can cause duplicates, but no loss.
         for one in filter(None, (inbox, delivery.left_behind)):
-            if one.aside or one.returned is not None:
+            if one.aside:  # only inboxes that are not paused can merge
                 self.read_again(one)
-            if one.returned is not None:
-                self.durable_inboxes.keep_returned(delivery.inboxes)
         self.interrupted |= dict.fromkeys(inbox.numbers, inbox)
-        self.put_back({one: (requests.filter_of(one), requests.policy_of(one)) for one in sorted(inbox.numbers)}, inbox)
+        self.put_back({one: (requests.filter_of(one), requests.policy_of(one)) for one in sorted(inbox.numbers)})
 
     # Unread streams
 
@@ -533,23 +533,21 @@ class ClientProtocol:
             if inbox.aside:
                 self.read_again(inbox)
         self.delivery.open_wide(wide)
-        if self.delivery.positions is not None:
-            self.durable_inboxes.collect(wide)
 
     def _resend_set_aside(self) -> None:
         """Resend the list of paused (unread) subscriptions on a new connection, in case the last one was lost."""
         delivery = self.delivery
+        returning = set(delivery.unsettled.returning)
         if not self.sets_aside or delivery.positions is None:
-            self.durable_inboxes.keep_returned(delivery.inboxes)
+            delivery.keep_returned(returning)
             return
         # Streams that are being read again must finish giving back first, so that the broker surely has them.
-        resumed = [inbox for inbox in delivery.inboxes if inbox.returned is not None and not inbox.aside]
-        for inbox in resumed:
-            inbox.aside = True
-        self._send_set_aside([inbox for inbox in delivery.inboxes if inbox.aside])
-        for inbox in resumed:
-            delivery.share_again(inbox)
-        self._set_aside_outdated = bool(resumed)
+        paused = self._paused_numbers()
+        self._request_set_aside(paused | returning, unread=())
+        self._set_aside_outdated = bool(returning - paused)
+
+    def _paused_numbers(self) -> set[int]:
+        return {number for inbox in self.delivery.inboxes if inbox.aside for number in inbox.numbers}
 
     def _send_set_aside(self, given_back: Collection[Inbox] = ()) -> None:
         """Send the broker the list of subscriptions to pause because nobody is reading them.
@@ -557,18 +555,24 @@ class ClientProtocol:
         Args:
             given_back: Inboxes whose notifications return to the broker, including those that arrive before its reply.
         """
+        unread = {number for inbox in given_back for number in inbox.numbers}
+        for inbox in given_back:
+            inbox.aside = self.delivery.set_aside_any = True
+        self._request_set_aside(unread, unread)
+
+    def _request_set_aside(self, returning: set[int], unread: Collection[int]) -> None:
         delivery = self.delivery
-        kept = self.durable_inboxes.give_back(given_back) if given_back else ()
-        numbers = sorted(number for one in delivery.inboxes if one.aside for number in one.numbers)
 
         def answered(request: Request) -> None:
-            if request.error is None:
-                for inbox in given_back:
-                    self.durable_inboxes.given_back(inbox)
-            elif given_back:
-                self.durable_inboxes.keep_returned(given_back)
+            own = {number for number, latest in delivery.unsettled.returning.items() if latest is answered}
+            if own and request.error is None:
+                delivery.given_back(own)
+            elif own:
+                delivery.keep_returned(own)
                 self._set_aside_outdated = True  # the broker may have paused some of them earlier
 
+        kept = delivery.give_back(returning, unread, answered) if returning else ()
+        numbers = sorted(self._paused_numbers() | returning)
         self.requests.set_aside(
             struct.pack(f"<{len(numbers)}I", *numbers), struct.pack(f"<{len(kept)}Q", *kept), answered
         )
@@ -595,7 +599,7 @@ class ClientProtocol:
         elif welcome.successor is not None:
             self._output.append(_MOVE_OVER[False])  # the old connection closed after Hello was sent
         self._restored_reported = False
-        returned = [inbox for inbox in self.delivery.inboxes if inbox.returned]
+        returned = [inbox for inbox in self.delivery.inboxes if inbox.is_returning]
         held = self._resume(welcome) if self.durable is not None else ()
         self.requests.connected(waiting=self.former is not None, held=held, context=welcome.context)
         self.sources.connected(is_supported=welcome.interest)

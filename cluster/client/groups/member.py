@@ -21,6 +21,8 @@ import contextlib
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 
 from cluster.client.channel import Channel
 from cluster.client.connection import ClientConnection
@@ -102,7 +104,7 @@ class Member:
     def take(self, limit: int) -> list[Notification]:
         """Hand up to `limit` notifications to the application. The partitions take turns, so that none starves."""
         now_s = self._read_s = self._active_s = self._loop.time()
-        turns, is_manual = self._turns, self._options.session.manual
+        turns = self._turns
         if self._state == "pause":
             self._resume(now_s)
         self._step_within(STEP_S)
@@ -111,8 +113,8 @@ class Member:
             return taken
         while turns and len(taken) < limit:
             reader, _ = turns.popitem(last=False)
-            queue, positions = reader.queue, reader.delivery.positions
-            if not queue or positions is None or not reader.is_ready or reader.number in self._draining:
+            queue, first = reader.queue, len(taken)
+            if not queue or not reader.is_ready or reader.number in self._draining:
                 continue
             if not reader.was_read:
                 reader.was_read = True
@@ -126,10 +128,8 @@ class Member:
                     has_repeats = True
                     self._handed.pop((reader.number, one.position), None)
                 taken.append(one)
-                positions.hand(one.position)
                 self._handed[reader.number, one.position] = reader, one
-                if is_manual:
-                    reader.delivery.took(one)
+            reader.delivery.unsettled.hand(reader.inbox, taken[first:])
             if has_repeats:  # they may crash the program again, and must count towards max_deliver
                 reader.channel.report_consumed()
             if queue:
@@ -141,11 +141,11 @@ class Member:
 
     def acknowledge_handed(self) -> None:
         """Acknowledge what `take` has returned, unless the application does that itself."""
-        while self._handed and not self._options.session.manual:
-            _, (reader, one) = self._handed.popitem(last=False)
-            reader.delivery.took(one)
-            if reader.delivery.taken >= reader.delivery.report_at:
-                reader.channel.flush_soon()
+        if self._options.session.manual:
+            return
+        for reader, handed in groupby(self._handed.values(), itemgetter(0)):
+            reader.finish([one for _, one in handed])
+        self._handed.clear()
 
     def _acknowledge_earlier(self, reader: PartitionReader, position: int) -> None:
         """Implement `ack(upto=True)`, which covers the earlier notifications of all partitions."""

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from cluster.client.channel import Channel
 from cluster.client.connection import Callbacks, ClientConnection
 from cluster.client.core.inbox import Inbox
+from cluster.client.core.notification import Notification
 from cluster.client.core.protocol import ClientProtocol
 from cluster.client.core.requests import Request
 from cluster.client.groups.options import GroupOptions
@@ -58,10 +59,10 @@ class PartitionReader:
         self._options = options
         self._changed = changed
         self.protocol = ClientProtocol(f"{group_id}/{number}", secrets.randbits(63), window, durable=options.session)
-        inbox = Inbox()
-        self.queue = inbox.queue
+        self.inbox = Inbox()
+        self.queue = self.inbox.queue
         self.delivery = self.protocol.delivery
-        self.delivery.open_wide(inbox)
+        self.delivery.open_wide(self.inbox)
         self.channel = Channel(self.protocol)
         callbacks = Callbacks(self._opened, lambda _: arrived(self), self._answered, self._ended)
         self.connection = parent.sibling(self.channel, _Notices(self.protocol), callbacks)
@@ -79,7 +80,7 @@ class PartitionReader:
             self.is_ready = self.refusal is None
         if not self.protocol.requests.count and self.channel.is_open:
             self.is_new = True
-            self.protocol.requests.open(filter, str(partition))
+            self.delivery.open(self.protocol.requests.open(filter, str(partition)).number, self.inbox)
         self._changed(self)
 
     def _answered(self, request: Request) -> None:
@@ -91,6 +92,18 @@ class PartitionReader:
         if self.delivery.positions is not None and error.code != "closed":
             self.delivery.positions.over = None  # a late `ack` is no error, and the next reader repeats it
         self._changed(self)
+
+    def finish(self, notifications: list[Notification]) -> None:
+        """Acknowledge what the application has moved on from."""
+        delivery = self.delivery
+        if self.channel.failure is not None:  # `Unsettled` has ended with the connection, and `skips` repeats this
+            for one in notifications:
+                one._of_session().took(one.position)
+            return
+        delivery.unsettled.finish(self.inbox, notifications)
+        delivery.taken += len(notifications)
+        if delivery.taken >= delivery.report_at:
+            self.channel.flush_soon()
 
     def skips(self, position: int, former: PartitionReader) -> bool:
         """Settle a repeated notification if the application has finished it on an earlier connection."""

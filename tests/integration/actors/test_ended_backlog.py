@@ -89,10 +89,10 @@ async def test_with_an_earlier_broker_the_subscription_is_closed_at_once(tmp_pat
         assert await rest_of(subscription) == [0, 1, 2, 3, 4, 5]
 
 
-@pytest.mark.parametrize(("count", "idle_s"), [(1, 0.05), (6, 3600)])
+@pytest.mark.parametrize("count", [1, 6])
 @conversation
-async def test_a_stream_that_is_left_without_closing_frees_its_subscription(tmp_path, monkeypatch, count, idle_s):
-    monkeypatch.setattr(streams, "ENDED_IDLE_S", idle_s)
+async def test_a_stream_that_is_left_without_closing_frees_its_subscription(tmp_path, monkeypatch, count):
+    monkeypatch.setattr(streams, "ENDED_IDLE_S", 0.05)
     async with edge_broker(tmp_path, output=STORED) as broker, connect(broker.url, **SESSION) as client:
         subscription = await ended_subscription(client)
         await subscription.take(count)

@@ -3,10 +3,11 @@
 import pytest
 
 from cluster.client.core.delivery import Delivery
-from cluster.client.core.durable import DurableInboxes
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.notification import Notification
 from cluster.client.core.positions import Positions
+from cluster.client.core.unsettled import QUEUED
+from tests.support.clients.inboxes import consume
 
 NUMBER = 7
 
@@ -16,14 +17,14 @@ class Session:
 
     def __init__(self):
         self.delivery, self.inbox = Delivery(window=8), Inbox()
-        self.durable = DurableInboxes(self.delivery)
-        self.durable.session_began(Positions(manual=False))
+        self.delivery.session_began(Positions(manual=False))
         self.delivery.open(NUMBER, self.inbox)
 
     def receive(self, position, queue, numbers=(NUMBER,)):
         positions = self.delivery.positions
         positions.arrived(position)
-        queue.append(Notification(("sensor", 1, 0), 0, b"", numbers, 1, position=position, _positions=positions))
+        queue.append(Notification(("sensor", 1, 0), 0, b"", numbers, 0, position=position, _positions=positions))
+        self.delivery.unsettled.add(position, queue[-1], dict.fromkeys(numbers, QUEUED))
 
     def end_subscription(self):
         self.delivery.detach(self.inbox)
@@ -32,7 +33,6 @@ class Session:
     def open_combined(self):
         combined = Inbox()
         self.delivery.open_wide(combined)
-        self.durable.collect(combined)
         return combined
 
 
@@ -48,7 +48,6 @@ def test_a_subscription_ends_before_the_combined_stream_is_interrupted(is_closed
     session.receive(2, combined.queue)
     session.end_subscription()
     session.delivery.close(session.inbox if is_closed else Inbox())
-    session.durable.scatter(combined)
     session.delivery.close(combined)
     assert unread(session.inbox) == expected
     assert unread(session.open_combined()) == expected
@@ -58,7 +57,7 @@ def test_a_new_session_begins_before_the_combined_stream_opens():
     session = Session()
     session.receive(1, session.inbox.queue)
     session.end_subscription()
-    session.durable.session_began(Positions(manual=False))
+    session.delivery.session_began(Positions(manual=False))
     assert unread(session.open_combined()) == [1]
 
 
@@ -66,10 +65,11 @@ def test_a_stream_that_was_read_to_its_end_gets_nothing_back():
     session, other = Session(), Inbox()
     session.delivery.open(NUMBER + 1, other)
     session.receive(1, other.queue, (NUMBER, NUMBER + 1))
+    session.inbox.queue.extend(other.queue)
+    consume(session.delivery, session.inbox)
     session.end_subscription()
     combined = session.open_combined()
-    session.durable.scatter(combined)
     session.delivery.close(combined)
     assert unread(session.inbox) == []
-    session.delivery.took(other.queue.popleft())
+    consume(session.delivery, other)
     assert session.delivery.positions.outstanding == 0

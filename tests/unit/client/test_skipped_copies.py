@@ -5,6 +5,7 @@ from cluster.client.core.inbox import Inbox
 from cluster.client.core.positions import Positions
 from cluster.wire.columns import UINT32, UINT64, pack
 from cluster.wire.frames import Notify
+from tests.support.clients.inboxes import consume
 
 
 def test_a_frame_of_copies_is_reported_although_no_stream_wakes_up():
@@ -15,7 +16,7 @@ def test_a_frame_of_copies_is_reported_although_no_stream_wakes_up():
     columns = {"run": zero, "sequence": first, "lengths": one, "matches": one, "numbers": zero}
     frame = Notify(runs=[("p", 1, 0)], payload=b"\x80", positions=first, redelivered=b"\0", **columns)
     assert delivery.notify(frame) == {inbox}
-    delivery.took(inbox.queue.popleft())
+    consume(delivery, inbox)
     delivery.connecting()
     assert not delivery.notify(frame)
     assert delivery.taken >= delivery.report_at

@@ -15,7 +15,6 @@ import pytest
 from cluster.client import Subscription, subscriber
 from cluster.client.core import unread
 from cluster.client.core.delivery import KEPT_WINDOWS, Delivery
-from cluster.client.core.durable import DurableInboxes
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.positions import Positions
 from cluster.client.core.protocol import ClientProtocol
@@ -26,6 +25,7 @@ from cluster.errors import ConfigError
 from cluster.testing import LocalCluster
 from cluster.wire.codec import encode_frame
 from cluster.wire.frames import Done, Held, SetAside
+from tests.support.clients.inboxes import consume
 from tests.support.clients.scripted_broker import notify_frame
 from tests.support.clients.server import WELCOME_BACK, decoded
 from tests.support.cluster.faults import cut
@@ -174,9 +174,9 @@ def test_unread_retained_messages_are_not_lost(caplog: pytest.LogCaptureFixture)
                 later = await lab.subscribe("n >= 0", initial="valid")
                 inbox = later._inbox
                 for _ in range(3):
-                    while inbox.returned is None:
+                    while not inbox.is_returning:
                         await asyncio.sleep(0)
-                    while inbox.returned is not None:
+                    while inbox.is_returning:
                         await asyncio.sleep(0)
                 assert not inbox.aside, "the cluster can't keep apart what it is still giving"
                 assert await numbers_of(later, 1000) == list(range(1000))
@@ -269,20 +269,18 @@ def test_an_unread_stream_holds_a_bounded_number_of_retained_messages() -> None:
 def test_what_is_given_back_or_taken_up_was_not_read() -> None:
     delivery = Delivery(WINDOW)
     delivery.session_began(Positions(manual=False))
-    durable, watcher = DurableInboxes(delivery), unread.Unread(delivery)
-    durable.leave_behind([0, 1])
-    left = delivery.left_behind
-    assert left is not None
+    left, watcher = Inbox(), unread.Unread(delivery)
+    delivery.move([0, 1], left)
     for n in (1, 2):
         positions = struct.pack("<Q", n)
         delivery.notify(
             msgspec.structs.replace(notify_frame(({}, [n - 1]), first=n), positions=positions, redelivered=b"\0")
         )
     watcher._track_progress(left)
-    durable.take_up([0], Inbox())
+    delivery.move([0], Inbox())
     watcher._track_progress(left)
     assert not left.was_read
-    durable.give_back([left])
+    delivery.give_back([1], [1], object())
     watcher._track_progress(left)
     assert not left.was_read
 
@@ -322,8 +320,8 @@ def test_what_is_taken_up_while_it_is_given_back_comes_in_order(cut: bool, knows
     if not cut or knows:
         protocol.receive(notifications(1, 5, 4))
     assert [one.sequence for one in inbox.queue] == [1, 2, 3, 4]
-    for one in inbox.queue:
-        protocol.delivery.took(one)
+    while inbox.queue:
+        consume(protocol.delivery, inbox)
     assert protocol.delivery.positions is not None
     assert protocol.delivery.positions.outstanding == 0
 
@@ -391,9 +389,9 @@ async def test_a_reconnect_does_not_acknowledge_what_a_paused_stream_has_handed_
             subscription = await lab.subscribe("n >= 0")
             await lab.publish_many({"n": n} for n in range(4))
             await anext(subscription)
-            await until(lambda: subscription._inbox.aside and subscription._inbox.returned is None)
+            await until(lambda: subscription._inbox.aside and not subscription._inbox.is_returning)
             cut(cluster, lab)
-            await until(lambda: lab.reconnections and subscription._inbox.returned is None)
+            await until(lambda: lab.reconnections and not subscription._inbox.is_returning)
         async with cluster.connect("lab", durable=True) as lab:
             assert await numbers_of(await lab.subscribe("n >= 0"), 1) == [0]
 
@@ -410,11 +408,11 @@ async def test_a_reconnect_keeps_what_a_paused_stream_has_refused(retry: str, ma
         inbox = subscription._inbox
         await lab.publish_many({"n": n} for n in range(4))
         await (await anext(subscription)).refuse(delay=1 if retry == "before the cut" else 3600)
-        await until(lambda: inbox.aside and inbox.returned is None)
+        await until(lambda: inbox.aside and not inbox.is_returning)
         await asyncio.sleep(2)
         cut(cluster, lab)
         if retry == "between two cuts":  # the reply to SetAside is lost
-            with mock.patch.object(DurableInboxes, "given_back"):
+            with mock.patch.object(Delivery, "given_back"):
                 await asyncio.sleep(2)
             cut(cluster, lab)
         await asyncio.sleep(2)
