@@ -220,9 +220,9 @@ class BlockingClient:
         """The filters, by id, of durable subscriptions that an earlier program left open; see `Client.held`."""
         return self._client.held
 
-    def take_up(self, id: int) -> BlockingSubscription:
+    def take_up(self, id: int, *, keep: bool = False) -> BlockingSubscription:
         """Resume a durable subscription that an earlier program left open (see `held`); see `Client.take_up`."""
-        return BlockingSubscription(self._thread, self._thread.run(self._client.take_up(id)))
+        return BlockingSubscription(self._thread, self._thread.run(self._client.take_up(id, keep=keep)))
 
     def ack(self, notification: Notification, *, upto: bool = False) -> None:
         """Acknowledge a notification of a durable session; see `Notification.ack`."""
@@ -349,11 +349,12 @@ class BlockingClient:
         policy: Policy = "block",
         initial: Initial = "none",
         wakes: bool = True,
+        keep: bool = False,
         **rule: Any,
     ) -> BlockingSubscription:
         """Open a subscription; see `Client.subscribe`."""
-        opened = self._thread.run(self._client.subscribe(filter, policy=policy, initial=initial, wakes=wakes, **rule))
-        return BlockingSubscription(self._thread, opened)
+        call = self._client.subscribe(filter, policy=policy, initial=initial, wakes=wakes, keep=keep, **rule)
+        return BlockingSubscription(self._thread, self._thread.run(call))
 
     def delete_group(self, name: str) -> bool:
         """Delete a worker group and its queue; see `Client.delete_group`."""
@@ -414,11 +415,17 @@ class BlockingClient:
         self._thread.run(self._client.close_held())
 
     def subscribe_many(
-        self, filters: Iterable[FilterLike], *, policy: Policy = "block", initial: Initial = "none", wakes: bool = True
+        self,
+        filters: Iterable[FilterLike],
+        *,
+        policy: Policy = "block",
+        initial: Initial = "none",
+        wakes: bool = True,
+        keep: bool = False,
     ) -> BlockingSubscriptionGroup:
         """Open several subscriptions that share one stream; see `Client.subscribe_many`."""
         group = self._thread.run(
-            self._client.subscribe_many(list(filters), policy=policy, initial=initial, wakes=wakes)
+            self._client.subscribe_many(list(filters), policy=policy, initial=initial, wakes=wakes, keep=keep)
         )
         return BlockingSubscriptionGroup(self._thread, group)
 
@@ -573,7 +580,7 @@ class BlockingStream(Generic[StreamT]):
             self._stream._hand(self._unreported.popleft())
 
     def close(self) -> None:
-        """Close the stream and discard its queued notifications."""
+        """Close the stream, and discard its queued notifications unless it was opened with `keep=True`."""
         self._end(self._stream.close)
 
     async def _take(self, limit: int, timeout_s: float | None) -> None:

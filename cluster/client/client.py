@@ -402,7 +402,8 @@ class Client(AdvertisingClient, SubscribingClient, DefiningClient):
         """The filters, by id, of durable subscriptions that an earlier program opened and this program has not resumed.
 
         A held subscription's notifications accumulate on the broker's disk until `subscribe` or `take_up` resumes the
-        subscription, or `close_held` closes the subscription. One whose `with` block ended in an exception is held too.
+        subscription, or `close_held` closes the subscription. One that was closed with `keep`, or by an exception
+        that ended its `with` block, is held too.
         """
         return {number: filter for number, (filter, _) in self._protocol.left_behind.items()}
 

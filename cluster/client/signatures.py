@@ -21,6 +21,7 @@ if TYPE_CHECKING:
         policy: Policy
         initial: Initial
         wakes: bool
+        keep: bool
 
     class _Plain(_Delivery, PastKeywords, total=False):
         lifetime: Duration | None
@@ -47,6 +48,8 @@ if TYPE_CHECKING:
         manual_ack: bool
         max_deliver: int | None
         expires: Duration | None
+        handling_time: Duration | None
+        replace: bool
 
     class _Sources(_Delivery, keywords.AnyRuleKeywords, total=False):
         sources: Required[int]

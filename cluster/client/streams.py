@@ -10,6 +10,7 @@ import abc
 import asyncio
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from operator import attrgetter
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Literal
 
@@ -52,13 +53,14 @@ ENDED_CHECK_S = 0.25
 """How often an ended durable subscription checks whether its notifications are finished."""
 TURN_NS = 5_000_000
 """How long a reader may work through a backlog before other tasks run."""
-DISCARDING = (
-    "%s: closing %r discards %d unread notifications and any at the broker; to keep them, close only the client"
-)
+DISCARDING = "%s: closing %r discards %d unread notifications and any at the broker; to keep them, pass keep=True"
 STOPPED = "%s: %r is not durable, so the stop discards %d unread notifications"
 
 Initial = Literal["none", "valid"]
 """Whether a new subscription first receives the retained ("valid") publications that match it."""
+
+
+_is_suspect = attrgetter("_is_suspect")
 
 
 def _end_of(error: KittiwakeError) -> KittiwakeError | Literal["closed"]:
@@ -78,7 +80,7 @@ class Stream(abc.ABC):
     In a durable session, a notification is acknowledged when the next one is requested, so one that was being processed
     during a crash is redelivered. Use `manual_ack` if several tasks read the stream. An exception or a cancellation
     that ends `async with` acknowledges nothing, and leaves the subscriptions and their queue in `Client.held`. After
-    `Client.stop`, leaving the block keeps them too.
+    `Client.stop`, or with `subscribe(keep=True)`, leaving the block in any way keeps them too.
 
     Raises:
         ConnectionLostError: After the queued notifications, if the client ended other than by `close`.
@@ -164,6 +166,9 @@ class Stream(abc.ABC):
     async def take(self, limit: int = 1024) -> list[Notification]:
         """Wait for at least one notification, and return up to `limit` queued ones.
 
+        A durable notification whose handling has failed repeatedly is returned alone, so that it cannot take others
+        with it to the dead letters.
+
         Returns:
             The notifications, or an empty list at the end of the stream.
         """
@@ -213,6 +218,10 @@ class Stream(abc.ABC):
         delivery = self._delivery
         taken = [queue.popleft() for _ in range(min(limit, len(queue)))]
         if delivery.positions is not None:
+            if any(map(_is_suspect, taken)):
+                size = max(1, list(map(_is_suspect, taken)).index(True))
+                queue.extendleft(reversed(taken[size:]))
+                del taken[size:]
             return taken
         for notification in taken:
             delivery.took(notification)
@@ -379,7 +388,8 @@ class _Subscribed(Stream):
         """Unsubscribe, discard the queued notifications, and wait for the broker's confirmation.
 
         In a durable session, this also deletes the subscription's queue at the broker, and warns of unread
-        notifications. Cancelling the call does not undo the unsubscribe.
+        notifications. Cancelling the call does not undo the unsubscribe. With `subscribe(keep=True)`, the call only
+        stops reading: it acknowledges nothing, and the subscription and its queue stay in `Client.held`.
         """
         if self._channel.failure is None:
             self._channel.check_loop()

@@ -22,7 +22,7 @@ from cluster.client.notices import Notices
 from cluster.client.opening import opening
 from cluster.client.signatures import with_rule_keywords
 from cluster.client.streams import Initial, Notifications, Policy, Stream, Subscription, SubscriptionGroup, check_fit
-from cluster.errors import ConnectionLostError, FilterError, KittiwakeError, RefusedError
+from cluster.errors import ConfigError, ConnectionLostError, FilterError, KittiwakeError, RefusedError
 from cluster.helpers.values import ValueLike
 from cluster.language.replay_clauses import split_past
 from cluster.wire.frames import PASSIVE, Welcome
@@ -65,6 +65,7 @@ class SubscribingClient:
         policy: Policy = "block",
         initial: Initial = "none",
         wakes: bool = True,
+        keep: bool = False,
         **rule: Any,
     ) -> Subscription:
         """Open a subscription that receives every matching publication that is published after the call returns.
@@ -121,6 +122,8 @@ class SubscribingClient:
             per=         the key, such as "truck", whose notifications are handled in order by one member at a time
             durable=     whether the group and its queue outlive the last member
             partitions=  the number of queues, which limits the working members; 24 by default
+            replace=     with True, a different filter replaces the group's, and the queue is kept
+            handling_time=  how long the member may work without a read or an acknowledgement; 5 minutes by default
             manual_ack=, max_deliver=, expires=  as in `connect`, whose values are the defaults, also for `durable`
 
         Args:
@@ -132,6 +135,8 @@ class SubscribingClient:
                 has not yet received are delivered.
             wakes: Whether the subscription wakes sleeping sources (see `advertise`). With False, as for a logger, it
                 receives only what the sources send anyway.
+            keep: In a durable session, whether `close` and the end of a `with` block only stop reading. They then
+                acknowledge nothing, and leave the subscription and its queue in `held`. Otherwise they unsubscribe.
             **rule: The rule's keywords. With `shared=True`, all subscribers to the same filter and rule share one state
                 and first receive its current results. With `lifetime="10m"`, which needs no rule, the broker ends the
                 subscription after that time, and the iteration stops.
@@ -142,6 +147,7 @@ class SubscribingClient:
         Raises:
             FilterError: The filter or the rule is invalid.
             PolicyError: The policy is invalid.
+            ConfigError: `keep` is given for a subscription that is not durable, or a group's keyword is invalid.
             RefusedError: The broker refused the subscription, for example at a limit.
             ConnectionLostError: The client has ended.
         """
@@ -153,19 +159,21 @@ class SubscribingClient:
             from cluster.client.groups.stream import MemberSubscription
 
             options = group_options(group, filter, policy, initial, wakes, rule, self._protocol.durable)
+            _check_keep(keep, is_durable=options.partition.durable)  # closing a member always keeps the group
             return await MemberSubscription(self._channel, self._connection, options)._join()
+        _check_keep(keep, is_durable=self._protocol.durable is not None or self._is_closed_after_stop)
         if "sources" in rule:
             from cluster.client.selecting import SelectingSubscription  # loads the parser
 
             if rule.get("since") or rule.get("warm") or (isinstance(filter, str) and has_past(filter)):
                 raise FilterError("'sources' selects among live sources, so it cannot be combined with 'since'")
             selecting = SelectingSubscription(self._channel, self._streams, policy, filter, rule)
-            await self._open(selecting, [await selecting.first_text()], policy, initial, wakes)
+            await self._open(selecting, [await selecting.first_text()], policy, initial, wakes, keep)
             selecting.start()
             return selecting
         text = filter_text(filter, rule)
         subscription = Subscription(self._channel, self._streams, policy)
-        await self._open(subscription, [text], policy, initial, wakes)
+        await self._open(subscription, [text], policy, initial, wakes, keep)
         return subscription
 
     async def delete_group(self, name: str) -> bool:
@@ -229,8 +237,12 @@ class SubscribingClient:
         await self._channel.call(self._protocol.requests.set_context({name: checked.get(name) for name in given}))
 
     @opening
-    async def take_up(self, id: int) -> Subscription:
+    async def take_up(self, id: int, *, keep: bool = False) -> Subscription:
         """Resume and return a durable subscription that an earlier program left open. `held` lists their ids.
+
+        Args:
+            id: The subscription's id.
+            keep: As in `subscribe`.
 
         Raises:
             RefusedError: `held` has no such subscription.
@@ -245,6 +257,7 @@ class SubscribingClient:
         subscription = Subscription(self._channel, self._streams, cast(Policy, policy.removesuffix(PASSIVE)))
         subscription._filters = [filter]
         subscription._numbers = (id,)
+        subscription._on_close = "keep" if keep else "discard"
         self._streams[subscription._inbox] = subscription
         self._protocol.take_up((id,), subscription._inbox)
         subscription._end_if_due()
@@ -280,7 +293,13 @@ class SubscribingClient:
 
     @opening
     async def subscribe_many(
-        self, filters: Iterable[FilterLike], *, policy: Policy = "block", initial: Initial = "none", wakes: bool = True
+        self,
+        filters: Iterable[FilterLike],
+        *,
+        policy: Policy = "block",
+        initial: Initial = "none",
+        wakes: bool = True,
+        keep: bool = False,
     ) -> SubscriptionGroup:
         """Open several subscriptions that share one stream. The requests are pipelined, and all succeed or none does.
 
@@ -289,16 +308,18 @@ class SubscribingClient:
             policy: As in `subscribe`.
             initial: As in `subscribe`. A retained message is delivered once for each subscription that it matches.
             wakes: As in `subscribe`.
+            keep: As in `subscribe`.
 
         Raises:
             KittiwakeError: As in `subscribe`, for the first refused filter. The message includes its index.
         """
+        _check_keep(keep, is_durable=self._protocol.durable is not None)
         texts = [filter_text(filter) for filter in filters]
         if len(texts) > 1 and any(past is not None and past.before for _, past in map(split_past, texts)):
             raise FilterError("a group ends with its first subscription, so 'before' needs a stream of its own")
         await self._logged_in()
         group = SubscriptionGroup(self._channel, self._streams, policy)
-        await self._open(group, texts, policy, initial, wakes)
+        await self._open(group, texts, policy, initial, wakes, keep)
         return group
 
     def notifications(self) -> Notifications:
@@ -342,7 +363,9 @@ class SubscribingClient:
         policy: str,
         initial: Initial,
         wakes: bool,
+        keep: bool,
     ) -> None:
+        stream._on_close = "keep" if keep else "discard"
         if self._is_closed_after_stop:
             stream._filters, stream._numbers = filters, tuple(range(len(filters)))
             stream._finish("closed")
@@ -550,6 +573,11 @@ class SubscribingClient:
         self._channel.report_consumed()
         if not self._protocol.delivery.at_rest:
             self._report_later()
+
+
+def _check_keep(keep: bool, *, is_durable: bool) -> None:
+    if keep and not is_durable:
+        raise ConfigError("keep is for durable sessions and groups; durable is False")
 
 
 def _at_place(error: KittiwakeError, place: int) -> KittiwakeError:

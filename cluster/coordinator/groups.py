@@ -8,6 +8,9 @@ its client has been logged out for GONE_MS. In both cases a member that still ru
 Nothing here is stored. A restarted coordinator learns the groups from the connection points, and the owners from their
 heartbeats. It gives out no other stored partition until the leases of its predecessor have run out.
 
+A joining member can replace the group's filter. The earlier members are then *outdated* and get no share, so every
+partition moves to a member that has the new filter, and that member updates the partition's subscription.
+
 No notification depends on a lease for its delivery or its `redelivered` flag. The durable sessions guarantee those.
 """
 
@@ -17,6 +20,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from msgspec.msgpack import decode, encode
+from msgspec.structs import replace
 
 from cluster.coordinator.shared import SharedState
 from cluster.errors import RefusedError
@@ -40,6 +44,7 @@ MemberId = tuple[str, int, int]  # client id, instance, and the member's number 
 @dataclass(slots=True)
 class _Member:
     peer: Peer  # the connection point of its latest heartbeat
+    definition: GroupDefinition
     serial: int = 0
     heard_ms: int = 0
     online_ms: int = 0  # when its client was last known to be logged in
@@ -61,13 +66,18 @@ class _Group:
     def is_complete(self) -> bool:
         return self.created.issuperset(range(self.definition.partitions))
 
+    def change_filter(self, definition: GroupDefinition) -> None:
+        self.is_new &= not self.is_complete  # a failure from now on must not delete the queue
+        self.definition, self.was_complete, self.created = definition, False, set()
+
     def unowned(self) -> set[int]:
         return set(range(self.definition.partitions)).difference(*(one.owned for one in self.members.values()))
 
     def shares(self) -> Counter[MemberId]:
         """Return how many partitions each member should have. The oldest members get the remainder."""
-        working = [name for name, one in self.members.items() if one.action == "work"]
-        working = working or [name for name, one in self.members.items() if one.action == "standby"]
+        actions = {name: one.action for name, one in self.members.items() if one.definition == self.definition}
+        working = [name for name, action in actions.items() if action == "work"]
+        working = working or [name for name, action in actions.items() if action == "standby"]
         return Counter(working[number % len(working)] for number in range(self.definition.partitions) if working)
 
 
@@ -97,7 +107,7 @@ class GroupLeases:
                 reply = GroupAssignment(
                     heartbeat.member, heartbeat.serial, share=len(left or ()), is_complete=left == []
                 )
-            elif group := self._groups.get(group_id) or self._begin(group_id, heartbeat.definition):
+            elif group := self._groups.get(group_id) or self._begin(group_id, heartbeat):
                 self._admit(group, name, peer, heartbeat)
                 if heartbeat.serial <= group.members[name].serial:
                     return  # a heartbeat on the client's next connection has overtaken this one
@@ -116,14 +126,14 @@ class GroupLeases:
             return None
         return list(filter(sessions.stored_at, (f"{group_id}/{number}" for number in range(PARTITIONS_MAX))))
 
-    def _begin(self, group_id: str, wanted: GroupDefinition) -> _Group | None:
+    def _begin(self, group_id: str, heartbeat: GroupHeartbeat) -> _Group | None:
         """Prepare a group for its first member, or return None if the member must ask again. Raises RefusedError."""
-        sessions = self._sessions(group_id)
+        sessions, wanted = self._sessions(group_id), heartbeat.definition
         if sessions is None or group_id in self._deleting or not all(one in self.stored for one in sessions):
             return None
         stored = next(filter(None, (_definition(self.stored[one]) for one in sessions)), wanted)
-        if stored == wanted:
-            was_complete = sum(bool(self.stored[one].policy) for one in sessions) == wanted.partitions
+        if stored == wanted or _replaces(heartbeat, stored):
+            was_complete = sum(_definition(self.stored[one]) == wanted for one in sessions) == wanted.partitions
             return self._groups.setdefault(group_id, _Group(wanted, not sessions, was_complete))
         if stored.durable or any(map(self._shared.sessions.find, sessions)):
             raise RefusedError(disagreement(group_name(group_id), stored, wanted), code="group")
@@ -131,13 +141,16 @@ class GroupLeases:
         return None
 
     def _admit(self, group: _Group, name: MemberId, peer: Peer, heartbeat: GroupHeartbeat) -> None:
-        if heartbeat.definition != group.definition:
+        if name in group.members:
+            return
+        if heartbeat.definition != group.definition and not _replaces(heartbeat, group.definition):
             raise RefusedError(disagreement(heartbeat.group, group.definition, heartbeat.definition), code="group")
-        if name not in group.members:
-            if max(len(group.members), self._memberships[name[0]]) >= MEMBERS_MAX:
-                raise RefusedError(f"a group, and a client, can have at most {MEMBERS_MAX} members", code="group")
-            group.members[name] = _Member(peer)
-            self._memberships[name[0]] += 1
+        if max(len(group.members), self._memberships[name[0]]) >= MEMBERS_MAX:
+            raise RefusedError(f"a group, and a client, can have at most {MEMBERS_MAX} members", code="group")
+        if heartbeat.definition != group.definition:
+            group.change_filter(heartbeat.definition)
+        group.members[name] = _Member(peer, heartbeat.definition)
+        self._memberships[name[0]] += 1
 
     def _assign(self, group_id: str, name: MemberId, peer: Peer, heartbeat: GroupHeartbeat) -> GroupAssignment:
         group = self._groups[group_id]
@@ -146,7 +159,11 @@ class GroupLeases:
         member.peer, member.serial, member.action = peer, heartbeat.serial, heartbeat.action
         member.heard_ms = member.online_ms = self._shared.now_ms
         member.owned = (member.owned | group.unowned()).intersection(heartbeat.held)
-        group.created |= member.owned.intersection(heartbeat.ready)
+        is_outdated = member.definition != group.definition
+        for number in set() if is_outdated else member.owned.intersection(heartbeat.ready) - group.created:
+            group.created.add(number)
+            if stored := self.stored.get(client_id := f"{group_id}/{number}"):  # its next report can take a second
+                self.stored[client_id] = replace(stored, filter=group.definition.filter)
         if group.is_new or group.is_complete:
             self._known.add(group_id)
         free = group.unowned() if self._knows_owners(group_id) else group.unowned() & group.created
@@ -156,7 +173,9 @@ class GroupLeases:
         if before != (member.action, member.owned):
             self._prompt(group, name)
         is_complete = group.was_complete or group.is_complete
-        return GroupAssignment(heartbeat.member, heartbeat.serial, group_id, assigned, share, is_complete)
+        return GroupAssignment(
+            heartbeat.member, heartbeat.serial, group_id, assigned, share, is_complete, "", is_outdated
+        )
 
     def _knows_owners(self, group_id: str) -> bool:
         """Return False while a member may still have a lease from the previous coordinator."""
@@ -174,6 +193,9 @@ class GroupLeases:
         if group is None or group.members.pop(name, None) is None:
             return
         self._memberships[name[0]] -= 1
+        definitions = [one.definition for one in group.members.values()]
+        if definitions and group.definition not in definitions and not (group.created or group.was_complete):
+            group.change_filter(definitions[-1])  # the new filter was refused, or its member has died
         self._prompt(group, name)
         if not group.members:
             del self._groups[group_id]
@@ -243,6 +265,10 @@ class GroupLeases:
                 }
             )
         return rows
+
+
+def _replaces(heartbeat: GroupHeartbeat, existing: GroupDefinition) -> bool:
+    return heartbeat.replaces and replace(existing, filter=heartbeat.definition.filter) == heartbeat.definition
 
 
 def _definition(stored: StoredPartition) -> GroupDefinition | None:

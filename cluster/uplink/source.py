@@ -6,7 +6,6 @@ A notification that is delivered again is recognised by that position.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
@@ -34,7 +33,6 @@ SESSION_S = 30 * 86_400
 KEEP_ALIVE_US = 500_000
 
 _NOTIFIERS = (retention.WITHDRAWALS, retention.REMOVALS)
-_EXPIRY_LIMIT = re.compile(r"expires is \d+ s, the limit is (\d+) s")
 
 
 class _Subscription(NamedTuple):
@@ -177,7 +175,7 @@ class SubscribingSource(ProtocolClient, Source):
             self.owes_retained &= bool(self._pending)  # fulfilled once every request is answered
         elif isinstance(frame, frames.Dropped) and frame.reason != "closed":
             self.lost += frame.notifications
-        elif isinstance(frame, frames.Bye) and (limit := _EXPIRY_LIMIT.fullmatch(frame.reason)):
+        elif isinstance(frame, frames.Bye) and (limit := frames.EXPIRY_LIMIT.fullmatch(frame.reason)):
             self._expires_s, self.closing = int(limit[1]), RECONNECT  # the next login asks for the broker's limit
 
     def _resume(self, welcome: frames.Welcome) -> None:

@@ -51,6 +51,7 @@ nil. Its bytes reach the matchers unchanged.
 
 from __future__ import annotations
 
+import re
 from typing import Any, Literal
 
 import msgspec
@@ -87,8 +88,12 @@ PASSIVE = " wakes=false"
 
 LEASE_MS_MAX = 86_400_000
 
-REDELIVERED, GIVEN = 1, 2
-"""Flags of a durable notification (`Notify.redelivered`): possibly delivered before; a retained message."""
+EXPIRY_LIMIT = re.compile(r"expires is \d+ s, the limit is (\d+) s")
+"""Matches the reason of the Bye that refuses `Hello.expires_s`."""
+
+REDELIVERED, GIVEN, SUSPECT = 1, 2, 4
+"""Flags of a durable notification (`Notify.redelivered`): possibly delivered before; a retained message; has
+used half of its `max_deliver` deliveries, and should not share a batch with others."""
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True, tag_field="frame", gc=False):
@@ -357,6 +362,8 @@ class Settle(Frame, frozen=True, array_like=True, tag=9, gc=False):
     """uint64 positions of notifications that were passed to the application and are not acknowledged yet."""
     rejected: tuple[tuple[int, str], ...] = ()
     """(position, reason) of notifications that become dead letters at once. They are applied before the others."""
+    waiting: bytes = b""
+    """uint64 positions of notifications that the client refuses now or later. They stop using the receive window."""
 
 
 class Unpublish(Frame, frozen=True, array_like=True, tag=10, gc=False):
@@ -585,7 +592,9 @@ class GroupHeartbeat(Frame, frozen=True, array_like=True, tag=40, gc=False):
     held: list[int] = []
     """The partitions that the member is opening, reading or finishing."""
     ready: list[int] = []
-    """Those of them that have their subscription."""
+    """Those of them that have their subscription, with this member's filter."""
+    replaces: bool = False
+    """Whether the filter of this joining member replaces the group's."""
 
 
 # Frames sent by the connection point
@@ -1083,6 +1092,8 @@ class GroupAssignment(Frame, frozen=True, array_like=True, tag=100, gc=False):
     """Whether all partitions have their subscription. For `delete`, whether all are deleted."""
     refusal: str = ""
     """Why the request has failed, or ""."""
+    is_outdated: bool = False
+    """Whether another member has replaced the group's filter, so that this one gets no partitions."""
 
 
 # Frames for MQTT connections only; SDK clients may not send them

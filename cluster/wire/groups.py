@@ -87,4 +87,5 @@ def disagreement(name: str, existing: GroupDefinition, wanted: GroupDefinition) 
     """Return the error message for a member whose definition differs from its group's."""
     fields = [one for one in existing.__struct_fields__ if getattr(existing, one) != getattr(wanted, one)]
     has, asks = (" and ".join(f"{one}={getattr(side, one)!r}" for one in fields) for side in (existing, wanted))
-    return f"group {name!r} has {has}, but this member asks for {asks}; use another name, or delete the group first"
+    advice = "pass replace=True to change it" if fields == ["filter"] else "use another name, or delete the group first"
+    return f"group {name!r} has {has}, but this member asks for {asks}; {advice}"

@@ -29,6 +29,7 @@ STREAMS = ("a", "b", "cd")
 """Each letter is a filter, `exists a`. Two letters are a stream of `subscribe_many`."""
 QUIET_S = 0.004
 PICK = st.integers(0, 3)
+USAGE = st.sampled_from(["block", "bare", "keep"])
 
 
 def text_of(letter):
@@ -43,6 +44,7 @@ class DurableProgram(RuleBasedStateMachine):
         self.matching = set()  # the filters that are subscribed, in a stream that has not ended
         self.letters = {}  # by subscription id
         self.streams = {}
+        self.usages = {}
         self.handed = {}  # by stream: what the program has received, and neither finished nor refused
         self.published = 0
         self.client = None
@@ -51,11 +53,11 @@ class DurableProgram(RuleBasedStateMachine):
         is_manual=st.booleans(),
         window=st.sampled_from([64, 4]),
         first=st.sampled_from(STREAMS),
-        in_block=st.booleans(),
+        usage=USAGE,
         has_read=st.booleans(),
         crashes=st.booleans(),
     )
-    def start(self, is_manual, window, first, in_block, has_read, crashes):
+    def start(self, is_manual, window, first, usage, has_read, crashes):
         self.is_manual, self.window, self.crashes = is_manual, window, crashes
         self.stack.enter_context(mock.patch.object(streams, "ENDED_IDLE_S", 3600))
         self.stack.enter_context(mock.patch.object(unread, "LONG_LOOKS", unread.QUIET_LOOKS))
@@ -65,7 +67,7 @@ class DurableProgram(RuleBasedStateMachine):
         self.stack.callback(lambda: self.run(self.local.__aexit__(None, None, None)))
         self.publisher = self.run(self.local.connect("roof"))
         self._connect()
-        self.subscribe(first, in_block)
+        self.subscribe(first, usage)
         self.publish(["abcd"] * 3)
         if has_read:
             self._read(first, 100)
@@ -95,8 +97,8 @@ class DurableProgram(RuleBasedStateMachine):
             busy = "".join(other for other, handed in self.handed.items() if one in handed)
             self._finish(one, self._letters_of(one) - set(busy) if name == WIDE else self._letters_of(one) & set(name))
 
-    @rule(name=st.sampled_from(STREAMS), in_block=st.booleans())
-    def subscribe(self, name, in_block):
+    @rule(name=st.sampled_from(STREAMS), usage=USAGE)
+    def subscribe(self, name, usage):
         if name in self.streams:
             return
         held = {self.letters[id] for id in self.client.held}
@@ -105,12 +107,13 @@ class DurableProgram(RuleBasedStateMachine):
         if held.isdisjoint(name):
             self.matching |= set(name)
         if len(name) == 1:
-            stream = self.run(self.client.subscribe(text_of(name)))
+            stream = self.run(self.client.subscribe(text_of(name), keep=usage == "keep"))
             self.letters[stream.id] = name
         else:
-            stream = self.run(self.client.subscribe_many(map(text_of, name)))
+            stream = self.run(self.client.subscribe_many(map(text_of, name), keep=usage == "keep"))
             self.letters |= zip(stream.ids, name, strict=True)
-        self.streams[name] = self.run(stream.__aenter__()) if in_block else stream
+        self.streams[name] = self.run(stream.__aenter__()) if usage == "block" else stream
+        self.usages[name] = usage
 
     @rule()
     def notifications(self):
@@ -161,10 +164,12 @@ class DurableProgram(RuleBasedStateMachine):
     @rule(index=PICK)
     def close(self, index):
         name = self._pick(index)
-        self._advance(name)
+        keeps = self.usages.get(name) == "keep"
+        if not keeps:
+            self._advance(name)
         self.handed.pop(name, None)
         self.run(self.streams.pop(name).close())
-        for letter in name.strip(WIDE):
+        for letter in "" if keeps else name.strip(WIDE):
             self.matching.discard(letter)
             self.owed[letter].clear()
 
@@ -221,7 +226,7 @@ class DurableProgram(RuleBasedStateMachine):
             self.fail(0)
         for name in STREAMS:
             if any(self.owed[letter] for letter in name) or set(name) & set(map(self.letters.get, self.client.held)):
-                self.subscribe(name, in_block=True)
+                self.subscribe(name, "block")
         for _ in range(100):
             for name in self.streams:
                 while taken := self._read(name, 100):

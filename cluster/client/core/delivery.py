@@ -39,7 +39,7 @@ from cluster.client.core.served import LiveCopies, Served, ServedInContext, Serv
 from cluster.client.core.unsettled import QUEUED, RETURNING, Claims, End, Unsettled
 from cluster.errors import CodecError, RefusedError
 from cluster.wire.codec import decode
-from cluster.wire.frames import GIVEN, REDELIVERED, Dropped, Facts, Notify, NotifyPast, NotifyValid, Skipped
+from cluster.wire.frames import GIVEN, REDELIVERED, SUSPECT, Dropped, Facts, Notify, NotifyPast, NotifyValid, Skipped
 from cluster.wire.sequences import Watermarks
 
 KEPT_WINDOWS = 4
@@ -590,6 +590,8 @@ class Delivery:
                     positions,
                     bool(flags & GIVEN) if facts is None else facts.initial,  # initial
                     facts,
+                    None,  # _content
+                    flags & SUSPECT > 0,
                 )
                 for inbox in inboxes:
                     inbox.queue.append(notification)

@@ -214,6 +214,15 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
         """Whether the reading arrived late, after the rule had already advanced past its timestamp."""
         return self._rule_facts is not None and self._rule_facts.late
 
+    @property
+    def revoked(self) -> bool:
+        """Whether this member of a worker group may have lost the notification's partition to another member.
+
+        Check it before an effect that must not overtake a newer notification of the key, and skip the notification if
+        it is True. The group then delivers it again: requesting the next one no longer acknowledges it.
+        """
+        return self._positions is not None and self._positions.is_revoked()
+
     async def ack(self, *, upto: bool = False) -> None:
         """Acknowledge this notification, so that the durable session does not redeliver it.
 

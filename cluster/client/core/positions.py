@@ -55,6 +55,7 @@ class Positions:
         self.changed = changed
         self.acknowledge_earlier: Callable[[int], None] | None = None
         """Replaces the cumulative acknowledgement, if the application's stream merges several sessions."""
+        self.is_revoked: Callable[[], bool] = lambda: False  # a group's member replaces it; see `Notification.revoked`
         self.over: KittiwakeError | None = None
         """The error to raise for acknowledgements after the session or the client has ended."""
         self._outstanding: OrderedDict[int, State] = OrderedDict()  # in ascending order
@@ -62,6 +63,7 @@ class Positions:
         self._acked_ahead: set[int] = set()  # acknowledged positions above the last cumulative report
         self._unsent_acks: list[int] = []  # those of them that this connection has yet to report
         self._unsent_refusals: list[int] = []
+        self._unsent_waiting: list[int] = []  # refused positions whose window slots the broker has yet to free
         self._delayed_refusals: dict[int, object] = {}  # a token for each refusal that is reported later
         self._rejections: deque[tuple[int, str]] = deque(maxlen=window)  # the latest, with their reasons
         self._unsent_rejections: list[tuple[int, str]] = []  # those that are not yet reported on this connection
@@ -96,6 +98,7 @@ class Positions:
         self._prune_acked_ahead()
         self._unsent_acks = sorted(self._acked_ahead)
         self._unsent_refusals.clear()  # the broker redelivers all outstanding notifications anyway
+        self._unsent_waiting.clear()
         self._delayed_refusals.clear()
         self._unsent_rejections = list(self._rejections)
 
@@ -206,6 +209,8 @@ class Positions:
             self._set_state(position, "refused")
             self.hand(position)
             self._delayed_refusals[position] = token
+            self._unsent_waiting.append(position)
+            self.changed()
 
         def request() -> None:
             if self._delayed_refusals.get(position) is token and self.over is None:
@@ -276,8 +281,10 @@ class Positions:
         self._unsent_acks = []
         refused, self._unsent_refusals = self._unsent_refusals, []
         handed, self._unsent_handouts = sorted(self._unsent_handouts), set()
-        if singles or refused or handed:
-            frames.append(encode_frame(Settle(_column(singles), _column(refused), _column(handed))))
+        waiting, self._unsent_waiting = self._unsent_waiting, []
+        if singles or refused or handed or waiting:
+            settle = Settle(_column(singles), _column(refused), _column(handed), waiting=_column(waiting))
+            frames.append(encode_frame(settle))
         return frames
 
     def check(self) -> None:

@@ -10,6 +10,7 @@ A member's state is the action in its heartbeats. A stopped client sends "pause"
 
     work      asks for a share of the partitions
     standby   could not open a partition for UNOPENED_S, so asks only for what no other member wants
+    busy      has let other partitions wait for BUSY_S, so sends "standby" until it has run out of notifications
     pause     is not read by the application, so asks for nothing until the next `take`
     leave     has no timer and no readers; this state is final
 """
@@ -20,19 +21,21 @@ import asyncio
 import contextlib
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
+from typing import Literal
 
 from cluster.client.channel import Channel
 from cluster.client.connection import ClientConnection
 from cluster.client.core.notification import Notification
-from cluster.client.groups.options import GroupOptions, check_name
+from cluster.client.groups.options import EXPIRES_S, GroupOptions, check_name
 from cluster.client.groups.partition import PartitionReader
 from cluster.client.notices import LOG
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError
 from cluster.helpers.timeouts import time_limit
-from cluster.wire.frames import GroupAction, GroupAssignment, GroupHeartbeat, Settle, Welcome
+from cluster.wire.frames import EXPIRY_LIMIT, GroupAction, GroupAssignment, GroupHeartbeat, Settle, Welcome
 from cluster.wire.groups import LEASE_MS
 
 LEASE_S = LEASE_MS / 1000
@@ -47,8 +50,8 @@ SHARE_S = 2.0
 """How long `subscribe` waits for the other members to release the new member's share."""
 UNOPENED_S, STANDBY_S = 20.0, 60.0
 """After how long a member that cannot open a partition leaves the work to the others, and for how long."""
-HANDLING_S = 300.0
-"""How long the application may neither read nor finish a notification before it loses its partitions."""
+BUSY_S = 10.0
+"""How long the application may work on some partitions while others wait, before it offers those to other members."""
 LEAVING_S = 3.0
 """How long `delete_group` retries a refusal: longer than GONE_MS, when the coordinator drops a silent member."""
 
@@ -75,7 +78,7 @@ class Member:
         self._options, self._dropped, self._wake, self._failed = options, dropped, wake, failed
         self._loop = asyncio.get_running_loop()
         self._number = _register(channel, self._assigned)
-        self._state: GroupAction = "work"  # never "work" before `_standby_s`
+        self._state: GroupAction | Literal["busy"] = "work"  # never "work" before `_standby_s`
         self.joined = asyncio.Event()  # set when all partitions of the group exist, or the member has left
         self.readers: dict[int, PartitionReader] = {}  # the held partitions, whose readers may have ended
         self._draining: dict[int, float] = {}  # since when each partition is draining
@@ -95,6 +98,8 @@ class Member:
         self._active_s = self._read_s  # the application's latest read or acknowledgement
         self._has_progressed = False  # whether it has received or finished anything since the last heartbeat
         self._sent_s = self._due_s = self._lease_s = self._opening_s = self._standby_s = 0.0
+        self._lapsed_s = 0.0  # when the lease was last renewed after a gap
+        self._default_expires_s = EXPIRES_S
         self._warning = ""  # the latest, which is not repeated
         channel.dependants.append(self._fail)
         self._schedule(0)
@@ -114,7 +119,7 @@ class Member:
         while turns and len(taken) < limit:
             reader, _ = turns.popitem(last=False)
             queue, first = reader.queue, len(taken)
-            if not queue or not reader.is_ready or reader.number in self._draining:
+            if not queue or not reader.is_ready or reader.is_revoked or reader.number in self._draining:
                 continue
             if not reader.was_read:
                 reader.was_read = True
@@ -125,19 +130,41 @@ class Member:
                 if one.redelivered:
                     if any(reader.skips(one.position, former) for former in self._former[reader.number]):
                         continue
+                    if one._is_suspect:  # it gets a batch of its own
+                        limit = 0
+                        if taken:
+                            queue.appendleft(one)
+                            break
                     has_repeats = True
                     self._handed.pop((reader.number, one.position), None)
                 taken.append(one)
                 self._handed[reader.number, one.position] = reader, one
+                if not limit:
+                    break
             reader.delivery.unsettled.hand(reader.inbox, taken[first:])
             if has_repeats:  # they may crash the program again, and must count towards max_deliver
                 reader.channel.report_consumed()
             if queue:
                 turns[reader] = None
+                turns.move_to_end(reader, last=bool(limit) or first < len(taken))  # a suspect that has waited is next
+        if self._state == "busy" and not taken:
+            self._resume(now_s)
         return taken
 
     def _has_lease(self, now_s: float) -> bool:
         return now_s < self._lease_s and self._protocol.state == "open" and self._protocol.welcome is self._leased_on
+
+    def _is_revoked(self, reader: PartitionReader) -> bool:
+        """Implement `Notification.revoked`. Any thread may call it. `_check` then has the partition read again."""
+        reader.is_revoked = (
+            reader.is_revoked
+            or self._state == "leave"
+            or not self._has_lease(self._loop.time())
+            or reader.protocol.byes["taken_over"] > 0
+            or reader.started_s < self._released_s.get(reader.number, 0)
+            or (reader.channel.failure is not None and reader.started_s < self._lapsed_s)
+        )
+        return reader.is_revoked
 
     def acknowledge_handed(self) -> None:
         """Acknowledge what `take` has returned, unless the application does that itself."""
@@ -172,6 +199,7 @@ class Member:
         if reader.delivery.positions is not None:
             reader.delivery.positions.acknowledge_earlier = partial(self._acknowledge_earlier, reader)
             reader.delivery.positions.changed = partial(self._settled, reader)
+            reader.delivery.positions.is_revoked = partial(self._is_revoked, reader)
         if reader.refusal is not None:
             self._fail(reader.refusal)
         elif (
@@ -180,20 +208,25 @@ class Member:
             and not reader.connection.count
         ):
             self._not_opened(failure)
+        elif failure is not None and failure.code == "taken_over":
+            self._log_loss(f"another member has taken over partition {reader.number}")
         elif failure is None and reader.is_ready and reader.is_new and self.joined.is_set():
             self._warn("a partition had expired or was deleted, and its queued notifications are lost")
         # Reopening the partition would block its publishers again.
         if reader.protocol.byes["slow"] and self._loop.time() - self._active_s > LEASE_S:
             self._pause()
         if all(one.is_ready or one.channel.failure for one in self.readers.values()):
-            self._opening_s = 0
+            # Partitions that keep moving wait for `_step` to order them, or the first to open would starve the others.
+            self._opening_s = min(self._opening_s, self._loop.time() + 2 * STEP_S) if self._released_s else 0
         self._turns[reader] = None
         self._wake()
         self._step_within(0)
 
     def _not_opened(self, error: ConnectionLostError) -> None:
         reason = f"cannot open a partition, each of which needs a connection and a durable session: {error.reason}"
-        if self.joined.is_set() or error.code == "unreachable":
+        if not self._options.session.expires_s and (limit := EXPIRY_LIMIT.search(error.reason)):
+            self._default_expires_s = int(limit[1])
+        elif self.joined.is_set() or error.code == "unreachable":
             self._warn(f"{reason}; still trying")
         else:
             self._fail(RefusedError(f"group {self._options.name!r} {reason}", code=error.code))
@@ -207,10 +240,14 @@ class Member:
         elif now_s - self._unopened.setdefault(reader.number, now_s) > UNOPENED_S:
             self._stand_by(now_s)
         if reader.number in self._draining and (self._is_overdue(reader, now_s) or not self._is_handling(reader)):
+            if self._is_handling(reader):
+                self._log_loss(f"partition {reader.number} has exceeded handling_time ({self._options.handling_s:g} s)")
             self._unopened.pop(reader.number, None)
             del self.readers[reader.number], self._draining[reader.number]
             reader.close()
             self._released_s[reader.number] = now_s
+        elif reader.is_revoked and reader.channel.is_open:
+            reader.close()
         elif not reader.connection.count and reader.channel.is_open:
             is_at_limit = reader.protocol.byes["too_many"] > 3
             if is_at_limit or now_s - reader.started_s > LEASE_S:  # the next reader has the client's latest addresses
@@ -220,7 +257,7 @@ class Member:
     def _is_overdue(self, reader: PartitionReader, now_s: float) -> bool:
         """Return whether a draining partition has waited too long. Progress within one batch extends its time."""
         began_s = self._draining[reader.number]
-        return now_s - (began_s if self._read_s > began_s else self._active_s) > HANDLING_S
+        return now_s - (began_s if self._read_s > began_s else self._active_s) > self._options.handling_s
 
     def _is_handling(self, reader: PartitionReader) -> bool:
         returned = {one.position for one in reader.queue}  # a refused notification is pending again when it is back
@@ -228,7 +265,7 @@ class Member:
         return any(
             _is_pending(one) and not (source is reader and one.position in returned)
             for source, one in self._handed.values()
-            if source.number == reader.number and source.started_s >= since_s
+            if source.number == reader.number and source.started_s >= since_s and not source.is_revoked
         )
 
     def _count_drops(self, reader: PartitionReader) -> None:
@@ -247,6 +284,8 @@ class Member:
             self._state = "standby"
 
     def _pause(self) -> None:
+        if not self.joined.is_set():
+            return  # `subscribe` waits for the members whose filter it replaces, and no `take` could resume it
         if self._state != "leave":
             self._state = "pause"
         self._warn("nobody reads this member, so it gives up its partitions until it is read again")
@@ -267,8 +306,8 @@ class Member:
 
     def _step(self) -> None:
         now_s = self._loop.time()
-        is_busy = self._draining or not self.joined.is_set()
-        self._schedule(STEP_S if is_busy else HEARTBEAT_S / 4)
+        is_changing = self._draining or now_s < self._opening_s or not self.joined.is_set()
+        self._schedule(STEP_S if is_changing else HEARTBEAT_S / 4)
         # The latest stay even if they are finished, because the application may still pass one to `ack(upto=True)`.
         for place in list(self._handed)[: -self._protocol.delivery.full_window]:
             if not _is_pending(self._handed[place][1]):
@@ -276,16 +315,21 @@ class Member:
         for reader in list(self.readers.values()):
             if self._state != "leave":
                 self._check(reader, now_s)
-        self._turns = OrderedDict.fromkeys(one for one in self._turns if one.queue)
+        waiting = [one for one in self._turns if one.queue]
+        if now_s < self._opening_s:
+            waiting.sort(key=lambda one: one.queue[0].time)
+        self._turns = OrderedDict.fromkeys(waiting)
         if self._channel.stopped:
             self.joined.set()
         if self._channel.stopped or self._turns:
             self._wake()
-        if now_s - self._active_s > HANDLING_S and self._turns:
+        if now_s - self._active_s > self._options.handling_s and self._turns:
             self._pause()
-        elif self._state == "standby":
-            self._resume(now_s)
-        action: GroupAction = "pause" if self._channel.stopped else self._state
+        elif self._state == "work" and now_s - self._read_s > BUSY_S and not all(map(self._is_handling, waiting)):
+            self._state = "busy"
+        if 0 < self._lease_s <= now_s:
+            self._end_lease()
+        action = "pause" if self._channel.stopped else "standby" if self._state == "busy" else self._state
         beat = action, sorted(self.readers), sorted(number for number, one in self.readers.items() if one.is_ready)
         is_due = now_s >= self._due_s or self._protocol.welcome is not self._sent_on
         if (is_due or (self._is_answered and beat != self._sent)) and self._state != "leave":
@@ -302,10 +346,10 @@ class Member:
         self._has_progressed = False
 
     def _send(self, action: GroupAction, held: list[int], ready: list[int]) -> None:
-        name, filter, partition, _ = self._options
+        name, filter, partition, *_ = self._options
         self._serial += 1
-        definition = partition.definition(filter)
-        self._protocol.send(GroupHeartbeat(self._number, self._serial, name, action, definition, held, ready))
+        definition, replaces = partition.definition(filter), self._options.replaces and not self.joined.is_set()
+        self._protocol.send(GroupHeartbeat(self._number, self._serial, name, action, definition, held, ready, replaces))
         self._channel.flush()
 
     def _assigned(self, reply: GroupAssignment) -> None:
@@ -320,10 +364,18 @@ class Member:
             self._fail(RefusedError(reply.refusal, code="group"))
         if reply.partitions is None or now_s >= self._sent_s + LEASE_S:
             return
+        if not self._has_lease(now_s):
+            self._lapsed_s = now_s
+        if 0 < self._lease_s <= now_s:
+            self._end_lease()
+        if reply.is_outdated:
+            self._warn("another member has replaced the group's filter, so this one gets no more notifications")
         self._lease_s, self._leased_on = self._sent_s + LEASE_S, self._sent_on
         for number in self.readers.keys() - reply.partitions:
             self._draining.setdefault(number, now_s)
         window = max(1, self._protocol.delivery.full_window // max(1, reply.share))
+        expires_s = self._options.session.expires_s or self._default_expires_s
+        options = self._options._replace(session=replace(self._options.session, expires_s=expires_s))
         for number in reply.partitions:
             self._draining.pop(number, None)
             reader = self.readers.get(number)
@@ -332,7 +384,7 @@ class Member:
                     self._count_drops(reader)
                 self._opening_s = now_s + OPENING_S
                 reader = self.readers[number] = PartitionReader(
-                    self._connection, self._options, reply.group_id, number, window, self._arrived, self._reader_changed
+                    self._connection, options, reply.group_id, number, window, self._arrived, self._reader_changed
                 )
             if reader.queue:
                 self._turns[reader] = None
@@ -340,8 +392,17 @@ class Member:
         has_share = sum(one.is_ready for one in self.readers.values()) >= reply.share
         if reply.is_complete and not self.joined.is_set() and (has_share or now_s - self._began_s > SHARE_S):
             self.joined.set()
-            if not reply.share:
+            if not reply.share and not reply.is_outdated:
                 self._warn(f"other members have all {self._options.partition.partitions} partitions; standing by")
+
+    def _end_lease(self) -> None:
+        self._lease_s = 0
+        if self.readers:
+            self._log_loss(f"the lease of partitions {sorted(self.readers)} was not renewed for {LEASE_S:g} s")
+
+    def _log_loss(self, cause: str) -> None:
+        self._warning = ""  # every loss is logged
+        self._warn(f"{cause}; other members may repeat its unfinished notifications, and handle newer ones")
 
     # The end
 

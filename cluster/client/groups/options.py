@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from cluster.client.core.protocol import Durable
 from cluster.client.filters import filter_text, has_names, has_past
 from cluster.errors import ConfigError, FilterError, PolicyError
-from cluster.helpers.duration import seconds_of
+from cluster.helpers.duration import Duration, seconds_of
 from cluster.language.filter import FilterLike, as_filter
 from cluster.language.limits import WIDEST_LIMITS
 from cluster.rules.parser import parse_key
@@ -20,13 +20,19 @@ PARTITIONS = 24
 """The default, which divides evenly among 1, 2, 3, 4, 6, 8, 12 and 24 members or workers."""
 EXPIRES_S_MIN = 60
 """The expiry of a temporary group. A shorter one could delete a partition while it changes its owner."""
+EXPIRES_S = 30 * 86_400
+"""The default expiry of a durable group, unless the cluster's limit is lower."""
+HANDLING_S = 300.0
+"""The default `handling_time`."""
 
 
 class GroupOptions(NamedTuple):
     name: str
     filter: str  # in its canonical spelling, so that members may spell it differently
     partition: Partition  # the first one
-    session: Durable
+    session: Durable  # its `expires_s` is 0 if the application has given none
+    handling_s: float  # how long the application may neither read nor finish anything before it loses its partitions
+    replaces: bool  # whether `filter` replaces a different one
 
 
 def check_name(name: object) -> None:
@@ -54,7 +60,9 @@ def group_options(
     durable = bool(given.pop("durable", client_session is not None))
     session = _session(given, client_session or Durable(), durable)
     partition = Partition(policy, 0, partitions, durable, _key(given.pop("per", None)), bool(wakes))
-    return GroupOptions(name, _filter(filter, given), partition, session)
+    handling_s = _seconds("handling_time", given.pop("handling_time", HANDLING_S), 1)
+    replaces = bool(given.pop("replace", False))
+    return GroupOptions(name, _filter(filter, given), partition, session, handling_s, replaces)
 
 
 def _session(given: dict[str, Any], default: Durable, durable: bool) -> Durable:
@@ -63,13 +71,17 @@ def _session(given: dict[str, Any], default: Durable, durable: bool) -> Durable:
     if "expires" in given:
         if not durable:
             raise ConfigError("expires is for durable groups; durable is False")
-        try:
-            expires_s = math.ceil(seconds_of(given.pop("expires"), "expires"))
-        except (TypeError, ValueError, OverflowError) as error:
-            raise ConfigError(f"expires is not a finite duration: {error}") from error
-        _checked("expires in seconds", expires_s, EXPIRES_S_MIN)
+        expires_s = _seconds("expires", given.pop("expires"), EXPIRES_S_MIN)
     max_deliver = _checked("max_deliver", given.pop("max_deliver")) if "max_deliver" in given else default.max_deliver
     return Durable(expires_s, max_deliver, bool(given.pop("manual_ack", default.manual)))
+
+
+def _seconds(name: str, duration: Duration, least: int) -> int:
+    try:
+        seconds = math.ceil(seconds_of(duration, name))
+    except (TypeError, ValueError, OverflowError) as error:
+        raise ConfigError(f"{name} is not a finite duration: {error}") from error
+    return _checked(f"{name} in seconds", seconds, least)
 
 
 def _checked(name: str, value: object, least: int = 1, most: int = 2**31 - 1) -> int:
@@ -91,9 +103,10 @@ def _filter(filter: FilterLike, others: Mapping[str, Any]) -> str:
     text = filter_text(filter)
     advice = "for a rule, define a condition and subscribe the group to its results"
     conflicts = {
+        "a replay ('since', 'warm' or 'before'): its queue starts when it is created; read the past in a subscription "
+        "without a group": has_past(text) or not others.keys().isdisjoint(("since", "warm", "before", "partial")),
         f"the keyword {', '.join(others)}; {advice}": bool(others),
         "$names, because each client has its own context": has_names(text),
-        "'since' or 'warm', because its queue starts when it is created": has_past(text),
         f"a rule; {advice}": read_subscription(text, WIDEST_LIMITS)[1] is not None,
         "a lifetime": read_lifetime(text)[0] is not None,
     }

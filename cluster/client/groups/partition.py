@@ -55,6 +55,7 @@ class PartitionReader:
         self.is_ready = False  # whether the partition has the group's subscription
         self.is_new = False  # whether this reader has created it
         self.was_read = False  # whether the application has received any of its notifications
+        self.is_revoked = False  # whether `Notification.revoked` was True, so the application may skip some
         self.refusal: KittiwakeError | None = None
         self._options = options
         self._changed = changed
@@ -69,15 +70,18 @@ class PartitionReader:
         self.connection.start()
 
     def _opened(self, welcome: Welcome) -> None:
-        name, filter, first, _ = self._options
+        name, filter, first, *_ = self._options
         partition = first._replace(number=self.number)
-        for stored_filter, policy in self.protocol.left_behind.values():
+        for number, (stored_filter, policy) in self.protocol.left_behind.items():
             # The coordinator has compared them too, but its knowledge can be a second old.
-            if (stored_filter, policy) != (filter, str(partition)):
+            if (stored_filter, policy) == (filter, str(partition)):
+                self.is_ready = True
+            elif self._options.replaces and policy == str(partition):
+                self.protocol.requests.update(number, filter)
+            else:
                 other = partition_in(policy)
                 stored = GroupDefinition(stored_filter) if other is None else other.definition(stored_filter)
                 self.refusal = RefusedError(disagreement(name, stored, first.definition(filter)), code="group")
-            self.is_ready = self.refusal is None
         if not self.protocol.requests.count and self.channel.is_open:
             self.is_new = True
             self.delivery.open(self.protocol.requests.open(filter, str(partition)).number, self.inbox)
@@ -96,13 +100,17 @@ class PartitionReader:
     def finish(self, notifications: list[Notification]) -> None:
         """Acknowledge what the application has moved on from."""
         delivery = self.delivery
+        if self.is_revoked:
+            return
         if self.channel.failure is not None:  # `Unsettled` has ended with the connection, and `skips` repeats this
             for one in notifications:
                 one._of_session().took(one.position)
             return
         delivery.unsettled.finish(self.inbox, notifications)
         delivery.taken += len(notifications)
-        if delivery.taken >= delivery.report_at:
+        if notifications[0]._is_suspect:  # the next one may crash the program, which must not make this a dead letter
+            self.channel.report_consumed()
+        elif delivery.taken >= delivery.report_at:
             self.channel.flush_soon()
 
     def skips(self, position: int, former: PartitionReader) -> bool:

@@ -6,8 +6,9 @@ slot in the client's window only once that change is on disk; `Freed` carries th
 A crash brings back a notification that was removed while not in flight (*skipped*), and flags only the first window of
 the stored queue as redelivered. So until its removal is on disk, it takes a slot from the notifications behind it.
 
-A notification that is refused repeatedly is retried with exponential backoff. It keeps its window slot meanwhile, so a
-client that refuses everything applies the same backpressure as one that does not read.
+A notification that is refused repeatedly is retried with exponential backoff. One that the client reports as waiting
+for a retry is *exempt*: it widens the window by its own slot until it is settled. That is limited to one `flow` queue,
+so a client that refuses everything finally applies the same backpressure as one that does not read.
 """
 
 from __future__ import annotations
@@ -52,9 +53,31 @@ class DeliveryProgress:
     """The delivery state of one durable session. `frame_bytes` is the maximum size of a Notify frame."""
 
     __slots__ = (
-        "_config", "_connection", "_frame_bytes", "_freed", "_freed_bytes", "_newly_skipped", "_opens", "_queue",
-        "_refused", "_skipped", "_spared_upto", "_used", "_used_bytes", "delayed", "deliveries", "flight", "flow",
-        "has_unsaved_counts", "inherited_upto", "is_open", "ready", "sent", "window",
+        "_config",
+        "_connection",
+        "_exempt_bytes",
+        "_frame_bytes",
+        "_freed",
+        "_freed_bytes",
+        "_newly_skipped",
+        "_opens",
+        "_queue",
+        "_refused",
+        "_skipped",
+        "_spared_upto",
+        "_used",
+        "_used_bytes",
+        "delayed",
+        "deliveries",
+        "exempt",
+        "flight",
+        "flow",
+        "has_unsaved_counts",
+        "inherited_upto",
+        "is_open",
+        "ready",
+        "sent",
+        "window",
     )  # fmt: skip
 
     def __init__(self, queue: UnsettledQueue, config: Durable, flow: Flow, frame_bytes: int) -> None:
@@ -76,6 +99,9 @@ class DeliveryProgress:
         """The size in bytes of each notification in flight, by position."""
         self.delayed: dict[int, int] = NO_DICT
         """The retry time in ms of each refused notification in `flight`, by position."""
+        self.exempt: dict[int, int] = NO_DICT
+        """The size in bytes of each exempt notification, by position."""
+        self._exempt_bytes = 0
         self.deliveries: dict[int, int] = NO_DICT
         """How often each notification has been delivered to the application, by queue position.
 
@@ -116,9 +142,9 @@ class DeliveryProgress:
         self._connection += 1
         self.is_open = self._opens = False
         in_flight = sorted(self.flight)
-        self.flight = self.delayed = NO_DICT
+        self.flight = self.delayed = self.exempt = NO_DICT
         self._refused = self._skipped = self._newly_skipped = NO_LIST
-        self._used = self._used_bytes = self._freed = self._freed_bytes = self._spared_upto = 0
+        self._used = self._used_bytes = self._freed = self._freed_bytes = self._spared_upto = self._exempt_bytes = 0
         self.ready = NO_DEQUE
         return in_flight
 
@@ -147,7 +173,9 @@ class DeliveryProgress:
         """Merge positions into the send order."""
         self.ready = deque(sorted([*self.ready, *positions]))
 
-    def take(self, end: int, guard: Guard | None, withheld: list[OwedNotification]) -> list[NotifyBatch]:
+    def take(
+        self, end: int, guard: Guard | None, withheld: list[OwedNotification], max_deliver: int
+    ) -> list[NotifyBatch]:
         """Return the notifications that may be sent now, one batch per frame, and mark them as in flight.
 
         Args:
@@ -191,12 +219,12 @@ class DeliveryProgress:
                 self.sent = position
             # A rule's results and publications need different kinds of frame.
             if entries and (size + cost > self._frame_bytes or (entry.facts is None) != (entries[0].facts is None)):
-                out.append(self._batch(entries))
+                out.append(self._batch(entries, max_deliver))
                 entries, size = [], 0
             entries.append(entry)
             size += cost
         if entries:
-            out.append(self._batch(entries))
+            out.append(self._batch(entries, max_deliver))
         self.ready, self.flight = ready or NO_DEQUE, flight or NO_DICT
         self._spared_upto = 0
         if self._skipped and (head := self.next_to_send()) and self._slots_for(head.position) <= 0:
@@ -208,7 +236,7 @@ class DeliveryProgress:
         return self.window - self._used - bisect(self._skipped, position)
 
     def _spare_next(self) -> None:
-        slots = min(self.window - len(self.flight), SPARED_MAX)
+        slots = min(self.window + len(self.exempt) - len(self.flight), SPARED_MAX)
         space = self.flow.flight_bytes
         for entry in filter(None, map(self._queue.entries.get, islice(self.ready, slots))):
             self._spared_upto = entry.position
@@ -223,8 +251,10 @@ class DeliveryProgress:
         """
         return self._spared_upto and bisect(self.ready, self._spared_upto, hi=min(len(self.ready), SPARED_MAX))
 
-    def _batch(self, entries: list[OwedNotification]) -> NotifyBatch:
-        return NotifyBatch(entries, [entry.position in self.deliveries for entry in entries])
+    def _batch(self, entries: list[OwedNotification], max_deliver: int) -> NotifyBatch:
+        counts, half = self.deliveries, max(1, max_deliver // 2)
+        suspects = [index for index, one in enumerate(entries) if counts.get(one.position, 0) >= half] if counts else []
+        return NotifyBatch(entries, [entry.position in counts for entry in entries], suspects)
 
     # Acknowledgements and retries -------------------------------------------------------------------------------------
 
@@ -257,6 +287,17 @@ class DeliveryProgress:
             self.delayed = self.delayed or {}
             self.delayed[position] = now_ms + min(backoff_ms, RETRY_MS_MAX)
 
+    def make_exempt(self, positions: Iterable[int]) -> None:
+        """Free the window slots of notifications that wait for a retry, once the wider window is on disk."""
+        for position in positions:
+            has_space = len(self.exempt) < self.flow.queue_messages and self._exempt_bytes < self.flow.queue_bytes
+            if has_space and position in self.flight and position not in self.exempt:
+                self.exempt = self.exempt or {}
+                self.exempt[position] = size = self.flight[position]
+                self._exempt_bytes += size
+                self._freed += 1
+                self._freed_bytes += size
+
     def retry(self, position: int) -> None:
         self._free([position])
         self._refused = self._refused or []
@@ -266,6 +307,11 @@ class DeliveryProgress:
         """Stop tracking acknowledged or removed notifications. Their window slots are freed once that is on disk."""
         for position in positions if self.deliveries else ():
             self.deliveries.pop(position, None)
+        for position in filter(self.exempt.__contains__, positions) if self.exempt else ():
+            size = self.exempt.pop(position)
+            self._exempt_bytes -= size
+            self._freed -= 1  # its slot is free already
+            self._freed_bytes -= size
         in_flight = list(filter(self.flight.__contains__, positions))
         if len(in_flight) < len(positions) and self.is_connected:
             self._skipped, self._newly_skipped = self._skipped or [], self._newly_skipped or []
@@ -311,7 +357,8 @@ class DeliveryProgress:
         assert all(position in queue.entries for position in self.flight)
         assert all(position in queue.entries for position in self.deliveries)
         assert self.delayed.keys() <= self.flight.keys()
-        assert len(self.flight) <= min(self._used, self.window)
+        assert self.exempt.keys() <= queue.entries.keys()
+        assert len(self.flight) <= min(self._used, self.window) + len(self.exempt)
         assert all(position <= queue.stored for position in self.flight), "sent and not stored"
         assert not queue.unstored.intersection(self.flight), "sent and not stored"
 

@@ -7,7 +7,7 @@ from operator import attrgetter
 import msgspec
 
 from cluster.wire import columns
-from cluster.wire.frames import GIVEN, REDELIVERED, Facts, Notify
+from cluster.wire.frames import GIVEN, REDELIVERED, SUSPECT, Facts, Notify
 
 ENTRY_BYTES = 64
 """The approximate bytes per queued notification besides its payload and numbers. A rule's result counts twice."""
@@ -75,6 +75,8 @@ class NotifyBatch(msgspec.Struct, frozen=True):
     entries: list[OwedNotification]
     again: list[bool]
     """For each notification, whether it is flagged as redelivered."""
+    suspects: list[int]
+    """The indexes of those that are flagged SUSPECT."""
 
     def __len__(self) -> int:
         return len(self.entries)
@@ -93,6 +95,8 @@ class NotifyBatch(msgspec.Struct, frozen=True):
         runs: dict[RunKey, int] = {}
         run = [runs.setdefault(entry.run, len(runs)) for entry in self.entries]
         flags = [REDELIVERED * again | GIVEN * one.given for again, one in zip(self.again, self.entries, strict=True)]
+        for index in self.suspects:
+            flags[index] |= SUSPECT
         positions, payload, numbers = self.columns()
         return Notify(
             list(runs),

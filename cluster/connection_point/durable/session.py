@@ -425,7 +425,7 @@ class DurableSession(SessionQueue):
         if not self.progress.ready:
             return []
         withheld: list[OwedNotification] = []
-        batches = self.progress.take(self.reservations.last_sendable, guard, withheld)
+        batches = self.progress.take(self.reservations.last_sendable, guard, withheld, self.settlement.max_deliver)
         for entry in withheld:
             self.settlement.narrow(entry, b"")
         return batches
@@ -492,7 +492,7 @@ class DurableSession(SessionQueue):
             queue.next,  # next_position
             upto,
             queue.settled.pairs(),
-            self.progress.window,
+            self.progress.window + len(self.progress.exempt),  # all that may be in flight
             self.losses.unreported,
             reservations.saved_ranges() if reservations.serving else [],  # places
             reservations.given() if reservations.initials else [],

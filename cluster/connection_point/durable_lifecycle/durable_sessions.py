@@ -281,10 +281,13 @@ class DurableSessions:
         durable = session.durable
         if durable is None:
             raise Refusal("malformed", "Settle in a session that is not durable")
-        packed = frame.acknowledged, frame.handed, frame.refused
+        packed = frame.acknowledged, frame.handed, frame.refused, frame.waiting
         if any(len(column) % 8 for column in packed):
             raise Refusal("malformed", "the columns of Settle are not of uint64")
-        acknowledged, handed, refused = (columns.unpack(columns.UINT64, column) for column in packed)
+        acknowledged, handed, refused, waiting = (columns.unpack(columns.UINT64, column) for column in packed)
+        if waiting:
+            durable.progress.make_exempt(waiting)
+            durable.save()
         now_ms = self._clock.now_ms
         # An MQTT client acknowledges each message by itself, where the SDK sends batches.
         if not (

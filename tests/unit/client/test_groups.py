@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections import defaultdict
 from dataclasses import make_dataclass
 
 import pytest
@@ -12,7 +11,6 @@ import uvloop
 
 from actors.clients.dead_letters import letters_of
 from actors.commands.status import group_lines
-from cluster.client.groups import member
 from cluster.config import Config, Durable, Flow, config_from
 from cluster.errors import ConfigError, FilterError, PolicyError, RefusedError
 from cluster.language import F
@@ -23,48 +21,7 @@ from tests.support.cluster.faults import connection_points_of, crash, restart_co
 from tests.support.conversation import simulated
 from tests.support.waiting import take
 from tests.unit.client.blocking_support import blocking_program
-
-GROUP = {"group": "billing", "per": "truck", "durable": True, "partitions": 4}
-
-
-async def join(local, name=None, filter="n >= 0", user=None, **options):
-    client = await local.connect(name, user=user)
-    return client, await client.subscribe(filter, **GROUP | options)
-
-
-async def publish(local, numbers, user=None):
-    async with local.connect(user=user) as client:
-        await client.publish_many({"n": n, "truck": f"T{n % 20}"} for n in numbers)
-
-
-async def drain(stream, quiet_s=0.5):
-    taken = []
-    try:
-        while batch := await asyncio.wait_for(stream.take(), quiet_s):
-            taken += batch
-    except TimeoutError:
-        pass
-    return taken
-
-
-def numbers(notifications):
-    return sorted(one.attributes["n"] for one in notifications)
-
-
-def assert_in_order(notifications):
-    by_key = defaultdict(list)
-    for one in notifications:
-        by_key[one.attributes["truck"]].append(one.attributes["n"])
-    assert all(seen == sorted(seen) for seen in by_key.values())
-
-
-async def groups(local):
-    await asyncio.sleep(1.5)
-    return local.status().get("groups", [])
-
-
-def links_of(client, stream):
-    return [client._channel.link, *(one.channel.link for one in stream._member.readers.values())]
+from tests.unit.client.groups_support import GROUP, assert_in_order, drain, groups, join, links_of, numbers, publish
 
 
 @pytest.mark.parametrize("per", ["truck", None])
@@ -226,10 +183,9 @@ async def test_what_is_finished_after_a_lost_connection_is_not_repeated():
 
 
 @simulated
-async def test_handlers_that_outlast_the_time_limit_still_make_progress(monkeypatch):
-    monkeypatch.setattr(member, "HANDLING_S", 2)
+async def test_handlers_that_outlast_the_time_limit_still_make_progress():
     async with LocalCluster() as local:
-        _, stream = await join(local, partitions=1)
+        _, stream = await join(local, partitions=1, handling_time=2)
         await publish(local, range(3))
         for n in range(3):
             assert numbers(await stream.take(1)) == [n]
@@ -274,10 +230,9 @@ async def test_a_steady_member_is_not_stalled_while_it_works_on_other_partitions
 
 
 @simulated
-async def test_a_member_keeps_its_partition_while_it_acknowledges_a_long_batch(monkeypatch):
-    monkeypatch.setattr(member, "HANDLING_S", 3)
+async def test_a_member_keeps_its_partition_while_it_acknowledges_a_long_batch():
     async with LocalCluster() as local:
-        client, first = await join(local, partitions=1, manual_ack=True)
+        client, first = await join(local, partitions=1, manual_ack=True, handling_time=3)
         _, second = await join(local, partitions=1)
         await publish(local, range(12))
         for n, one in enumerate(await first.take(10)):
@@ -316,11 +271,10 @@ async def test_a_member_keeps_its_partitions_during_a_long_recovery():
 
 @pytest.mark.parametrize("blocks", [False, True])
 @simulated
-async def test_a_member_that_nobody_reads_gives_up_its_partitions(monkeypatch, blocks):
-    monkeypatch.setattr(member, "HANDLING_S", 300 if blocks else 5)
+async def test_a_member_that_nobody_reads_gives_up_its_partitions(blocks):
     flow = Flow(queue_messages=8, receive_window=4, stall_ms=11_000) if blocks else Flow()
     async with LocalCluster(config=Config(flow=flow)) as local:
-        _, unread = await join(local)
+        _, unread = await join(local, handling_time=300 if blocks else 5)
         _, stream = await join(local)
         taken, _ = await asyncio.gather(take(stream, 200), publish(local, range(200)))
         assert numbers(taken) == list(range(200))
@@ -345,6 +299,52 @@ async def test_a_member_that_disagrees_is_refused_and_changes_nothing(has_member
         assert [one["backlog"] for one in await groups(local)] == [5]
 
 
+@pytest.mark.parametrize("earlier", ["runs", "has left", "has left before a restart"])
+@simulated
+async def test_a_new_filter_replaces_the_old_one_and_the_queue_is_kept(earlier, caplog):
+    async with LocalCluster() as local:
+        _, old = await join(local, filter="n < 100", replace=True)
+        await publish(local, [*range(20), *range(100, 120)])
+        if earlier != "runs":
+            await old.close()
+        if earlier == "has left before a restart":
+            restart_coordinator(local)
+        with pytest.raises(RefusedError, match="pass replace=True"):
+            await join(local, filter="n >= 50")
+        with pytest.raises(RefusedError, match="use another name"):
+            await join(local, filter="n >= 50", per="n", replace=True)
+        _, new = await join(local, filter="n >= 50", replace=True)
+        await new.close()
+        _, new = await join(local, filter="n >= 50")
+        await publish(local, [*range(20, 40), *range(120, 140)])
+        assert await drain(old, 3) == []
+        assert numbers(await drain(new)) == [*range(20), *range(120, 140)]
+        assert [one["filter"] for one in await groups(local)] == ["n >= 50"]
+    assert any("has replaced the group's filter" in one for one in caplog.messages) == (earlier == "runs")
+
+
+@simulated
+async def test_a_new_filter_that_the_broker_refuses_changes_nothing():
+    async with LocalCluster() as local:
+        _, old = await join(local)
+        await publish(local, range(10))
+        with pytest.raises(FilterError):
+            await join(local, filter=f"truck == '{'x' * 20_000}'", replace=True)
+        await publish(local, range(10, 20))
+        assert numbers(await drain(old, 3)) == list(range(20))
+
+
+@pytest.mark.parametrize(
+    ("limit_s", "expires", "expected_s"), [(None, None, 30 * 86_400), (7200, None, 7200), (None, 90, 90)]
+)
+@simulated
+async def test_a_durable_group_expires_after_30_days_or_the_clusters_limit(limit_s, expires, expected_s):
+    async with LocalCluster(config=Config(durable=Durable(expires_s_max=limit_s)) if limit_s else None) as local:
+        await join(local, expires=expires)
+        partitions = local._assembly.roles[connection_points_of(local)[0]].machine.parts.resident_sessions.partitions
+        assert [one.expires_s for one in partitions.values()] == 4 * [expected_s]
+
+
 @simulated
 async def test_combinations_that_cannot_work_are_refused():
     async with LocalCluster() as local:
@@ -358,7 +358,9 @@ async def test_combinations_that_cannot_work_are_refused():
             ({"policy": "disconnect"}, PolicyError, "only block and drop_oldest"),
             ({"per": "a b"}, FilterError, "per is 'a b'"),
             ({"when": "n > 1"}, FilterError, "define a condition"),
-            ({"since": "1h"}, FilterError, "since"),
+            ({"since": "1h"}, FilterError, "cannot have a replay .* without a group$"),
+            ({"handling_time": 0}, ConfigError, "handling_time in seconds is 0"),
+            ({"keep": True, "durable": False}, ConfigError, "durable is False"),
             ({"filter": "n > 1 then when n > 2 per truck"}, FilterError, "a rule"),
             ({"filter": "n > $limit"}, FilterError, "context"),
             ({"filter": "n >"}, FilterError, "expected"),

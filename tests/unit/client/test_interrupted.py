@@ -10,6 +10,7 @@ import pytest
 
 from cluster.client import subscriber
 from cluster.client.core import unread
+from cluster.errors import ConfigError
 from cluster.testing import LocalCluster
 from tests.support.cluster.durable import durable, take
 from tests.support.cluster.faults import cut
@@ -199,6 +200,30 @@ async def test_an_orderly_close_unsubscribes_and_warns_of_unread_notifications(c
             assert client.held == {}
     (warning,) = caplog.messages
     assert "lab: closing Subscription(id=1, filter='n >= 0', policy='block') discards 96 unread" in warning
+
+
+@pytest.mark.parametrize("opening", ["subscribe", "subscribe_many", "take_up"])
+@pytest.mark.parametrize("ending", ["block", "close"])
+@simulated
+async def test_with_keep_an_orderly_close_keeps_the_queue_and_acknowledges_nothing(opening, ending, caplog):
+    async with LocalCluster() as local:
+        async with durable(local) as client:
+            await client.subscribe("n >= 0")
+        await publish(local, 100)
+        async with durable(local, held="close") as client:
+            argument = {"subscribe": "n >= 0", "subscribe_many": ["n >= 0"], "take_up": 0}[opening]
+            stream = await getattr(client, opening)(argument, keep=True)
+            await take(stream, 4)
+            await (stream.__aexit__(None, None, None) if ending == "block" else stream.close())
+            assert [one async for one in stream] == []
+            await asyncio.sleep(1)
+            assert client.held == {0: "n >= 0"}
+        async with durable(local) as client:
+            assert await numbers(await client.subscribe("n >= 0"), 97) == list(range(3, 100))
+        async with local.connect() as client:
+            with pytest.raises(ConfigError, match="keep is for durable"):
+                await client.subscribe("n >= 0", keep=True)
+    assert caplog.messages == []
 
 
 @simulated
