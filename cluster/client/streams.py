@@ -203,7 +203,8 @@ class Stream(abc.ABC):
         """Like `_take_out`, for a blocking stream, which hands the notifications out later."""
         taken = await self._take_out(limit)
         if self._may_prefetch and self._delivery.positions is not None:
-            self._delivery.unsettled.hand(self._inbox, taken, is_prefetch=True)
+            for notification in taken:
+                self._delivery.unsettled.hand(self._inbox, notification, is_prefetch=True)
         return taken
 
     async def _take_out(self, limit: int) -> list[Notification]:
@@ -232,21 +233,24 @@ class Stream(abc.ABC):
     def _hand(self, notifications: Sequence[Notification]) -> None:
         """Record that the application has received these durable notifications."""
         self._idle_since_s = None
-        self._delivery.unsettled.hand(self._inbox, notifications)
+        redelivered = False
+        for notification in notifications:
+            self._delivery.unsettled.hand(self._inbox, notification)
+            redelivered = redelivered or notification.redelivered
         if self._is_manual:
             self._delivery.taken += len(notifications)
         else:
             self._handed += notifications
-        for notification in notifications:
-            if notification.redelivered:  # it may crash the program again, and must count towards max_deliver
-                self._channel.report_consumed()
-                break
+        if redelivered:
+            # Report now: a redelivered notification may crash the program again, and must count towards max_deliver.
+            self._channel.report_consumed()
 
     def _acknowledge_previous(self) -> None:
         """Acknowledge the previously returned durable notifications, because the application has requested more."""
         handed, self._handed = self._handed, []
         delivery = self._delivery
-        delivery.unsettled.finish(self._inbox, handed)
+        for notification in handed:
+            delivery.unsettled.finish(self._inbox, notification)
         delivery.taken += len(handed)
         if delivery.taken >= delivery.report_at:
             self._channel.flush_soon()

@@ -22,7 +22,7 @@ from tests.properties.stateful import SETTINGS
 from tests.support.cluster.durable import HOME, durable
 from tests.support.cluster.faults import cut
 from tests.support.conversation import simulated_runner
-from tests.unit.client.blocking_support import Program
+from tests.support.waiting import deadline
 
 WIDE = "*"
 STREAMS = ("a", "b", "cd")
@@ -62,7 +62,7 @@ class DurableProgram(RuleBasedStateMachine):
         self.stack.enter_context(mock.patch.object(streams, "ENDED_IDLE_S", 3600))
         self.stack.enter_context(mock.patch.object(unread, "LONG_LOOKS", unread.QUIET_LOOKS))
         self.local = LocalCluster()
-        self.run = Program(self.stack.enter_context(simulated_runner()).get_loop(), self.local).run
+        self.loop = self.stack.enter_context(simulated_runner()).get_loop()
         self.run(self.local.__aenter__())
         self.stack.callback(lambda: self.run(self.local.__aexit__(None, None, None)))
         self.publisher = self.run(self.local.connect("roof"))
@@ -71,6 +71,13 @@ class DurableProgram(RuleBasedStateMachine):
         self.publish(["abcd"] * 3)
         if has_read:
             self._read(first, 100)
+
+    def run(self, awaitable):
+        async def bounded():
+            async with deadline():
+                return await awaitable
+
+        return self.loop.run_until_complete(bounded())
 
     def _connect(self):
         self.client = self.run(durable(self.local, manual_ack=self.is_manual, receive_window=self.window))

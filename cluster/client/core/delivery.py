@@ -33,10 +33,10 @@ import msgspec
 
 from cluster.client.core.columns import Run, columns_of, split, without
 from cluster.client.core.inbox import Inbox
-from cluster.client.core.notification import Notification, decode_numbers
+from cluster.client.core.notification import Claims, Notification, decode_numbers
 from cluster.client.core.positions import Positions
 from cluster.client.core.served import LiveCopies, Served, ServedInContext, ServedPast
-from cluster.client.core.unsettled import QUEUED, RETURNING, Claims, End, Unsettled
+from cluster.client.core.unsettled import QUEUED, RETURNING, End, Unsettled
 from cluster.errors import CodecError, RefusedError
 from cluster.wire.codec import decode
 from cluster.wire.frames import GIVEN, REDELIVERED, SUSPECT, Dropped, Facts, Notify, NotifyPast, NotifyValid, Skipped
@@ -206,7 +206,7 @@ class Delivery:
         self._inboxes.clear()
         self._served.clear()
         self._closing_numbers.clear()
-        self.unsettled.clear()
+        self.unsettled.notifications.clear()
         self.wide = None
         self._routes_stale = True
 
@@ -552,7 +552,8 @@ class Delivery:
         touched: set[Inbox] = set()
         seen = positions.highest  # a redelivery is never given back; see `unsettled.py`
         routes, returning = self._durable_routes, self.unsettled.returning
-        add, offset = self.unsettled.add, positions.offset
+        owned, offset = self.unsettled.notifications, positions.offset
+        self.unsettled.prune_if_due()
         start = ids_start = 0
         for run, sequence, length, match_count, position, flags, facts in zip(
             of_run,
@@ -570,7 +571,7 @@ class Delivery:
             elif facts is not None and facts.what == "ended":
                 touched |= self._end_rule(frame.numbers[ids_start:ids_end], frame.payload[start:end], offset + position)
                 self.taken += 1
-                positions.pass_over(position)
+                positions.settle(position)
             else:
                 key = frame.numbers[ids_start:ids_end]
                 if returning and position > seen:
@@ -592,15 +593,18 @@ class Delivery:
                     facts,
                     None,  # _content
                     flags & SUSPECT > 0,
+                    claims,
                 )
                 for inbox in inboxes:
                     inbox.queue.append(notification)
                 touched.update(inboxes)
                 if claims:
-                    add(offset + position, notification, claims.copy())
+                    if position <= seen:
+                        self.unsettled.supersede(offset + position)
+                    owned[offset + position] = notification
                 else:
                     self.taken += 1
-                    positions.pass_over(position)
+                    positions.settle(position)
             start, ids_start = end, ids_end
         if not touched:
             # No stream wakes up to report these, and a replay waits for the space that they take in the broker's queue.

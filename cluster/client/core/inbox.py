@@ -24,6 +24,7 @@ class Inbox:
         is_wide: Whether it receives the notifications of all subscriptions.
         attribute: The key attribute of a `latest_per_key` policy.
         aside: Whether the stream is set aside as unread, and so uses no shared credit (`unread.py`).
+        claim: Marks the durable notifications that this stream has taken. The inbox itself would form a cycle.
         is_returning: Whether durable notifications of the stream are being given back to the broker.
         head: The value of `first` at the last inspection.
         idle: The number of inspections for which `head` has not changed.
@@ -35,6 +36,7 @@ class Inbox:
 
     __slots__ = (
         *("aside", "attribute", "closed", "dropped", "head", "idle", "failure", "numbers", "overflows", "idle_limit"),
+        "claim",
         *("fetched", "is_abandoned", "is_returning", "is_wide", "policy", "queue", "skipped", "warned", "was_read"),
     )
 
@@ -44,6 +46,7 @@ class Inbox:
         self.dropped: Counter[str] = Counter()
         self.skipped: Counter[str] = Counter()
         self.numbers: set[int] = set()
+        self.claim = object()
         self.closed = self.is_abandoned = self.is_returning = self.is_wide = False
         try:
             parsed = policy_of(policy)

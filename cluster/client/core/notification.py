@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import struct
+from collections.abc import Mapping
 from typing import Any, TypeVar, cast
 
 import msgspec
@@ -21,6 +22,9 @@ from cluster.wire.origin import Origin, origin_of
 from cluster.wire.results import PUBLISHER_PREFIX, SCOPE_ATTRIBUTE, take_facts
 
 T = TypeVar("T")
+
+Claims = Mapping[int, object]
+"""The state of each subscription's claim on a durable notification, by number; see `unsettled.py`."""
 
 _attributes = msgspec.msgpack.Decoder(dict[str, Value])
 _unpack_one = struct.Struct("<I").unpack
@@ -65,6 +69,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
     _content: Content | None = None
     _is_suspect: bool = False
     """Whether it may be what made the application fail, so that it must not share a batch with others."""
+    _claims: Claims | None = None
 
     @property
     def attributes(self) -> dict[str, Any]:
@@ -282,7 +287,7 @@ class Notification(msgspec.Struct, gc=False, eq=False, weakref=False):
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle everything but the durable session, which belongs to this process."""
-        return Notification, msgspec.structs.astuple(msgspec.structs.replace(self, _positions=None))
+        return Notification, msgspec.structs.astuple(msgspec.structs.replace(self, _positions=None, _claims=None))
 
     def __repr__(self) -> str:
         if self._rule_facts is not None:

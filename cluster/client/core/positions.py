@@ -136,13 +136,10 @@ class Positions:
         return position in self._handed_out
 
     def took(self, position: int) -> None:
-        """Record that a notification was consumed, which acknowledges it unless acknowledgement is manual."""
+        """Record that the application has a notification, which it must acknowledge itself."""
         if self._outstanding.get(position) == "queued":
-            if self.manual:
-                self._outstanding[position] = "taken"
-                self.queued -= 1
-            else:
-                self._settle(position)
+            self._outstanding[position] = "taken"
+            self.queued -= 1
 
     def is_outstanding(self, position: int) -> bool:
         return position in self._outstanding
@@ -165,10 +162,6 @@ class Positions:
                 self._handed_out.discard(position)
         return self.is_pending(position)
 
-    def pass_over(self, position: int) -> None:
-        """Acknowledge a notification that no stream receives."""
-        self._settle(position)
-
     def settle_like(self, former: Positions, position: int) -> bool:
         """Repeat the acknowledgement or rejection of an earlier reader of the session. Return False if it had none."""
         if position > former.highest or position in former._outstanding:
@@ -176,7 +169,7 @@ class Positions:
         for rejected, reason in former._rejections:
             if rejected == position:
                 self.reject(position, reason)
-        self._settle(position)
+        self.settle(position)
         return True
 
     def acknowledge(self, position: int, *, upto: bool) -> None:
@@ -189,9 +182,9 @@ class Positions:
                 first = next(iter(self._outstanding))
                 if first > position:
                     break
-                self.queued -= self._remove(first) == "queued"
+                self.settle(first)
         else:
-            self._settle(position)
+            self.settle(position)
         self.changed()
 
     def refuse(self, position: int) -> None:
@@ -229,7 +222,7 @@ class Positions:
             rejection = position, reason.encode(errors="replace")[:REASON_BYTES].decode(errors="ignore")
             self._rejections.append(rejection)
             self._unsent_rejections.append(rejection)
-            self._settle(position)
+            self.settle(position)
             self.changed()
 
     def _raise_if_over(self) -> None:
@@ -240,23 +233,21 @@ class Positions:
         """Stop tracking the notifications that the broker has dropped, except those still queued in the client."""
         for position in positions:
             if self._outstanding.get(position) != "queued":
-                self._remove(position)
+                self.settle(position, is_reported=False)
 
-    def _remove(self, position: int) -> State | None:
-        self._handed_out.discard(position)
-        self._unsent_handouts.discard(position)
-        if self.refused or self._requeued:
-            self.refused.discard(position)
-            self._requeued.pop(position, None)
-        self._delayed_refusals.pop(position, None)
-        return self._outstanding.pop(position, None)
-
-    def _settle(self, position: int) -> None:
-        state = self._remove(position)
+    def settle(self, position: int, is_reported: bool = True) -> None:
+        """Acknowledge a notification that every stream has finished, or that none receives."""
+        state = self._outstanding.pop(position, None)
         if state is None:
             return
         self.queued -= state == "queued"
-        if self._outstanding and position > next(iter(self._outstanding)):  # above `upto`, without the call
+        self._handed_out.discard(position)
+        self._unsent_handouts.discard(position)
+        if self.refused or self._requeued or self._delayed_refusals:
+            self.refused.discard(position)
+            self._requeued.pop(position, None)
+            self._delayed_refusals.pop(position, None)
+        if is_reported and self._outstanding and position > next(iter(self._outstanding)):  # above `upto`
             self._acked_ahead.add(position)
             self._unsent_acks.append(position)
 

@@ -23,8 +23,6 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from itertools import groupby
-from operator import itemgetter
 from typing import Literal
 
 from cluster.client.channel import Channel
@@ -118,7 +116,7 @@ class Member:
             return taken
         while turns and len(taken) < limit:
             reader, _ = turns.popitem(last=False)
-            queue, first = reader.queue, len(taken)
+            queue = reader.queue
             if not queue or not reader.is_ready or reader.is_revoked or reader.number in self._draining:
                 continue
             if not reader.was_read:
@@ -134,20 +132,21 @@ class Member:
                         limit = 0
                         if taken:
                             queue.appendleft(one)
+                            turns[reader] = None
+                            turns.move_to_end(reader, last=False)
                             break
                     has_repeats = True
                     self._handed.pop((reader.number, one.position), None)
                 taken.append(one)
+                reader.delivery.unsettled.hand(reader.inbox, one)
                 self._handed[reader.number, one.position] = reader, one
                 if not limit:
                     break
-            reader.delivery.unsettled.hand(reader.inbox, taken[first:])
             if has_repeats:  # they may crash the program again, and must count towards max_deliver
                 reader.channel.report_consumed()
             if queue:
                 turns[reader] = None
-                turns.move_to_end(reader, last=bool(limit) or first < len(taken))  # a suspect that has waited is next
-        if self._state == "busy" and not taken:
+        if not taken and self._state == "busy":
             self._resume(now_s)
         return taken
 
@@ -168,11 +167,17 @@ class Member:
 
     def acknowledge_handed(self) -> None:
         """Acknowledge what `take` has returned, unless the application does that itself."""
-        if self._options.session.manual:
-            return
-        for reader, handed in groupby(self._handed.values(), itemgetter(0)):
-            reader.finish([one for _, one in handed])
-        self._handed.clear()
+        while self._handed and not self._options.session.manual:
+            _, (reader, one) = self._handed.popitem(last=False)
+            if reader.is_revoked:
+                continue
+            delivery = reader.delivery
+            delivery.unsettled.finish(reader.inbox, one)
+            delivery.taken += 1
+            if one._is_suspect:  # the next one may crash the program, which must not make this one a dead letter
+                reader.channel.report_consumed()
+            elif delivery.taken >= delivery.report_at:
+                reader.channel.flush_soon()
 
     def _acknowledge_earlier(self, reader: PartitionReader, position: int) -> None:
         """Implement `ack(upto=True)`, which covers the earlier notifications of all partitions."""

@@ -13,7 +13,6 @@ from collections.abc import Callable
 from cluster.client.channel import Channel
 from cluster.client.connection import Callbacks, ClientConnection
 from cluster.client.core.inbox import Inbox
-from cluster.client.core.notification import Notification
 from cluster.client.core.protocol import ClientProtocol
 from cluster.client.core.requests import Request
 from cluster.client.groups.options import GroupOptions
@@ -96,22 +95,6 @@ class PartitionReader:
         if self.delivery.positions is not None and error.code != "closed":
             self.delivery.positions.over = None  # a late `ack` is no error, and the next reader repeats it
         self._changed(self)
-
-    def finish(self, notifications: list[Notification]) -> None:
-        """Acknowledge what the application has moved on from."""
-        delivery = self.delivery
-        if self.is_revoked:
-            return
-        if self.channel.failure is not None:  # `Unsettled` has ended with the connection, and `skips` repeats this
-            for one in notifications:
-                one._of_session().took(one.position)
-            return
-        delivery.unsettled.finish(self.inbox, notifications)
-        delivery.taken += len(notifications)
-        if notifications[0]._is_suspect:  # the next one may crash the program, which must not make this a dead letter
-            self.channel.report_consumed()
-        elif delivery.taken >= delivery.report_at:
-            self.channel.flush_soon()
 
     def skips(self, position: int, former: PartitionReader) -> bool:
         """Settle a repeated notification if the application has finished it on an earlier connection."""

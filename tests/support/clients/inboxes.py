@@ -7,8 +7,8 @@ def consume(delivery, inbox):
     if not one.position:
         delivery.took(one)
         return one
-    delivery.unsettled.hand(inbox, [one])
+    delivery.unsettled.hand(inbox, one)
     if not one._positions.manual:
-        delivery.unsettled.finish(inbox, [one])
+        delivery.unsettled.finish(inbox, one)
     delivery.taken += 1
     return one

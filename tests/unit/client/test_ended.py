@@ -24,7 +24,8 @@ class Session:
         positions = self.delivery.positions
         positions.arrived(position)
         queue.append(Notification(("sensor", 1, 0), 0, b"", numbers, 0, position=position, _positions=positions))
-        self.delivery.unsettled.add(position, queue[-1], dict.fromkeys(numbers, QUEUED))
+        queue[-1]._claims = dict.fromkeys(numbers, QUEUED)
+        self.delivery.unsettled.notifications[position] = queue[-1]
 
     def end_subscription(self):
         self.delivery.detach(self.inbox)

@@ -119,7 +119,7 @@ async def test_a_busy_member_gives_up_the_partitions_that_it_is_not_working_on(c
         assert_in_order([job, *others, *rest])
         assert not any(one.redelivered for one in others)
         assert [len(one["partitions"]) for one in (await groups(local))[0]["members"]] == [2, 2]
-    assert caplog.messages == []
+        assert caplog.messages == []
 
 
 @simulated

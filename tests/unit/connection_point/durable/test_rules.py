@@ -133,11 +133,11 @@ async def test_each_later_program_learns_that_a_rule_has_ended() -> None:
             await client.subscribe(rule)
         await publish(publisher, *range(1, 22))
         async with durable(local) as client:
-            await until(lambda: bool(client._protocol.delivery.failures))
+            await until(lambda: bool(client._protocol.delivery.unsettled.ends))
         crash(local, HOME)
         await publish(publisher, 1)
         async with durable(local) as client:
-            await until(lambda: bool(client._protocol.delivery.failures))
+            await until(lambda: bool(client._protocol.delivery.unsettled.ends))
             with pytest.raises(RefusedError, match="counts 20 at most"):
                 await anext(await client.subscribe(rule))
             await until(lambda: not gauge(local, "folds"))
