@@ -267,7 +267,7 @@ class Parts:
             watch=self.will_watch,
         )
         run_tokens = self.run_tokens = RunTokens(table, out, journal)
-        self.deletions = Deletions(counters, connections.refusal_log)
+        self.deletions = Deletions(counters, RefusalLog(clock, out))
         durable_sessions = self.durable_sessions = DurableSessions(
             tokens=run_tokens,
             readers=ExpectedReaders(clock, table, resident_sessions, connections.stall_ms),
@@ -324,7 +324,7 @@ class Parts:
             memory_receiver=self.memory_receiver,
             lifetimes=rule_runner.lifetimes,
             counters=counters,
-            end_durable=durable_sessions.end,
+            end_durable=durable_sessions.end_moved,
         )
         self.shedding = Shedding(
             clock, table, out, self.client_moves, KeyHints(membership, table, forwarder, divisions)

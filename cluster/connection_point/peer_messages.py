@@ -290,10 +290,10 @@ class PeerMessages:
             case DisconnectClients(is_leaving):
                 parts.login.stops = True  # or disconnected clients would reconnect before the port closes
                 parts.availability.update()
-                parts.run_tokens.stop_holding()
                 parts.journal.tick()  # no other tick may follow
                 if not is_leaving:
                     self.is_closing = True
+                    parts.run_tokens.stop_holding()
                     parts.held_wills.stop(self._table.connections.values())
                 for connection in list(self._table.connections.values()):
                     if is_leaving and connection.is_mqtt:

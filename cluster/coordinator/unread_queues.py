@@ -41,10 +41,11 @@ class UnreadQueues:
     def ended(self, message: DurableEnded) -> None:
         if message.cause is None or not message.unread:
             return
-        deleted = self._shared.stored.deleted
-        deleted[message.client_id], self._has_changed = (message.cause, message.unread), True
-        for client_id in list(islice(deleted, max(len(deleted) - DELETIONS_KEPT, 0))):
-            del deleted[client_id]
+        if message.cause != "removed":  # else whoever gets this client id next is another user or sink
+            deleted = self._shared.stored.deleted
+            deleted[message.client_id], self._has_changed = (message.cause, message.unread), True
+            for client_id in list(islice(deleted, max(len(deleted) - DELETIONS_KEPT, 0))):
+                del deleted[client_id]
         if subject := _subject(message.client_id):
             earlier, _ = self._recent.get((subject, message.cause), (0, 0))
             self._recent[subject, message.cause] = earlier + message.unread, self._shared.now_ms
@@ -64,7 +65,7 @@ class UnreadQueues:
             self._recent = {key: one for key, one in self._recent.items() if one[1] > since_ms}
 
     def faults(self) -> Iterator[Fault]:
-        return self._deletions("expired", "start its reader; what was published since then has not been queued")
+        return self._deletions({"expired"}, "start its reader; what was published since then has not been queued")
 
     def warnings(self) -> Iterator[Fault]:
         """Yield the queues that will expire unread, and those that somebody has deleted on purpose."""
@@ -79,11 +80,11 @@ class UnreadQueues:
             unread = sum(one.backlog for one in queues)
             text = f"{subject} has had no reader for {away}; its {unread:,} unread notifications expire in {left}"
             yield Fault("broker", subject, "problem", text, "start a member or the sink, or else remove it")
-        yield from self._deletions("deleted", "none, if it or its user was removed on purpose")
+        yield from self._deletions({"deleted", "removed"}, "none, if it or its user was removed on purpose")
 
-    def _deletions(self, wanted: Deletion, advice: str) -> Iterator[Fault]:
+    def _deletions(self, wanted: set[Deletion], advice: str) -> Iterator[Fault]:
         for (subject, cause), (unread, at_ms) in sorted(self._recent.items()):
-            if cause == wanted:
+            if cause in wanted:
                 ago = duration_text((self._shared.now_ms - at_ms) / 1000)
                 verb = "expired" if cause == "expired" else "was deleted"
                 text = f"the queue of {subject} {verb} {ago} ago, with {unread:,} unread notifications"

@@ -11,7 +11,7 @@ import msgspec
 
 from cluster.messages.base import Message
 
-Deletion = Literal["expired", "deleted", "ended", "unsubscribed", "disconnected"]
+Deletion = Literal["expired", "deleted", "removed", "ended", "unsubscribed", "disconnected"]
 """Why unread notifications were deleted; see `connection_point/clients/deletions.py`."""
 
 
@@ -93,7 +93,7 @@ class DurableEnded(Message, frozen=True, array_like=True, tag=83, gc=False):
 
     client_id: str
     cause: Deletion | None = None
-    """Set if the session's reader must be notified when it returns."""
+    """Set if the coordinator is to report the unread notifications."""
     unread: int = 0
 
 

@@ -241,9 +241,12 @@ DELIVERY = (
         "unread_deleted",
         CONNECTION_POINT,
         "Unread notifications that were deleted: their durable session has `expired`, was `deleted` with its group, "
-        "sink, condition or user, or was `ended` by its client, or the client has `unsubscribed`, or has "
-        "`disconnected` without a durable session.",
-        {cause: f"unread_{cause}" for cause in ("expired", "deleted", "ended", "unsubscribed", "disconnected")},
+        "was `removed` with its sink, condition or user, or was `ended` by its client; or the client has "
+        "`unsubscribed`, or has `disconnected` without a durable session.",
+        {
+            cause: f"unread_{cause}"
+            for cause in ("expired", "deleted", "removed", "ended", "unsubscribed", "disconnected")
+        },
         label="cause",
     ),
     _counter(

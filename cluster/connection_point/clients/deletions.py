@@ -10,7 +10,8 @@ from cluster.messages.sessions import Deletion
 
 _CAUSES: Final[dict[Deletion, str]] = {
     "expired": "its session has expired; it also misses what is published until it returns",
-    "deleted": "its session, group, sink, condition or user was removed",
+    "deleted": "its worker group was deleted",
+    "removed": "its sink, condition or user was removed",
     "ended": "it has ended its session",
     "unsubscribed": "it has closed a durable subscription",
     "disconnected": "its connection has ended, and its session is not durable",
@@ -20,9 +21,9 @@ _CAUSES: Final[dict[Deletion, str]] = {
 class Deletions:
     def __init__(self, counters: Counters, log: RefusalLog) -> None:
         self._counters = counters
-        self._log = log
+        self.log = log
 
     def report(self, client_id: str, unread: int, cause: Deletion) -> None:
         if unread:
             self._counters[DELETED_FOR[cause]] += unread
-            self._log.write_about(f"{unread:,} unread notifications deleted", client_id, "", _CAUSES[cause])
+            self.log.write_about(f"{unread:,} unread notifications deleted", client_id, "", _CAUSES[cause])

@@ -254,7 +254,7 @@ class RunningConditions:
                 continue
             name, session = part_of(client_id)[0], self._table.sessions[durable.number]
             if self._is_gone(name, generation_of(durable.instance)) or self._is_used_up(session):
-                self._durable_sessions.end(session, "deleted")
+                self._durable_sessions.end(session, "removed")
             elif generation_of(durable.instance) <= self._version:
                 self._connect(self._definitions[name], client_id, durable.instance, is_held=self._must_wait(session))
         self._divisions.advance()

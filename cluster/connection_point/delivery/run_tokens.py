@@ -40,7 +40,7 @@ class RunTokens:
         self._ready: defaultdict[int, list[int]] = defaultdict(list)  # by exit point
         self._is_due = False  # whether the ready tokens are sent in this round rather than after the next tick
         self.is_saturated = False  # reported to the exit points
-        self.may_hold = True  # False while the connection point stops, because its queues will not shrink any more
+        self.may_hold = True  # False while the cluster stops, because the queues will not shrink any more
         self._recoveries = 0  # a recovery invalidates all earlier tokens
 
     def hold_until_admitted(self, session: Session, position: Position, tokens: list[Token]) -> None:

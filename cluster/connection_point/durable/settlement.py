@@ -247,6 +247,8 @@ class Settlement:
             is_unsent = oldest > position and oldest not in self._progress.flight
             if entry is not None and is_unsent and not self.blocks(entry.numbers):
                 self._drop(entry, QUOTA)
+        if len(self._progress.ready) > 2 * len(entries):  # a reader that has stopped never skips the dropped positions
+            self._progress.ready = deque(filter(entries.__contains__, self._progress.ready))
 
     def _drop(self, entry: OwedNotification, reason: str, error: str = "") -> None:
         """Remove a notification and record the loss. It becomes a dead letter, unless the quota is the reason."""

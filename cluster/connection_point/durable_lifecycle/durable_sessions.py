@@ -228,15 +228,21 @@ class DurableSessions:
         self._mqtt_sessions.publish_will_if_due(durable)
         self._table.touched[durable.number] = session
 
-    def end(self, session: Session, cause: Deletion | None = None) -> None:
-        """End a session and report its unread notifications. It has no `cause` if it has moved elsewhere."""
+    def end(self, session: Session, cause: Deletion) -> None:
+        """End a session, and report its unread notifications."""
         durable, ended = session.as_durable, DurableEnded(session.client_id)
         # What a sink's replaced queue still holds is also in the queues of another generation.
-        is_replaced = cause == "ended" and {PROVISIONAL_VARIABLE, RETIRING_VARIABLE} & durable.context.keys()
-        if cause is not None and not is_replaced:
+        if not (cause == "ended" and {PROVISIONAL_VARIABLE, RETIRING_VARIABLE} & durable.context.keys()):
             self._deletions.report(session.client_id, durable.unsettled, cause)
-            if cause != "ended" and _has_to_be_notified(durable):
-                ended = DurableEnded(session.client_id, cause, durable.unsettled + durable.losses.unknown_to_client)
+        if cause != "ended" and _has_to_be_notified(durable):
+            ended = DurableEnded(session.client_id, cause, durable.unsettled + durable.losses.unknown_to_client)
+        self._end(session, ended)
+
+    def end_moved(self, session: Session) -> None:
+        """End a session that another connection point has taken over."""
+        self._end(session, DurableEnded(session.client_id))
+
+    def _end(self, session: Session, ended: DurableEnded) -> None:
         self._mqtt_sessions.publish_will(session)
         self.discard(session)
         self._out.append(Send(COORDINATOR_PEER, ended))
@@ -249,7 +255,7 @@ class DurableSessions:
             if durable.residence.may_end and durable.has_lost_owner(self._gate):
                 session = self._table.sessions[durable.number]
                 if session.connection is None:
-                    self.end(session, "deleted")
+                    self.end(session, "removed")
 
     def discard(self, session: Session) -> None:
         """Delete a disconnected session from memory and disk, and remove its subscriptions from the matchers."""
@@ -367,7 +373,7 @@ class DurableSessions:
         if self._journal.waits_for:
             return  # the output gate would stay closed for the rest of the outage, and hold up recoveries
         for durable in self.deadlines.expired(self._clock.now_ms, self._gate):
-            cause: Deletion = "deleted" if durable.has_lost_owner(self._gate) else "expired"
+            cause: Deletion = "removed" if durable.has_lost_owner(self._gate) else "expired"
             self.end(self._table.sessions[durable.number], cause)
 
 

@@ -8,7 +8,7 @@ Publishers then wait only at the quota, where the queue would otherwise drop not
   reconnecting;
 * at once if it was disconnected as a slow consumer, or has closed a session of its own without being behind.
 
-Time does not count while the reader has no way to log in.
+Time does not count while the session moves, or while this connection point cannot take a login.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ class ExpectedReaders:
         if session.stalled_ms is not None:
             durable.settlement.waited_ms += self._clock.now_ms - session.stalled_ms
             session.stalled_ms = None
-        has_left = code == "closed" and session.client_id not in self._resident.partitions and durable.queue.half_empty
+        is_behind = session.holds or not durable.queue.half_empty
+        has_left = code == "closed" and session.client_id not in self._resident.partitions and not is_behind
         return code != "slow" and not has_left and durable.settlement.waited_ms < self._stall_ms(session)
 
     def watch(self, session: Session) -> None:
@@ -54,7 +55,7 @@ class ExpectedReaders:
             session = self._table.sessions.get(number)
             if session is None or (settlement := session.as_durable.settlement).reader is not Reader.EXPECTED:
                 del self._away_ms[number]
-            elif session.residence.is_in_transit:
+            elif not session.residence.is_home:
                 self._away_ms[number] = 0
             elif max(away_ms, settlement.waited_ms) >= self._stall_ms(session):
                 settlement.give_up_reader()

@@ -126,7 +126,7 @@ def _end_sink_sessions(
     idle = [one for one in removed if not one.is_connected and one.residence.may_end]
     ended = {one.client_id: one.unsettled for one in idle}
     for one in idle:
-        sessions.end(table.sessions[one.number], "deleted")
+        sessions.end(table.sessions[one.number], "removed")
     outcome = {"ended": ended, "busy": len(removed) - len(idle)}
     # Reply once the deletions are on disk. Batch 0 always is, so without deletions the reply is immediate.
     resident.journal.when(resident.journal.gate_batch if idle else 0, lambda: reply(outcome))

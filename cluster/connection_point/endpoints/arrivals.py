@@ -119,8 +119,10 @@ class ConnectionArrivals:
         parts = self._parts
         for endpoint, arrival in list(self._waiting.items()) if parts.availability.may_serve else ():
             if arrival.slot != parts.membership.slot:
-                if not self._has_read(endpoint):
+                self._read_returned(endpoint)
+                if not self._is_read[endpoint]:
                     continue
+                del self._is_read[endpoint]
                 self._report_return(endpoint, arrival)
             try:
                 if endpoint.connection.number in self._table.connections and not self._join(endpoint, arrival):
@@ -130,13 +132,12 @@ class ConnectionArrivals:
             del self._waiting[endpoint]
         self._review_stand_ins()
 
-    def _has_read(self, endpoint: MqttEndpoint) -> bool:
-        """Return whether a returned socket is read to its end. What it got on its way decides about the will."""
+    def _read_returned(self, endpoint: MqttEndpoint) -> None:
+        """Start reading a returned socket to its end. What it has received on its way decides about the will."""
         if endpoint not in self._is_read:
             self._is_read[endpoint] = not endpoint.mqtt.login.is_in
             if not self._is_read[endpoint]:
                 endpoint.after_reading(partial(self._is_read.__setitem__, endpoint, True))
-        return self._is_read[endpoint] and self._is_read.pop(endpoint)
 
     def _report_return(self, endpoint: MqttEndpoint, arrival: MovedConnection) -> None:
         """End the receiver's wait for a socket that could not be passed. Logins and further moves wait behind it."""

@@ -42,6 +42,10 @@ class StoredWills:
         key = self._written.pop(connection.number, None)
         return _do_nothing if key is None else partial(self._journal.write, remove_note(key))
 
+    def delete(self, connection: Connection) -> None:
+        """Delete the note of a connection that has ended, unless its will was taken."""
+        self.take(connection)()
+
 
 def _do_nothing() -> None:
     pass

@@ -214,7 +214,7 @@ async def test_a_condition_whose_session_is_lost_restarts_and_reports_it():
         parts = machine_of(cluster, Peer(CONNECTION_POINT, 0)).parts
         session = parts.table.by_client_id["condition/c"]
         parts.older_logins.take_over(session, same_instance=True)
-        parts.durable_sessions.end(session)
+        parts.durable_sessions.end(session, "removed")
         assert (await anext(results)).what == "restarted"
         assert await valid(client, "c") == []
 

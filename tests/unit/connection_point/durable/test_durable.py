@@ -177,7 +177,7 @@ def with_a_frozen_session() -> Bench:
 def test_a_login_asks_again_if_its_session_has_left_since_the_coordinator_answered() -> None:
     bench = with_a_frozen_session()
     connection, parts = greet(bench), bench.machine.parts
-    parts.durable_sessions.end(*parts.table.sessions.values())  # as when the receiver has taken it
+    parts.durable_sessions.end_moved(*parts.table.sessions.values())  # as when the receiver has taken it
     live_here(bench, connection)
     assert bench.machine.gauges()["durable_sessions"] == 0
     assert parts.table.connections[connection].pending_hello is not None

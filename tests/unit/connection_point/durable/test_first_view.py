@@ -74,7 +74,7 @@ def test_a_permission_or_a_lifetime_ends_before_the_first_view(text, receive):
 def test_a_session_ends_before_the_first_view():
     point = restarted_with("a > 1")
     parts = point.machine.parts
-    parts.durable_sessions.end(*parts.table.sessions.values())  # as for a sink that an operator has removed
+    parts.durable_sessions.end(*parts.table.sessions.values(), "removed")  # as for a sink that an operator has removed
     assert not point.work()
     point.join()
     assert [change.normal_form for change in point.work()] == [None]

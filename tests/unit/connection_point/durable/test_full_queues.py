@@ -72,10 +72,10 @@ async def test_a_reader_that_catches_up_loses_nothing():
             await publishing
 
 
-@pytest.mark.parametrize("crashes", [False, True])
+@pytest.mark.parametrize(("quota", "crashes"), [(10, False), (10, True), (150, False)])
 @simulated
-async def test_a_reader_that_is_replaced_loses_nothing(crashes):
-    async with LocalCluster(config=SMALL) as local:
+async def test_a_reader_that_is_replaced_loses_nothing(quota, crashes):
+    async with LocalCluster(config=Config(durable=Durable(queue_messages=quota), flow=SMALL.flow)) as local:
         async with local.connect("lab", durable=True, receive_window=2) as client:
             await client.subscribe("n >= 0")
             publishing = asyncio.create_task(publish(local, range(200)))
@@ -117,6 +117,7 @@ def test_a_blocking_backlog_does_not_exempt_the_other_subscriptions_from_the_quo
     for first in range(4, 40, 6):
         session.push(chunk(first, 6, numbers=(1,)))
     assert [entry.sequence for entry in session.queue.entries.values()] == [1, 2, 3, 38, 39]
+    assert len(session.progress.ready) <= 10
 
 
 @simulated

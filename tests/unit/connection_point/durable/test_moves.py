@@ -239,7 +239,7 @@ async def test_the_copy_of_a_session_that_ends_while_it_is_being_frozen_is_disca
 
         def expire_before_the_write(handover):
             cut(handover)
-            parts.durable_sessions.end(handover.cargo.session)
+            parts.durable_sessions.end_moved(handover.cargo.session)
 
         parts.handovers._cut = expire_before_the_write
         await local.admin.scale(connection_points=1)
