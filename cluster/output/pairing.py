@@ -1,47 +1,70 @@
 """Keeps write-ahead files with their own log.
 
-The write-ahead files of a log at a URI are in the data directory, where they stay if `output.path` changes. Their
-header therefore names the log. The ID recognises a log that was moved or restored, and the place one that lost its ID.
+    _kittiwake/slot-00003/log-ID-PLACE      names the log of the slot's write-ahead files, and contains its place
+
+The write-ahead files of a log at a URI are in the data directory, where they stay if `output.path` changes. The ID
+recognises a log that was moved or restored, and the checksum of the place one that has lost its ID. The name is not in
+the files' own header, so that their format stays the same. Files without a name, as of earlier releases, fit any log.
 """
 
 from __future__ import annotations
 
+import zlib
 from contextlib import suppress
 
-from cluster.output.disk import ReadableDisk
+from cluster.output.disk import Disk, ReadableDisk, write_whole
 from cluster.output.errors import OutputError
 from cluster.output.identity import log_ids, shared_ends
 from cluster.output.manifest import slot_folder, slots_in
-from cluster.output.write_ahead import Rows, file_named, head_of, scan
+from cluster.output.write_ahead import file_named, read_wal
 
-
-def foreign_files(disk: ReadableDisk, local: ReadableDisk, slot: int) -> list[str]:
-    """Return a slot's write-ahead files in `local` that belong to another log than `disk`, and have no rows.
-
-    Raises:
-        OutputError: Such a file has rows.
-    """
-    folder, found = slot_folder(slot), []
-    for name in local.names(folder):
-        if (parts := file_named(name)) is None or parts.kind != "wal":
-            continue
-        with suppress(FileNotFoundError):  # a writer has sealed it
-            head = head_of(data := local.read(f"{folder}/{name}"))
-            if head is None or not head.log_id or head.log_place == str(disk):
-                continue
-            if head.log_id in log_ids(disk) or shared_ends(disk, head.log_id) is not None:
-                continue
-            if any(isinstance(one.record, Rows) for one in scan(data).whole):
-                raise OutputError(
-                    f"has rows of the log at {head.log_place}, but output.path is {disk}: start and stop the broker "
-                    "once with the former output.path, or delete the file to discard its rows",
-                    file=f"{local}/{folder}/{name}",
-                )
-            found.append(f"{folder}/{name}")
-    return found
+_PREFIX = "log-"
 
 
 def check_pairing(disk: ReadableDisk, local: ReadableDisk) -> None:
     """Raise OutputError if a write-ahead file in `local` has rows of another log than `disk`."""
     for slot in slots_in(local):
-        foreign_files(disk, local, slot)
+        _is_foreign(disk, local, slot)
+
+
+def remove_foreign(disk: ReadableDisk, local: Disk, slot: int) -> None:
+    """Delete a slot's files of another log, which would pass on its offsets. Raises OutputError if they have rows."""
+    if _is_foreign(disk, local, slot):
+        for name in filter(file_named, local.names(slot_folder(slot))):
+            local.remove(f"{slot_folder(slot)}/{name}")
+
+
+def name_log(disk: ReadableDisk, local: Disk, slot: int) -> None:
+    """Record that a slot's write-ahead files belong to `disk` from now on."""
+    folder, former = slot_folder(slot), _names(local, slot)
+    name = f"{_PREFIX}{min(log_ids(disk), default='')}-{_place(disk)}"
+    if name not in former:
+        write_whole(local, folder, name, str(disk).encode(errors="replace"))
+    for other in set(former) - {name}:
+        local.remove(f"{folder}/{other}")
+
+
+def _is_foreign(disk: ReadableDisk, local: ReadableDisk, slot: int) -> bool:
+    names = _names(local, slot)
+    for name in names:
+        log_id, _, place = name.removeprefix(_PREFIX).partition("-")
+        if place == _place(disk) or log_id in log_ids(disk) or shared_ends(disk, log_id) is not None:
+            return False
+    if names and (file := next((one for one in read_wal(local, slot, 0) if one.rows), None)):
+        former = "another place"
+        with suppress(OSError):
+            former = local.read(f"{slot_folder(slot)}/{names[0]}").decode(errors="replace")
+        raise OutputError(
+            f"has rows of the log at {former}, but output.path is {disk}: start and stop the broker once with the "
+            "former output.path, or delete the file to discard its rows",
+            file=f"{local}/{file.path}",
+        )
+    return bool(names)
+
+
+def _names(local: ReadableDisk, slot: int) -> list[str]:
+    return [name for name in local.names(slot_folder(slot)) if name.startswith(_PREFIX)]
+
+
+def _place(disk: ReadableDisk) -> str:
+    return f"{zlib.crc32(str(disk).encode(errors='replace')):08x}"

@@ -32,10 +32,9 @@ from cluster.messages.matched import Matched
 from cluster.output.continuity import check_manifest
 from cluster.output.disk import Disk, File, write_whole
 from cluster.output.extent import Extent, is_local, read_extent, this_boot, write_extent
-from cluster.output.identity import log_ids
 from cluster.output.loss_guard import LossGuard
 from cluster.output.manifest import DAMAGED, FOLDER, STORE_MARKER, Claim, Lost, slot_folder
-from cluster.output.pairing import foreign_files
+from cluster.output.pairing import name_log, remove_foreign
 from cluster.output.sealing import table_of_rows
 from cluster.output.slot_log import SlotLog
 from cluster.output.tidying import Tidying, TidySettings
@@ -116,11 +115,11 @@ class SlotWriter:
         self._mutex = threading.Lock()  # guards the fields that the threads share
         self._syncing = threading.Lock()  # keeps the file of client ids from being replaced during a sync
         if not is_store and disk.size(STORE_MARKER) < 0:  # otherwise `disk` has only copies of the manifest
-            for path in foreign_files(disk, local, slot):  # an empty file would pass on the other log's offset
-                local.remove(path)
+            remove_foreign(disk, local, slot)
             check_manifest(disk, local, slot)
         self.log = SlotLog(disk, slot, claim, locks=local, store=local if is_store else None)
-        self._log_name = ("", "") if is_store else (min(log_ids(disk), default=""), str(disk))
+        if not is_store:  # a store keeps the files of each log apart
+            name_log(disk, local, slot)
         self._file_number = 0  # the number in the name of the latest file
         self.sealed_rows = self.sealed_segments = self.sealed_bytes = 0
         self._extent = read_extent(disk, local, slot)  # how far the log is known to have been written
@@ -325,7 +324,7 @@ class SlotWriter:
 
     def _write_header(self, file: File) -> int:
         """Write a write-ahead file's header, and return its size."""
-        file.write(encode_record(FileHead(self.slot, self.next, *self._log_name)))
+        file.write(encode_record(FileHead(self.slot, self.next)))
         return file.position
 
     # Sealing

@@ -49,10 +49,6 @@ class FileHead(msgspec.Struct, frozen=True, array_like=True, tag="begin"):
 
     slot: int
     offset: int
-    log_id: str = ""
-    """The ID of the log that the rows belong to (`pairing.py`). Empty in a store, and in files of earlier releases."""
-    log_place: str = ""
-    """Where that log's segments are stored."""
 
 
 class Rows(msgspec.Struct, frozen=True, array_like=True, tag="rows"):
@@ -143,12 +139,6 @@ def scan(data: bytes, *, each_synced: bool = False, written: int = 0) -> Scan:
             result.whole = [one for one in result.whole if one.begin < begin]
             break
     return result
-
-
-def head_of(data: bytes) -> FileHead | None:
-    """Return the header of a write-ahead file, or None if it is missing or corrupt."""
-    place = _record_at(data, 0)
-    return place.record if place is not None and isinstance(place.record, FileHead) else None
 
 
 def _record_at(data: bytes, position: int) -> Place | None:

@@ -133,17 +133,18 @@ def test_a_file_without_rows_does_not_pass_its_offset_to_a_new_log(tmp_path):
     new = load_config(configured(tmp_path, f"file://{tmp_path}/new"))
     with join_output(new), closing(open_storage(new).take_over(0, Claim("run", 1), TidySettings(), once)) as log:
         assert log.writer.next == 0
+        assert not log.marks().upto
 
 
 @pytest.mark.parametrize("case", ["moved", "restored elsewhere", "lost its id", "earlier release"])
-def test_a_log_keeps_its_write_ahead_files(tmp_path, monkeypatch, case):
+def test_a_log_keeps_its_write_ahead_files(tmp_path, case):
     folder = tmp_path / "log"
-    if case == "earlier release":
-        monkeypatch.setattr("cluster.output.slot_writer.FileHead", lambda *fields: ["begin", *fields[:2]])
     crash(load_config(configured(tmp_path, folder.as_uri())), 3)
-    if case == "lost its id":
+    if case == "earlier release":
+        next(tmp_path.rglob("log-*")).unlink()
+    if case in ("lost its id", "earlier release"):
         next(folder.glob("*/id-*")).unlink()
-    else:
+    if case != "lost its id":
         folder = folder.rename(tmp_path / "moved")
     if case == "restored elsewhere":
         retire_ids(open_disk(folder))
