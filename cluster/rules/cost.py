@@ -17,9 +17,8 @@ from collections import Counter
 from collections.abc import Collection, Hashable, Iterable, Mapping
 from functools import lru_cache
 from itertools import chain
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
-from cluster.config import ClientLimits
 from cluster.errors import FilterError
 from cluster.language import tree
 from cluster.language.computations import TERM_BYTES, steps_of, steps_of_node, steps_of_tree
@@ -32,6 +31,7 @@ from cluster.language.normalise import normal_form
 from cluster.language.patterns import MATCHES, literal_pieces, passes
 from cluster.language.terms import term_of
 from cluster.language.text import template_of_text
+from cluster.language.variables import variables_of
 from cluster.rules.needs import expressions_of
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.parser import parse_rule
@@ -47,6 +47,17 @@ _SELECTING_TESTS_MAX = 4  # each can double the conjunctions
 Selection = tuple[Hashable, Hashable]
 """The places, such as an attribute or its first ten characters, at which a filter requires a value; and the values."""
 _ALL_READINGS: Selection = (), ()
+
+
+class CostLimits(Protocol):
+    """The part of `client_limits` that applies to costs."""
+
+    @property
+    def computed_steps(self) -> int: ...
+    @property
+    def worst_case_steps(self) -> int: ...
+    @property
+    def string_bytes(self) -> int: ...
 
 
 class Cost(NamedTuple):
@@ -110,7 +121,7 @@ def _passes(node: Node) -> int:
     total = 0
     for one in walk(node):
         if isinstance(one, Tested) and isinstance(test := one.predicate, tree.StringMatch):
-            is_known = isinstance(test.text, str) or test.operator != "like"
+            is_known = test.operator != "like" or not variables_of(test)
             total += passes(test.operator, test.text) if is_known else _UNKNOWN_PATTERN_PASSES
         total += isinstance(one, Lowered) and not free_elements(one)  # a list's steps cover its short strings
     return total
@@ -158,7 +169,7 @@ def _selection(atoms: Iterable[AnyAtom]) -> Selection:
 class CostAccount:
     """The total cost of one user's subscriptions, or of one user's conditions."""
 
-    def __init__(self, limits: ClientLimits) -> None:
+    def __init__(self, limits: CostLimits) -> None:
         self._limits = limits
         self._pass_steps = -(-limits.string_bytes // BYTES_PER_STEP)
         self._uses: Counter[Hashable] = Counter()  # of each computation and search

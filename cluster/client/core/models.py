@@ -100,7 +100,7 @@ def decoder_of(model: type) -> Callable[[dict[str, Any]], Any]:
 def round_trip_fault(model: Any, attributes: dict[str, Any]) -> str:
     """Return how decoding a model's attributes into its class fails to give an equal model, or ""."""
     try:
-        decoded = decoder_of(type(model))(attributes)
+        decoded = decoder_of(model.__class__)(attributes)
     except DecodeError:
         return "its attributes do not fit the class"
     except Exception:  # `decode` raises the same for this class, whatever is published

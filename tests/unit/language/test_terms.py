@@ -225,9 +225,8 @@ def test_ambiguous_mqtt_topics_are_explained() -> None:
             read_subscription(text, Properties())
 
 
-def test_an_alarm_on_a_list_that_may_be_empty_gets_a_warning() -> None:
-    (hint,) = subscription_hints("true then when any(faults) == 'hot' per k")
-    rule = f"when any(faults) == 'hot' {hint.partition('add: ')[2]} per k"
+def test_an_alarm_can_end_on_a_missing_list() -> None:
+    rule = "when any(faults) == 'hot' until (any(faults) == 'hot') is not true per k"
     assert not subscription_hints(f"true then {rule}")
     assert ValueCheck(parse_rule(rule), {}).unusable({"k": 1}) is None
 

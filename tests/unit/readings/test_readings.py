@@ -108,16 +108,17 @@ def test_lists_in_json_lines_are_read_as_over_mqtt(tmp_path: Path) -> None:
         '[{"bn": "n3", "n": "t", "v": 1, "t": 1772359200}, {"n": "t", "v": 2, "t": 1772359260}]',
         f'{{"a": 3, "samples": {list(range(300))}}}',
         '{"tags": []}',
+        "{}",
     )
     path.write_text("\n".join(lines))
     readings, reader = JsonLinesFile(path), PayloadReader((PayloadRule("#", split=True),))
-    over_mqtt = [one for line in lines[:3] for one in reader.readings("t", line.encode(), 1)]
+    over_mqtt = [one for line in lines[:4] for one in reader.readings("t", line.encode(), 1)]
     assert [one | {"topic": "t"} for one in readings] == over_mqtt
-    assert len(over_mqtt) == readings.report.published == 5
+    assert len(over_mqtt) == readings.report.published == 6
     assert [str(note) for note in readings.report.notes.values()] == [
         "a.jsonl:3: values are left out: samples is beyond the limits of a publication"
     ]
-    assert [str(trouble) for trouble in readings.report.troubles] == ["a.jsonl:4: no attributes"]
+    assert [str(trouble) for trouble in readings.report.troubles] == ["a.jsonl:5: no attributes"]
 
 
 def test_serial_dates_are_refused_as_times(tmp_path: Path) -> None:
