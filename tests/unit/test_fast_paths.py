@@ -40,7 +40,7 @@ DELIVERY = f"{POINT}/delivery"
 
 PATHS = {
     # Reading
-    "SDK attributes": ("cluster/client/core/attributes.py", "packed = self._encode(attributes)"),
+    "SDK attributes": ("cluster/client/core/attributes.py", "packed = self._encode(reading)"),
     "SDK table": ("cluster/client/core/tables.py", "yield map(encode, "),
     "PUBLISH decoder": ("cluster/mqtt/plain_reading.py", "return PublishPacket("),
     "PUBLISH without a frame": (f"{POINT}/publishing/publication_intake.py", "state.unacknowledged.append(taken)"),
