@@ -92,8 +92,7 @@ EXPIRY_LIMIT = re.compile(r"expires is \d+ s, the limit is (\d+) s")
 """Matches the reason of the Bye that refuses `Hello.expires_s`."""
 
 REDELIVERED, GIVEN, SUSPECT = 1, 2, 4
-"""Flags of a durable notification (`Notify.redelivered`): possibly delivered before; a retained message; has
-used half of its `max_deliver` deliveries, and should not share a batch with others."""
+"""The flags of a durable notification; see `Notify.redelivered`."""
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True, tag_field="frame", gc=False):
@@ -785,7 +784,10 @@ class Notify(Frame, frozen=True, array_like=True, tag=69, gc=False):
     Positions increase, except that a notification keeps its position when it is redelivered.
     """
     redelivered: bytes = b""
-    """Durable sessions only: a flag byte per notification. Bit 0: possibly delivered before. Bit 1: retained."""
+    """Durable sessions only: a flag byte per notification. Bit 0: possibly delivered before. Bit 1: retained.
+
+    Bit 2: it has used half of its `max_deliver` deliveries, so the application should get it without a batch.
+    """
     facts: list[Facts] = []
     """Rule results only: one entry per notification, each of which is then for a single subscription.
 

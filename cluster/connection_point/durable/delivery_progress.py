@@ -173,9 +173,7 @@ class DeliveryProgress:
         """Merge positions into the send order."""
         self.ready = deque(sorted([*self.ready, *positions]))
 
-    def take(
-        self, end: int, guard: Guard | None, withheld: list[OwedNotification], max_deliver: int
-    ) -> list[NotifyBatch]:
+    def take(self, end: int, guard: Guard | None, withheld: list[OwedNotification]) -> list[NotifyBatch]:
         """Return the notifications that may be sent now, one batch per frame, and mark them as in flight.
 
         Args:
@@ -219,12 +217,12 @@ class DeliveryProgress:
                 self.sent = position
             # A rule's results and publications need different kinds of frame.
             if entries and (size + cost > self._frame_bytes or (entry.facts is None) != (entries[0].facts is None)):
-                out.append(self._batch(entries, max_deliver))
+                out.append(self._batch(entries))
                 entries, size = [], 0
             entries.append(entry)
             size += cost
         if entries:
-            out.append(self._batch(entries, max_deliver))
+            out.append(self._batch(entries))
         self.ready, self.flight = ready or NO_DEQUE, flight or NO_DICT
         self._spared_upto = 0
         if self._skipped and (head := self.next_to_send()) and self._slots_for(head.position) <= 0:
@@ -251,10 +249,8 @@ class DeliveryProgress:
         """
         return self._spared_upto and bisect(self.ready, self._spared_upto, hi=min(len(self.ready), SPARED_MAX))
 
-    def _batch(self, entries: list[OwedNotification], max_deliver: int) -> NotifyBatch:
-        counts, half = self.deliveries, max(1, max_deliver // 2)
-        suspects = [index for index, one in enumerate(entries) if counts.get(one.position, 0) >= half] if counts else []
-        return NotifyBatch(entries, [entry.position in counts for entry in entries], suspects)
+    def _batch(self, entries: list[OwedNotification]) -> NotifyBatch:
+        return NotifyBatch(entries, [entry.position in self.deliveries for entry in entries])
 
     # Acknowledgements and retries -------------------------------------------------------------------------------------
 

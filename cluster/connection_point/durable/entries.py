@@ -75,8 +75,8 @@ class NotifyBatch(msgspec.Struct, frozen=True):
     entries: list[OwedNotification]
     again: list[bool]
     """For each notification, whether it is flagged as redelivered."""
-    suspects: list[int]
-    """The indexes of those that are flagged SUSPECT."""
+    suspects: list[int] = []
+    """The indexes of those that have used half of their `max_deliver` deliveries."""
 
     def __len__(self) -> int:
         return len(self.entries)

@@ -425,7 +425,10 @@ class DurableSession(SessionQueue):
         if not self.progress.ready:
             return []
         withheld: list[OwedNotification] = []
-        batches = self.progress.take(self.reservations.last_sendable, guard, withheld, self.settlement.max_deliver)
+        batches = self.progress.take(self.reservations.last_sendable, guard, withheld)
+        for batch in batches if (counts := self.progress.deliveries) else ():
+            half = max(1, self.settlement.max_deliver // 2)
+            batch.suspects.extend(at for at, one in enumerate(batch.entries) if counts.get(one.position, 0) >= half)
         for entry in withheld:
             self.settlement.narrow(entry, b"")
         return batches
