@@ -45,7 +45,7 @@ from cluster.client.notices import Notices
 from cluster.client.tls import TlsError
 from cluster.errors import ConfigError, ConnectionLostError
 from cluster.helpers.timeouts import time_limit
-from cluster.wire.frames import MOVE_RESTARTS, Referral, TokenRenewed, Welcome
+from cluster.wire.frames import MOVE_RESTARTS, Dropped, Referral, TokenRenewed, Welcome
 
 ATTEMPT_TIMEOUT_S = 5.0
 """Timeout from opening the transport to the broker's Welcome frame, unless the connector sets `patience_s`."""
@@ -516,6 +516,8 @@ class ClientConnection:
             self._plan_renewal(outcome.ends_in_ms)
         elif isinstance(outcome, Warned):
             self._notices.warned(outcome.number, outcome.warning)
+        elif isinstance(outcome, Dropped):
+            self._notices.deleted(outcome.reason, outcome.notifications)
         elif isinstance(outcome, Opened):
             self.count += 1
             if self._ticket is not None and self._ticket.supervisor is None:

@@ -86,6 +86,13 @@ class Notices:
             LOG.warning("%s: %s", self._protocol.client_id, self._protocol.session_change)
         self._sessions = sessions
 
+    def deleted(self, cause: str, notifications: int) -> None:
+        """Warn that the client's previous durable session has expired or was deleted before it was read."""
+        text = "%s: the previous session %s with %d unread notifications; what was published since then is missed too"
+        LOG.warning(
+            text, self._protocol.client_id, "has expired" if cause == "expired" else "was deleted", notifications
+        )
+
     def unread(self, inbox: Inbox) -> None:
         """Warn once that a stream is not being read, and say where its notifications accumulate."""
         if inbox.warned:

@@ -115,7 +115,8 @@ class Stream(abc.ABC):
 
         "drop_oldest" and "drop_newest" count drops from a full queue. "latest_per_key" counts notifications replaced by
         a newer one; that policy's drops from a full queue count as "drop_oldest". "unread" counts drops from a "block"
-        stream that is never read. "undecodable" counts those that did not fit the class of `decoded`.
+        stream that is never read. "undecodable" counts those that did not fit the class of `decoded`. A
+        worker group counts what was unread when its queue was lost under "expired" or "deleted".
         """
         return MappingProxyType(self._inbox.dropped)
 

@@ -18,7 +18,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: up
-          image: registry.example/kittiwake:0.20.10
+          image: registry.example/kittiwake:0.21.0
           command: [ray, job, submit, --address, "http://kittiwake-0-20-10-head-svc:8265", --]
           args: [kittiwake, up, --replace, --detach, --config, /etc/kittiwake/cluster.yaml]
           env:

@@ -39,7 +39,7 @@ spec:
                   matchLabels: {ray.io/cluster: kittiwake-0-20-10}
         containers:
           - name: ray-head
-            image: &image registry.example/kittiwake:0.20.10
+            image: &image registry.example/kittiwake:0.21.0
             securityContext: *container-security
             env:
               - name: RAY_health_check_failure_threshold   # a head that is cut off must not declare all workers dead

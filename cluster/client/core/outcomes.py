@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from cluster.client.core.inbox import Inbox
 from cluster.client.core.publishing import Offer
 from cluster.client.core.requests import Request
-from cluster.wire.frames import TokenRenewed, Welcome
+from cluster.wire.frames import Dropped, TokenRenewed, Welcome
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,4 +56,4 @@ class Warned:
     warning: str
 
 
-Outcome = Opened | Arrived | Ended | Moving | Restored | TokenRenewed | Warned | Offer | Request
+Outcome = Opened | Arrived | Dropped | Ended | Moving | Restored | TokenRenewed | Warned | Offer | Request

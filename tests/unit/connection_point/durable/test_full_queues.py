@@ -148,7 +148,7 @@ async def test_an_expiring_group_is_announced_reported_and_told():
 
 
 @simulated
-async def test_every_deletion_of_unread_notifications_is_counted():
+async def test_every_deletion_of_unread_notifications_is_counted(caplog):
     async with LocalCluster() as local:
         async with local.connect("away", durable=True, expires=5) as client:
             await client.subscribe("n >= 0")
@@ -173,3 +173,4 @@ async def test_every_deletion_of_unread_notifications_is_counted():
         async with local.connect("away", durable=True) as client:
             await asyncio.sleep(0.1)
             assert client.dropped == {"expired": 20}
+        assert "away: the previous session has expired with 20 unread notifications" in caplog.text
