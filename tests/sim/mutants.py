@@ -309,10 +309,10 @@ def change_overtakes_gathered(replace: Replace) -> None:
 def subscriptions_left_behind(replace: Replace) -> None:
     original = ConnectionPoint._gone
 
-    def gone(self: ConnectionPoint, connection: Any) -> None:
+    def gone(self: ConnectionPoint, connection: Any, code: str) -> None:
         if connection.session is not None:
             connection.session.subscriptions.held.clear()
-        original(self, connection)
+        original(self, connection, code)
 
     replace(ConnectionPoint, "_gone", gone)
 
