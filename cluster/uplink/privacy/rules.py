@@ -202,11 +202,13 @@ class Privacy:
             attributes, masked = self._redact_attributes(raw, account.seen, secret, computed, implied)
         except UndecidedError:
             return Withheld("coarsen")
-        if EMPTY in raw:
-            attributes.pop(EMPTY, None)
-            public = [one for one in empties_in(raw) if self._may_name(one[0], is_removed)]
-            if public and not is_removed(EMPTY):
-                attributes[EMPTY] = empties_text(public)
+        # A program may have nested a whole reading, with its EMPTY.
+        for name in [name for name in raw if name.endswith(EMPTY) and name.removesuffix(EMPTY)[-1:] in ("", ".")]:
+            attributes.pop(name, None)
+            parent, empties = name.removesuffix(EMPTY), empties_in({EMPTY: raw[name]})
+            public = [one for one in empties if self._may_name(parent + one[0], is_removed)]
+            if public and not is_removed(name):
+                attributes[name] = empties_text(public)
         # A boolean or a small number may equal a hidden one by chance or be its copy. That cannot be decided, so the
         # reading stays on the site.
         if account.may_copy_any:

@@ -352,3 +352,11 @@ def test_an_empty_list_is_named_only_if_its_elements_could_leave(rules, named):
     left = leaving(privacy(**rules), message({"n": 1, "faults": [], "people": {"Alice": []}}))
     assert left.attributes.get("kittiwake.empty") == named
     assert (b"Alice" in left.content.payload) == ("Alice" in str(named))
+
+
+def test_a_nested_reading_names_no_private_empty_list():
+    left = leaving(
+        privacy(without=["people"]), message({"src": {"n": 1, "kittiwake.empty": "faults[],people.Alice[]"}})
+    )
+    assert left.attributes["src.kittiwake.empty"] == "faults[]"
+    assert "Alice" not in repr(left)
