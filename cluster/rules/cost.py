@@ -221,7 +221,8 @@ class CostAccount:
             return (
                 f"the rules and text searches of this user's {subject} would take {worst:,} steps for the longest "
                 f"lists and strings, but client_limits.worst_case_steps is {limit:,}: remove some, raise the limit, or "
-                'let each rule\'s filter select its own readings, as in device == "a"'
+                'let each rule\'s filter select its own readings, as in device == "a"; '
+                "identical rules can use shared=True"
             ), limit
         return None
 

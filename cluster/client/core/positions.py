@@ -63,6 +63,7 @@ class Positions:
         self._acked_ahead: set[int] = set()  # acknowledged positions above the last cumulative report
         self._unsent_acks: list[int] = []  # those of them that this connection has yet to report
         self._unsent_refusals: list[int] = []
+        self._window = window
         self._unsent_waiting: list[int] = []  # refused positions whose window slots the broker has yet to free
         self._delayed_refusals: dict[int, object] = {}  # a token for each refusal that is reported later
         self._rejections: deque[tuple[int, str]] = deque(maxlen=window)  # the latest, with their reasons
@@ -202,7 +203,8 @@ class Positions:
             self._set_state(position, "refused")
             self.hand(position)
             self._delayed_refusals[position] = token
-            self._unsent_waiting.append(position)
+            if self._window > 1:  # a window of one asks for retries in order
+                self._unsent_waiting.append(position)
             self.changed()
 
         def request() -> None:

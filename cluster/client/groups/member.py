@@ -21,19 +21,18 @@ import asyncio
 import contextlib
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import Literal
 
 from cluster.client.channel import Channel
 from cluster.client.connection import ClientConnection
 from cluster.client.core.notification import Notification
-from cluster.client.groups.options import EXPIRES_S, GroupOptions, check_name
+from cluster.client.groups.options import GroupOptions, check_name
 from cluster.client.groups.partition import PartitionReader
 from cluster.client.notices import LOG
 from cluster.errors import ConnectionLostError, KittiwakeError, RefusedError
 from cluster.helpers.timeouts import time_limit
-from cluster.wire.frames import EXPIRY_LIMIT, GroupAction, GroupAssignment, GroupHeartbeat, Settle, Welcome
+from cluster.wire.frames import GroupAction, GroupAssignment, GroupHeartbeat, Settle, Welcome
 from cluster.wire.groups import LEASE_MS
 
 LEASE_S = LEASE_MS / 1000
@@ -97,7 +96,6 @@ class Member:
         self._has_progressed = False  # whether it has received or finished anything since the last heartbeat
         self._sent_s = self._due_s = self._lease_s = self._opening_s = self._standby_s = 0.0
         self._lapsed_s = 0.0  # when the lease was last renewed after a gap
-        self._default_expires_s = EXPIRES_S
         self._warning = ""  # the latest, which is not repeated
         channel.dependants.append(self._fail)
         self._schedule(0)
@@ -153,7 +151,7 @@ class Member:
     def _has_lease(self, now_s: float) -> bool:
         return now_s < self._lease_s and self._protocol.state == "open" and self._protocol.welcome is self._leased_on
 
-    def _is_revoked(self, reader: PartitionReader) -> bool:
+    def _revoke_if_lost(self, reader: PartitionReader) -> bool:
         """Implement `Notification.revoked`. Any thread may call it. `_check` then has the partition read again."""
         reader.is_revoked = (
             reader.is_revoked
@@ -186,8 +184,9 @@ class Member:
             # A later connection has repeated it, so the notifications before that copy may be unfinished.
             self._handed.move_to_end(place, last=False)
         while place in self._handed:
-            _, (_, one) = self._handed.popitem(last=False)
-            one._of_session().acknowledge(one.position, upto=False)
+            earlier, (source, one) = self._handed.popitem(last=False)
+            if earlier == place or not source.is_revoked:  # else the application may have skipped it
+                one._of_session().acknowledge(one.position, upto=False)
 
     def _settled(self, reader: PartitionReader) -> None:
         self._active_s, self._has_progressed = self._loop.time(), True
@@ -204,7 +203,7 @@ class Member:
         if reader.delivery.positions is not None:
             reader.delivery.positions.acknowledge_earlier = partial(self._acknowledge_earlier, reader)
             reader.delivery.positions.changed = partial(self._settled, reader)
-            reader.delivery.positions.is_revoked = partial(self._is_revoked, reader)
+            reader.delivery.positions.is_revoked = partial(self._revoke_if_lost, reader)
         if reader.refusal is not None:
             self._fail(reader.refusal)
         elif (
@@ -229,9 +228,7 @@ class Member:
 
     def _not_opened(self, error: ConnectionLostError) -> None:
         reason = f"cannot open a partition, each of which needs a connection and a durable session: {error.reason}"
-        if not self._options.session.expires_s and (limit := EXPIRY_LIMIT.search(error.reason)):
-            self._default_expires_s = int(limit[1])
-        elif self.joined.is_set() or error.code == "unreachable":
+        if self.joined.is_set() or error.code == "unreachable":
             self._warn(f"{reason}; still trying")
         else:
             self._fail(RefusedError(f"group {self._options.name!r} {reason}", code=error.code))
@@ -379,8 +376,6 @@ class Member:
         for number in self.readers.keys() - reply.partitions:
             self._draining.setdefault(number, now_s)
         window = max(1, self._protocol.delivery.full_window // max(1, reply.share))
-        expires_s = self._options.session.expires_s or self._default_expires_s
-        options = self._options._replace(session=replace(self._options.session, expires_s=expires_s))
         for number in reply.partitions:
             self._draining.pop(number, None)
             reader = self.readers.get(number)
@@ -389,7 +384,7 @@ class Member:
                     self._count_drops(reader)
                 self._opening_s = now_s + OPENING_S
                 reader = self.readers[number] = PartitionReader(
-                    self._connection, options, reply.group_id, number, window, self._arrived, self._reader_changed
+                    self._connection, self._options, reply.group_id, number, window, self._arrived, self._reader_changed
                 )
             if reader.queue:
                 self._turns[reader] = None

@@ -20,8 +20,6 @@ PARTITIONS = 24
 """The default, which divides evenly among 1, 2, 3, 4, 6, 8, 12 and 24 members or workers."""
 EXPIRES_S_MIN = 60
 """The expiry of a temporary group. A shorter one could delete a partition while it changes its owner."""
-EXPIRES_S = 30 * 86_400
-"""The default expiry of a durable group, unless the cluster's limit is lower."""
 HANDLING_S = 300.0
 """The default `handling_time`."""
 
@@ -30,7 +28,7 @@ class GroupOptions(NamedTuple):
     name: str
     filter: str  # in its canonical spelling, so that members may spell it differently
     partition: Partition  # the first one
-    session: Durable  # its `expires_s` is 0 if the application has given none
+    session: Durable
     handling_s: float  # how long the application may neither read nor finish anything before it loses its partitions
     replaces: bool  # whether `filter` replaces a different one
 

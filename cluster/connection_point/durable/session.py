@@ -40,7 +40,7 @@ from cluster.helpers.empty import NO_DICT, NO_SET
 from cluster.language.tree import Scalar
 from cluster.users.gate import Gate
 from cluster.users.names import owner_of
-from cluster.wire import columns
+from cluster.wire import columns, groups
 from cluster.wire.columns import Column
 from cluster.wire.frames import Dropped
 from cluster.wire.mqtt_state import MqttState
@@ -379,7 +379,7 @@ class DurableSession(SessionQueue):
     ) -> None:
         """Start a connection. Once it is recorded on disk, all unacknowledged notifications are sent.
 
-        A value of 0 for `expires_s` or `max_deliver` keeps the session's current setting.
+        A value of 0 for `expires_s` or `max_deliver` keeps the session's current setting, or a group's default.
         """
         assert not self.is_connected, f"{self.client_id} is connected"
         assert window > 0, "a window of nothing"
@@ -387,6 +387,8 @@ class DurableSession(SessionQueue):
             self.losses.reported = NO_DICT
             self.resume_all()  # a new client instance sets subscriptions aside itself, if it supports that
         self.instance = instance
+        if not expires_s and self.expires_s == self._config.expires_s and groups.group_of(self.client_id):
+            expires_s = max(self.expires_s, min(groups.EXPIRES_S, self._config.expires_s_max))
         self.expires_s = expires_s or self.expires_s
         self.settlement.max_deliver = max_deliver or self.settlement.max_deliver
         self.settlement.reports_handed = reports_handed

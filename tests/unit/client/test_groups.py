@@ -433,3 +433,31 @@ def test_a_member_runs_on_uvloop():
             await client.close()
 
     uvloop.run(scenario())
+
+
+@simulated
+async def test_a_cumulative_acknowledgement_spares_a_revoked_notification():
+    async with LocalCluster() as local:
+        client, stream = await join(local, partitions=2, manual_ack=True)
+        await publish(local, range(8))
+        await asyncio.sleep(1)
+        skipped, finished = await anext(stream), set()
+        client._channel.link.abort()
+        await asyncio.sleep(0)
+        assert skipped.revoked
+        while len(finished) < 8:
+            one = await asyncio.wait_for(anext(stream), 15)
+            finished.add(one.attributes["n"])
+            await one.ack(upto=True)
+
+
+@simulated
+async def test_a_window_of_one_retries_in_order():
+    async with LocalCluster() as local:
+        client = await local.connect("lab", durable=True, manual_ack=True, receive_window=1)
+        stream, seen = await client.subscribe("n >= 0"), []
+        await publish(local, range(2))
+        for _ in range(5):
+            seen.append((one := await anext(stream)).attributes["n"])
+            await (one.refuse() if len(seen) < 4 else one.ack())
+        assert seen == [0, 0, 0, 0, 1]
