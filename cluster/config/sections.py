@@ -215,7 +215,8 @@ class Durable(Settings, frozen=True):
     exceed it is refused. Users who have few sessions share a reserve of another quarter.
     sessions: Maximum durable sessions. If set, it replaces `session_bytes`.
     queue_messages: Maximum notifications stored per session. One more evicts the oldest that is not in flight or about
-    to be sent, which is counted as dropped with the reason `quota`.
+    to be sent, which is counted as dropped with the reason `quota`. With the policy `block` and a reader, the queue can
+    exceed this limit by the receive window and `flow.queue_messages`, so keep it above their sum.
     queue_bytes: Maximum bytes of notifications stored per session.
     total_bytes: Maximum bytes of notifications for all sessions, which are both in memory and on disk. Above it, a
     session that receives a notification drops its oldest. Users who have few bytes share a reserve of another quarter.

@@ -148,6 +148,18 @@ async def test_an_expiring_group_is_announced_reported_and_told():
 
 
 @simulated
+async def test_a_group_that_expires_while_empty_is_reported_too(caplog):
+    async with LocalCluster() as local, local.connect() as client:
+        await (await client.subscribe("n >= 0", expires=60, **GROUP)).close()
+        await asyncio.sleep(65)
+        assert not faults_in(local.status())
+        assert ["group billing expired" in one.text for one in warnings_in(local.status())] == [True]
+        await client.subscribe("n >= 0", **GROUP)
+        await asyncio.sleep(1)
+        assert "what was published since then is missed" in caplog.text
+
+
+@simulated
 async def test_every_deletion_of_unread_notifications_is_counted(caplog):
     async with LocalCluster() as local:
         async with local.connect("away", durable=True, expires=5) as client:
