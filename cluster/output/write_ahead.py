@@ -243,7 +243,8 @@ def _discard_after_tear(files: list[WalFile], sealed: int, written: int) -> None
     """
     previous_end: int | None = None
     for at, file in enumerate(files):
-        if file.first == _NO_RECORD:
+        if file.first == _NO_RECORD:  # a power failure can empty a whole file that was never synced
+            previous_end = previous_end or sealed
             continue
         if previous_end is not None and file.first > max(previous_end, sealed):
             was_synced = file.first <= written or any(rows.synced for later in files[at:] for rows in later.rows)
