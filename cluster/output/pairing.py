@@ -16,7 +16,6 @@ from cluster.output.disk import Disk, ReadableDisk, write_whole
 from cluster.output.errors import OutputError
 from cluster.output.identity import log_ids, shared_ends
 from cluster.output.manifest import slot_folder, slots_in
-from cluster.output.write_ahead import file_named, read_wal
 
 _PREFIX = "log-"
 
@@ -30,6 +29,8 @@ def check_pairing(disk: ReadableDisk, local: ReadableDisk) -> None:
 def remove_foreign(disk: ReadableDisk, local: Disk, slot: int) -> None:
     """Delete a slot's files of another log, which would pass on its offsets. Raises OutputError if they have rows."""
     if _is_foreign(disk, local, slot):
+        from cluster.output.write_ahead import file_named
+
         for name in filter(file_named, local.names(slot_folder(slot))):
             local.remove(f"{slot_folder(slot)}/{name}")
 
@@ -50,7 +51,11 @@ def _is_foreign(disk: ReadableDisk, local: ReadableDisk, slot: int) -> bool:
         log_id, _, place = name.removeprefix(_PREFIX).partition("-")
         if place == _place(disk) or log_id in log_ids(disk) or shared_ends(disk, log_id) is not None:
             return False
-    if names and (file := next((one for one in read_wal(local, slot, 0) if one.rows), None)):
+    if not names:
+        return False
+    from cluster.output.write_ahead import read_wal  # it loads numpy, which the launcher does without
+
+    if file := next((one for one in read_wal(local, slot, 0) if one.rows), None):
         former = "another place"
         with suppress(OSError):
             former = local.read(f"{slot_folder(slot)}/{names[0]}").decode(errors="replace")
@@ -59,7 +64,7 @@ def _is_foreign(disk: ReadableDisk, local: ReadableDisk, slot: int) -> bool:
             "former output.path, or delete the file to discard its rows",
             file=f"{local}/{file.path}",
         )
-    return bool(names)
+    return True
 
 
 def _names(local: ReadableDisk, slot: int) -> list[str]:

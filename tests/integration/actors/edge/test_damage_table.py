@@ -39,7 +39,7 @@ KINDS = [
     *SMALL,
     *("dead-letters-0.jsonl", "commits/*", "*-reserve", "coordinator.lock", "run.json", "*targets*"),
     *("out/**/manifest-*", "out/**/wal-*", "out/**/*.parquet", "out/**/boot-*"),
-    *(f"out/**/{name}" for name in ("marks-*", "names-*", "id-*", "written-*", "owner", "lock", "running")),
+    *(f"out/**/{name}" for name in ("marks-*", "names-*", "id-*", "log-*", "written-*", "owner", "lock", "running")),
 ]
 IN_CI = {("killed", "sessions-0.db-wal", "halved"), *(("stopped", name, "flipped") for name in DATABASES[:3])}
 CELLS = [
