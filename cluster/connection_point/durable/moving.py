@@ -21,6 +21,7 @@ from cluster.connection_point.queue.deduplication import adopt_marks
 from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.queue.marks import SessionMarks
 from cluster.wire import columns
+from cluster.wire.results import PUBLISHER_PREFIX
 
 SINK_OFFSET = 1 << 16
 """A PostgreSQL sink's ledger is a ring whose size divides RESERVED, so that jump alone would reuse its last page."""
@@ -87,7 +88,8 @@ def take_over(
     session.residence.take_over(awaits_socket=awaits_socket)
     state = decode_state(encoded)
     given = set(state.shared_matches or ())
-    session.settlement.await_reader(is_expected=state.expects_reader)
+    is_condition = session.client_id.startswith(PUBLISHER_PREFIX)  # a new part has had no reader yet
+    session.settlement.await_reader(is_expected=state.expects_reader or is_condition)
     session.instance, session.expires_s = state.instance, state.expires_s
     session.settlement.max_deliver = state.max_deliver
     session.name, session.receives = state.name, state.receives
