@@ -9,6 +9,7 @@ observed      the coordinator's snapshot of all slices for the autoscaler, and i
 aggregates    rates, latencies and backlogs per slice and layer, for `kittiwake status`
 series        a slice's counters as Prometheus series
 health        the health verdict as a Prometheus metric
+groups        the backlog and members of the worker groups as Prometheus series
 """
 
 from cluster.metrics.catalogue import METRICS

@@ -2,7 +2,7 @@
 apiVersion: ray.io/v1
 kind: RayCluster
 metadata:
-  name: kittiwake-0-20-10
+  name: kittiwake-0-21-0
 spec:
   rayVersion: "2.61.0"                # must be the version in the image
   authOptions:
@@ -36,7 +36,7 @@ spec:
             requiredDuringSchedulingIgnoredDuringExecution:
               - topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels: {ray.io/cluster: kittiwake-0-20-10}
+                  matchLabels: {ray.io/cluster: kittiwake-0-21-0}
         containers:
           - name: ray-head
             image: &image registry.example/kittiwake:0.21.0
@@ -57,7 +57,7 @@ spec:
             projected:
               defaultMode: 288        # 0440
               sources:
-                - configMap: {name: kittiwake-0-20-10}
+                - configMap: {name: kittiwake-0-21-0}
                 - secret:
                     name: kittiwake-tls
                     items:

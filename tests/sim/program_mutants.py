@@ -72,7 +72,7 @@ def sent_up_to_the_gap(replace: Replace) -> None:
     replace(SavedState, "sent", property(lambda self: self.upto))
 
 
-@mutant("what comes again has no flag", seeds=10, scenario="moves")
+@mutant("what comes again has no flag", seeds=30, scenario="moves")
 def again_without_the_flag(replace: Replace) -> None:
     replace(DeliveryProgress, "_batch", lambda _, entries: NotifyBatch(entries, [False] * len(entries)))
 

@@ -119,8 +119,8 @@ def test_a_will_does_not_wait_for_a_socket_that_could_not_be_passed():
 
 @pytest.mark.full
 def test_devices_follow_their_keys_despite_crashes():
-    outcomes = [play(seed, forced="placement,plain,crash,aim-moves") for seed in range(2)]
-    assert [one.failure for one in outcomes] == [None, None]
+    outcomes = [play(seed, forced="placement,plain,crash,aim-moves") for seed in range(4)]
+    assert [one.failure for one in outcomes] == 4 * [None]
     assert any(" crashes" in "".join(one.trace).partition(FOLLOWS)[2] for one in outcomes)
 
 

@@ -226,8 +226,9 @@ class Device(MqttClient):
         """Close the connection without DISCONNECT."""
         if self.connections and (connection := self.connections[-1]).is_in and not connection.is_over:
             self.run.note(f"{self.name} leaves{' with DISCONNECT' * connection.said_goodbye}")
-            # After a failed pass, a plain socket cannot follow its session either, so the broker may have closed it.
-            if not (connection.socket.was_expelled and {"moves", "failed-pass"} <= self.run.features):
+            # The broker may have closed it to move it: between workers, or because a pass has left it unable to follow.
+            features = self.run.features
+            if not (connection.socket.was_expelled and ("workers" in features or {"moves", "failed-pass"} <= features)):
                 self._left.append(connection)
             connection.socket.close()
 
