@@ -17,8 +17,13 @@ def test_no_promise_is_broken(seed):
     assert outcome.failure is None, f"{outcome.story}\n--scenario 'processes*' --replay {seed}: {outcome.failure}"
 
 
-def test_arrivals_are_checked_while_an_unread_stream_overflows():
-    world = world_of(984782877, "processes_durable")
+def test_a_slow_durable_program_loses_nothing():
+    assert play(984782877, "processes_durable").failure is None
+
+
+def test_arrivals_are_checked_while_an_unread_stream_overflows(monkeypatch):
+    monkeypatch.setattr("cluster.client.core.delivery.KEPT_WINDOWS", 1)  # very few seeds fill the usual buffer
+    world = world_of(984782957, "processes_durable")
     world.run()
     assert any(one.protocol.delivery.dropped["unread"] for one in world.programs.all)
 
