@@ -327,7 +327,7 @@ class Member:
             self._wake()
         if now_s - self._active_s > self._options.handling_s and self._turns:
             self._pause()
-        elif self._state == "work" and now_s - self._read_s > BUSY_S and not all(map(self._is_handling, waiting)):
+        elif self._state == "work" and now_s - self._read_s > BUSY_S and self._makes_others_wait(waiting):
             self._state = "busy"
         if 0 < self._lease_s <= now_s:
             self._end_lease()
@@ -339,6 +339,10 @@ class Member:
             self._sent_s, self._due_s = now_s, now_s + REPLY_S
             self._send(*beat)
             self._report_progress()
+
+    def _makes_others_wait(self, waiting: list[PartitionReader]) -> bool:
+        # Without an unfinished notification, the member was only idle, and is about to read what has arrived.
+        return not all(map(self._is_handling, waiting)) and any(map(self._is_handling, self.readers.values()))
 
     def _report_progress(self) -> None:
         """Keep the broker from taking a partition for stalled while the application works on the others."""

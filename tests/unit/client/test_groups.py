@@ -461,3 +461,14 @@ async def test_a_window_of_one_retries_in_order():
             seen.append((one := await anext(stream)).attributes["n"])
             await (one.refuse() if len(seen) < 4 else one.ack())
         assert seen == [0, 0, 0, 0, 1]
+
+
+@simulated
+async def test_an_idle_member_is_not_taken_for_busy():
+    async with LocalCluster() as local:
+        (_, idle), (_, other) = await join(local), await join(local)
+        await drain(other, 15)
+        await publish(local, range(40))
+        taken = await drain(other, 3)
+        assert 0 < len(taken) < 40
+        assert numbers(taken + await drain(idle)) == list(range(40))
