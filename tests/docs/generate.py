@@ -42,12 +42,14 @@ from tests.docs.pages import Topic, contents, split, topic_of
 from tests.support import manual
 
 BEGIN = "<!-- generated:begin -->\n"
-NOTICE = "<!-- Written by `python -m tests.docs.generate`. To change this part, edit the source. -->"
+NOTICE = "<!-- Written by tests/docs/generate.py. Do not edit. -->"
 SOURCES = {"connection_point": "CP", "access_point": "AP", "matcher": "M", "exit_point": "EP", COORDINATOR: "C"}
 MQTT_TAGS = {*range(30, 40), *range(95, 100)}
 """Tags of the frames that only the broker's MQTT front end uses."""
 TRIGGER_LAYERS = {SplitMerge: "matcher", ConnectionCount: "connection_point"}
 """The layer under which to list a trigger that most layers refuse."""
+CLIENT_HAS_ENDED = "\n* `ConnectionLostError`: The client has ended."
+"""The introduction of the Python API says this once, for all methods."""
 
 
 def configuration():
@@ -153,7 +155,7 @@ def _description(field, descriptions):
         return text[0].upper() + text[1:]
     if typing.get_origin(field.type) is typing.Literal:
         return " or ".join(f"`{json.dumps(value)}`" for value in typing.get_args(field.type))
-    return "See its section below." if any(_nested(field.type)) else ""
+    return "See below." if any(_nested(field.type)) else ""
 
 
 def _keys(path, kind, seen):
@@ -233,8 +235,6 @@ def _signature(node):
     node = copy.deepcopy(node)
     node.args.args = [argument for argument in node.args.args if argument.arg not in {"self", "cls"}]
     returns = f" -> {ast.unparse(node.returns)}" if node.returns else ""
-    if {"property", "cached_property"} & set(map(ast.unparse, node.decorator_list)):
-        return node.name + returns.replace(" ->", ":")
     prefix = "async " if isinstance(node, ast.AsyncFunctionDef) else ""
     parameters = re.sub(r"(?<=[\w\]])=", " = ", ast.unparse(node.args))
     if len(prefix + node.name + parameters + returns) > 110:
@@ -243,8 +243,12 @@ def _signature(node):
 
 
 def _function(node):
-    yield f"```python\n{_signature(node)}\n```"
-    yield markdown(ast.get_docstring(node))
+    text = markdown(ast.get_docstring(node)).replace(CLIENT_HAS_ENDED, "")
+    text = re.sub(r"\n\n\*\*Raises:\*\*\n(?=\n\n|\Z)", "", text)
+    if {"property", "cached_property"} & set(map(ast.unparse, node.decorator_list)):
+        yield f"`{ast.unparse(node.returns)}`. {text}"
+    else:
+        yield from (f"```python\n{_signature(node)}\n```", text)
 
 
 def _public_bases(kind):
@@ -300,7 +304,8 @@ def sdk_api():
             yield f"Inherits from [`{public[0].__name__}`](#{public[0].__name__.lower()})."
         methods = _methods(kind)
         twins = {name: f"{kind.__name__.removeprefix('Blocking')}.{name}" for name in _twins(kind, methods)}
-        yield "\n".join(f"* `{name}`: see [`{twin}`](#{anchor(twin)})" for name, twin in twins.items())
+        if links := ", ".join(f"[`{name}`](#{anchor(twin)})" for name, twin in twins.items()):
+            yield f"As in `{kind.__name__.removeprefix('Blocking')}`: {links}."
         for name, node in methods.items():
             if name not in twins:
                 yield f"### {kind.__name__}.{name}"
