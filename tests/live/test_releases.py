@@ -20,7 +20,7 @@ from cluster.errors import KittiwakeError
 from tests.support import manual, processes
 from tests.support.outside import needs_programs
 from tests.support.processes import Up, printed
-from tests.support.releases import NEWEST, RELEASED, RELEASES, RUN_SCRIPT, check_out
+from tests.support.releases import RELEASED, RELEASES, RUN_SCRIPT, check_out
 from tests.support.selection import slow
 
 pytestmark = pytest.mark.live
@@ -35,11 +35,11 @@ def verdict(script, *arguments):
 
 
 def stored_data():
-    """Return (release, part) for all data of all releases. Only two killed clusters are not slow."""
+    """Return (release, part) for all data of all releases. Only three killed clusters are not slow."""
     files = sorted(path for release in RELEASES for path in (RELEASED / release / "data").iterdir())
     parts = dict.fromkeys((path.parents[1].name, path.name.partition(".")[0]) for path in files)
-    # The oldest release, the one whose data have the most features, and the newest.
-    frequent = {("a79fd62", "killed"), ("7c282db-0.18.1", "killed"), (NEWEST, "killed")}
+    # The oldest release, and the two whose data have the most features.
+    frequent = {("a79fd62", "killed"), ("7c282db-0.18.1", "killed"), ("3efb900-0.20.9", "killed")}
     return [one if one in frequent else slow(*one) for one in parts if one[1] != "expected"]
 
 
