@@ -193,9 +193,7 @@ class Crossing:
     def put(self, packed: bytes) -> bool:
         """Enqueue a publication, blocking while the queue is full. Return False if the consumer has stopped."""
         with self._changed:
-            while len(self._gathered) >= GATHERED_MAX or self._size >= GATHERED_BYTES_MAX:
-                if self._abandoned:
-                    return False
+            while not self._abandoned and (len(self._gathered) >= GATHERED_MAX or self._size >= GATHERED_BYTES_MAX):
                 self._changed.wait()
             if self._abandoned:
                 return False

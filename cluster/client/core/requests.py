@@ -55,6 +55,8 @@ NO_NUMBER = -1
 """The subscription number of a request that concerns no subscription."""
 
 ContextValue = bool | int | float | str
+FixedFrame = AwaitSources | CheckFit | Define | EmitState | ListSources | SetAside | SetContext | Unpublish
+"""A frame that is the same each time that its request is sent, unlike Subscribe."""
 Kind = Literal[
     "open",
     "update",
@@ -87,9 +89,8 @@ class Request:
     """
 
     __slots__ = (
-        *("error", "filter", "fit", "id", "instance", "kept", "key", "kind", "lost", "number", "numbers", "policy"),
-        "repeated",
-        *("conditions", "frame", "retired", "sequence", "settled", "sources", "values"),
+        *("error", "filter", "fit", "id", "kind", "lost", "number", "policy", "repeated"),
+        *("conditions", "frame", "retired", "settled", "sources"),
     )
 
     def __init__(
@@ -107,13 +108,7 @@ class Request:
         self.filter = filter
         self.policy = policy
         self.settled = settled
-        self.instance: int | None = None  # this and the next two are the fields of an Unpublish frame
-        self.sequence = 0
-        self.key = ""
-        self.values: dict[str, ContextValue | None] = {}  # the variables of a SetContext frame
-        # For SetAside: the subscriptions to pause, and the positions that the client keeps.
-        self.numbers = self.kept = b""
-        self.frame: Define | ListSources | AwaitSources | None = None
+        self.frame: FixedFrame | None = None
         self.sources: SourcesListed | None = None
         self.conditions: list[DefinedCondition] = []
         self.retired = 0
@@ -215,7 +210,7 @@ class Requests:
         entry = self._entries[number]
         assert not entry.closing, f"subscription {number} is closed twice"
         entry.closing = True
-        return self._request("close", number, "", "", settled)
+        return self._request("close", number, settled=settled)
 
     def adopt(self, number: int, filter: str, policy: str) -> None:
         """Register a subscription that an earlier program opened in the durable session."""
@@ -227,49 +222,35 @@ class Requests:
         self, instance: int | None, sequence: int, settled: Callable[[Request], None] | None = None, key: str = ""
     ) -> Request:
         """Request the withdrawal of a retained message. The arguments are as in the Unpublish frame."""
-        return self._request("unpublish", NO_NUMBER, "", "", settled, instance, sequence, key)
+        return self._request("unpublish", settled=settled, frame=Unpublish(0, instance, sequence, key))
 
     def set_aside(self, numbers: bytes, kept: bytes, settled: Callable[[Request], None]) -> Request:
         """Ask the broker to pause unread subscriptions. Unlike other requests, this is not resent after a reconnect."""
-        request = Request(self._next_id, "set aside", NO_NUMBER, "", "", settled)
-        request.numbers, request.kept = numbers, kept
-        self._next_id += 1
-        self._pending[request.id] = request
-        self._send(request)
-        return request
+        return self._request("set aside", settled=settled, frame=SetAside(0, numbers, kept))
 
     def check_fit(self, number: int) -> Request:
         """Request a check of a subscription against the attributes of recent publications."""
-        return self._request("check fit", number, "", "", None)
+        return self._request("check fit", number, frame=CheckFit(0, number))
 
     def define(self, frame: Define) -> Request:
         """Request that a condition (a named rule run by the cluster) be defined or removed, or that all be listed."""
-        return self._request_with("define", frame)
+        return self._request("define", frame=frame)
 
     def list_sources(self, frame: ListSources) -> Request:
-        return self._request_with("list sources", frame)
+        return self._request("list sources", frame=frame)
 
     def await_sources(self, frame: AwaitSources) -> Request:
-        return self._request_with("await sources", frame)
-
-    def _request_with(self, kind: Kind, frame: Define | ListSources | AwaitSources) -> Request:
-        request = Request(self._next_id, kind, NO_NUMBER, "", "", None)
-        request.frame = replace(frame, request=request.id)
-        self._next_id += 1
-        self._pending[request.id] = request
-        if self._connected and not self._is_migrating:
-            self._send(request)
-        return request
+        return self._request("await sources", frame=frame)
 
     def emit_state(self, number: int) -> Request:
         """Request that a subscription's rule re-emit its current state."""
-        return self._request("emit state", number, "", "", None)
+        return self._request("emit state", number, frame=EmitState(0, number))
 
     def set_context(
         self, values: Mapping[str, ContextValue | None], settled: Callable[[Request], None] | None = None
     ) -> Request:
         """Request new values for the filters' `$name` variables. None removes a variable."""
-        return self._request("context", NO_NUMBER, "", "", settled, values=values)
+        return self._request("context", settled=settled, frame=SetContext(0, dict(values)))
 
     def connected(
         self, *, waiting: bool = False, held: Collection[int] = (), context: Mapping[str, ContextValue] | None = None
@@ -286,7 +267,8 @@ class Requests:
         self._is_migrating = waiting
         unanswered = list(self._pending.values())
         if context is not None and repr(context) != repr(self.context):  # repr, because 1 == True
-            self._restoring.add(self._request("restore context", NO_NUMBER, "", "", None, values=self.context).id)
+            frame = SetContext(0, dict(self.context), whole=True)
+            self._restoring.add(self._request("restore context", frame=frame).id)
         for number, entry in self._entries.items():
             if entry.filter is not None and not entry.closing and number not in held:
                 self._to_restore.append(number)
@@ -309,7 +291,7 @@ class Requests:
             number = self._to_restore.popleft()
             entry = self._entries[number]
             assert entry.filter is not None, f"subscription {number} was never held"
-            self._restoring.add(self._request("restore", number, entry.filter, entry.policy, None).id)
+            self._restoring.add(self._request("restore", number, entry.filter, entry.policy).id)
 
     def finish_move(self) -> None:
         """Send the requests that were deferred during a migration."""
@@ -341,7 +323,8 @@ class Requests:
         self._restoring.discard(request.id)
         self._restore(RESTORES_IN_FLIGHT)
         if request.kind == "context" and isinstance(frame, Done):
-            self.context = {name: one for name, one in (self.context | request.values).items() if one is not None}
+            assert isinstance(request.frame, SetContext)
+            self.context = {name: one for name, one in (self.context | request.frame.values).items() if one is not None}
         if request.kind not in ("open", "update", "close", "restore"):  # it changes no subscription
             if isinstance(frame, FitChecked):
                 request.fit = frame
@@ -390,40 +373,26 @@ class Requests:
     def _request(
         self,
         kind: Kind,
-        number: int,
-        filter: str,
-        policy: str,
-        settled: Callable[[Request], None] | None,
-        instance: int | None = None,
-        sequence: int = 0,
-        key: str = "",
-        *,
-        values: Mapping[str, ContextValue | None] | None = None,
+        number: int = NO_NUMBER,
+        filter: str = "",
+        policy: str = "",
+        settled: Callable[[Request], None] | None = None,
+        frame: FixedFrame | None = None,
     ) -> Request:
         request = Request(self._next_id, kind, number, filter, policy, settled)
-        request.values.update(values or ())
-        request.instance, request.sequence, request.key = instance, sequence, key
+        request.frame = None if frame is None else replace(frame, request=request.id)
         self._next_id += 1
         self._pending[request.id] = request
-        if self._connected and (kind in ("restore", "restore context") or not self._is_migrating):
+        is_deferred = self._is_migrating and kind not in ("restore", "restore context")
+        if kind == "set aside" or (self._connected and not is_deferred):
             self._send(request)
         return request
 
     def _send(self, request: Request) -> None:
         if request.kind == "close":
             self._output.append(encode_frame(Unsubscribe(request.id, request.number)))
-        elif request.kind == "unpublish":
-            self._output.append(encode_frame(Unpublish(request.id, request.instance, request.sequence, request.key)))
         elif request.frame is not None:
             self._output.append(encode_frame(request.frame))
-        elif request.kind == "check fit":
-            self._output.append(encode_frame(CheckFit(request.id, request.number)))
-        elif request.kind == "emit state":
-            self._output.append(encode_frame(EmitState(request.id, request.number)))
-        elif request.kind in ("context", "restore context"):
-            self._output.append(encode_frame(SetContext(request.id, request.values, whole=request.kind != "context")))
-        elif request.kind == "set aside":
-            self._output.append(encode_frame(SetAside(request.id, request.numbers, request.kept)))
         else:
             valid = request.kind != "update" and self._entries[request.number].valid
             initial = INITIAL_VALID if valid else INITIAL_NONE
