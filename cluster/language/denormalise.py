@@ -11,18 +11,18 @@ from cluster.language.holds import value_holds
 from cluster.language.terms import kind_of_value, term_of
 from cluster.language.tree import (
     EVERYTHING,
-    And,
     Comparison,
     IsNotTrue,
     KindTest,
     Membership,
     NearPoint,
     Not,
-    Or,
     Range,
     StringMatch,
     Tree,
     WithinPolygon,
+    all_of,
+    any_of,
     is_term,
 )
 
@@ -39,14 +39,8 @@ def tree_of_normal(form: normal.NormalForm) -> Tree | None:
     """Return a tree that matches the same publications as the normal form, or None if the form matches everything."""
     if not all(form):
         return None
-    conjunctions = [_joined(And, [_tree_of_atom(atom) for atom in conjunction]) for conjunction in form]
-    return _joined(Or, conjunctions)
-
-
-def _joined(kind: type[And] | type[Or], trees: list[Tree]) -> Tree:
-    if len(trees) == 1:
-        return trees[0]
-    return kind(tuple(one for tree in trees for one in (tree.operands if isinstance(tree, kind) else (tree,))))
+    conjunctions = [all_of([_tree_of_atom(atom) for atom in conjunction]) for conjunction in form]
+    return any_of(conjunctions)
 
 
 def _tree_of_atom(atom: normal.AnyAtom) -> Tree:
@@ -59,7 +53,7 @@ def _tree_of_atom(atom: normal.AnyAtom) -> Tree:
         if atom.mask == normal.ANY_KIND & ~normal.ABSENT:
             return KindTest(atom.attribute, "exists")
         tests: list[Tree] = [KindTest(atom.attribute, word) for bit, word in _TESTS if atom.mask & bit]
-        return _joined(Or, tests)
+        return any_of(tests)
     if isinstance(atom, normal.Interval | normal.StringInterval):
         bounds: list[Tree] = []
         if atom.low is not None:
@@ -74,7 +68,7 @@ def _tree_of_atom(atom: normal.AnyAtom) -> Tree:
             if atom.low == atom.high:
                 return Comparison(atom.attribute, "==", atom.low)
             return Range(atom.attribute, atom.low, atom.high)
-        return _joined(And, bounds)
+        return all_of(bounds)
     if isinstance(atom, normal.OneOf):
         if len(atom.values) == 1:
             return Comparison(atom.attribute, "!=" if atom.negated else "==", atom.values[0])
@@ -100,5 +94,5 @@ def _tree_of_outcomes(atom: normal.Kinds | normal.OneOf) -> Tree:
         outcomes = [(0, KindTest(name, "number"))]
     trees = [tree for example, tree in outcomes if value_holds(atom, example)]
     if value_holds(atom):
-        trees.append(IsNotTrue(_joined(Or, [tree for _, tree in outcomes])))
-    return _joined(Or, trees) if trees else Not(EVERYTHING)
+        trees.append(IsNotTrue(any_of([tree for _, tree in outcomes])))
+    return any_of(trees) if trees else Not(EVERYTHING)

@@ -177,18 +177,14 @@ def _matched(node: StringMatch, *, negated: bool) -> list[Draft]:
     return _single(Pattern(node.attribute, operator, text, negated))
 
 
-def _span(attribute: str, low: float, high: float) -> Interval | OneOf:
-    atom = _closed(attribute, low, high)
-    assert not isinstance(atom, StringInterval)
-    return atom
-
-
 def _inside_box(node: WithinBox) -> list[list[AnyAtom]]:
     ranges = geo.longitude_ranges(node.west, node.east)
-    latitudes = _span(node.latitude, node.south, node.north)
-    conjunctions: list[list[AnyAtom]] = [[latitudes, _span(node.longitude, *each)] for each in ranges]
+    latitudes = _closed(node.latitude, node.south, node.north)
+    conjunctions: list[list[AnyAtom]] = [[latitudes, _closed(node.longitude, *each)] for each in ranges]
     if ranges != ((-180, 180),):  # a pole in the box matches with any longitude
-        conjunctions.extend([OneOf(node.latitude, (pole,)), _span(node.longitude, -180, 180)] for pole in _poles(node))
+        conjunctions.extend(
+            [OneOf(node.latitude, (pole,)), _closed(node.longitude, -180, 180)] for pole in _poles(node)
+        )
     return conjunctions
 
 
@@ -233,6 +229,6 @@ def _near(node: NearPoint, *, negated: bool) -> Near:
 def _inside_circle(node: NearPoint) -> list[Draft]:
     near = _near(node, negated=False)
     south, north, ranges = geo.circle_bounds(near.centre_latitude, near.centre_longitude, near.metres)
-    latitudes = _span(node.latitude, south, north)
-    conjunctions: list[list[AnyAtom]] = [[near, latitudes, _span(node.longitude, *each)] for each in ranges]
+    latitudes = _closed(node.latitude, south, north)
+    conjunctions: list[list[AnyAtom]] = [[near, latitudes, _closed(node.longitude, *each)] for each in ranges]
     return _drafts(*conjunctions)

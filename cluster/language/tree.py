@@ -185,13 +185,9 @@ def comparison(attribute: object, operator: str, value: object) -> Comparison:
 def between(attribute: object, low: object, high: object) -> Range:
     """Build a validated range. An empty range is rejected, because it usually means that the bounds are swapped."""
     bottom, top = literal(low), literal(high)
-    if isinstance(bottom, str) and isinstance(top, str):
-        if bottom > top:
-            raise FilterError("between needs the lower bound first")
-        return Range(attribute_name(attribute), bottom, top)
-    if isinstance(bottom, (str, bool)) or isinstance(top, (str, bool)):
+    if isinstance(bottom, bool) or isinstance(top, bool) or isinstance(bottom, str) != isinstance(top, str):
         raise FilterError("between needs two numbers or two strings")
-    if bottom > top:
+    if bottom > top:  # type: ignore[operator]
         raise FilterError("between needs the lower bound first")
     return Range(attribute_name(attribute), bottom, top)
 
@@ -306,10 +302,7 @@ def takes_not(node: Tree) -> bool:
 
 def attributes_of(tree: Tree) -> frozenset[str]:
     """Return the names that the predicates test. `terms.inputs_of` replaces the terms among them by attributes."""
-    names: set[str] = set()
-    for node, _ in walk(tree):
-        names.update(_names(node))
-    return frozenset(names)
+    return frozenset(name for node, _ in walk(tree) for name in _names(node))
 
 
 def measure(tree: Tree) -> tuple[int, int]:
