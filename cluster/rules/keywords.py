@@ -7,7 +7,7 @@ combinations.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Required, Unpack, overload
+from typing import TYPE_CHECKING, Any, Required
 
 from cluster.errors import FilterError
 from cluster.helpers.duration import Duration, seconds_of
@@ -144,20 +144,6 @@ class AnyRuleKeywords(TimeKeywords, total=False):
     per: str | Sequence[str]
 
 
-@overload
-def query_of(**keywords: Unpack[WhenKeywords]) -> ParsedRule: ...
-@overload
-def query_of(**keywords: Unpack[SilentKeywords]) -> ParsedRule: ...
-@overload
-def query_of(**keywords: Unpack[TopKeywords]) -> ParsedRule: ...
-@overload
-def query_of(**keywords: Unpack[AtMostKeywords]) -> ParsedRule: ...
-@overload
-def query_of(**keywords: Unpack[ShowKeywords]) -> ParsedRule: ...
-@overload
-def query_of(**keywords: Unpack[EveryKeywords]) -> ParsedRule: ...
-@overload
-def query_of(**keywords: Unpack[OnlyKeywords]) -> ParsedRule: ...
 def query_of(**keywords: Any) -> ParsedRule:
     """Build and validate a rule from keyword arguments.
 

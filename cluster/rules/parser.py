@@ -8,6 +8,7 @@ from typing import Any
 from cluster.errors import FilterError
 from cluster.language import tree
 from cluster.language.limits import DEFAULT_LIMITS, WIDEST_LIMITS, FilterLimits
+from cluster.language.parser import built_at
 from cluster.rules.expression_parser import ExpressionParser
 from cluster.rules.keys import Per, parse_per
 from cluster.rules.parsed import (
@@ -67,10 +68,7 @@ def parse_rule(text: str, limits: FilterLimits = DEFAULT_LIMITS) -> ParsedRule:
                 f"{rule!r} takes no {option!r}; its options are {', '.join(OPTIONS[rule])}", position=position
             )
         parse_option(parser, option, fields)
-    try:
-        return checked(ParsedRule(**fields))
-    except FilterError as error:
-        raise FilterError(error.reason, position=0, limit=error.limit) from error
+    return built_at(0, checked, ParsedRule(**fields))
 
 
 @lru_cache(maxsize=1024)
@@ -129,10 +127,7 @@ def _timezone(parser: ExpressionParser) -> str:
     if kind != "literal" or not isinstance(name, str):
         raise parser.error("'timezone' needs a name in quotes, such as 'Europe/Madrid'", found=True)
     parser.accept(kind)
-    try:
-        return zone_named(name).key
-    except FilterError as error:
-        raise FilterError(error.reason, position=position) from error
+    return built_at(position, zone_named, name).key
 
 
 def _expected(parser: ExpressionParser) -> ExpectedKeys | ExpectedBox:

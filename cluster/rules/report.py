@@ -213,9 +213,6 @@ class RunningReportRule(ExpressionRule):
         values = {name: value(attributes, row.memory) for name, value in self._aggregates}
         return [RuleResult("report", at_us, values=values)]
 
-    def is_empty(self, row: RunningReportRow) -> bool:
-        return False
-
     def describe(self, row: RunningReportRow, now_us: int) -> str:
         return "each reading triggers a report of the aggregates so far"
 

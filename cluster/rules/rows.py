@@ -279,7 +279,7 @@ class RuleType:
 
     def is_empty(self, row: Any) -> bool:
         """Return whether the key's state equals the initial state, so that it need not be stored."""
-        raise NotImplementedError
+        return False
 
     def is_evictable(self, row: Any) -> bool:
         """Return whether the key may be evicted after a long idle time."""

@@ -121,9 +121,6 @@ class SilenceRule(RuleType):
     def postpone_silence(self, row: SilenceRow, by_us: int) -> bool:
         return self.postpone(row, by_us)
 
-    def is_empty(self, row: SilenceRow) -> bool:
-        return False
-
     def is_evictable(self, row: SilenceRow) -> bool:
         return not row.is_expected
 
@@ -225,9 +222,6 @@ class WatchedConditionRule(RuleType):
         moved = self.silence.postpone(row.silence, by_us)
         row.due_us = min(row.silence.due_us, row.condition.due_us)
         return moved
-
-    def is_empty(self, row: WatchedRow) -> bool:
-        return False
 
     def is_evictable(self, row: WatchedRow) -> bool:
         return self.condition.is_evictable(row.condition) and self.silence.is_evictable(row.silence)
