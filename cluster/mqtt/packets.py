@@ -126,36 +126,28 @@ class PlainQos1(msgspec.Struct, frozen=True, gc=False):
     """Distinguishes several PUBLISH packets for the same notification, as in `SentMessage`."""
 
 
-class PubackPacket(msgspec.Struct, frozen=True):
+class _ExchangePacket(msgspec.Struct, frozen=True):
+    """The fields of the four packets that follow a PUBLISH."""
+
+    packet_id: int
+    reason: Reason = Reason.SUCCESS
+    properties: Properties = NO_PROPERTIES
+
+
+class PubackPacket(_ExchangePacket, frozen=True):
     """Acknowledges a QoS 1 PUBLISH."""
 
-    packet_id: int
-    reason: Reason = Reason.SUCCESS
-    properties: Properties = NO_PROPERTIES
 
-
-class PubrecPacket(msgspec.Struct, frozen=True):
+class PubrecPacket(_ExchangePacket, frozen=True):
     """Acknowledges a QoS 2 PUBLISH."""
 
-    packet_id: int
-    reason: Reason = Reason.SUCCESS
-    properties: Properties = NO_PROPERTIES
 
-
-class PubrelPacket(msgspec.Struct, frozen=True):
+class PubrelPacket(_ExchangePacket, frozen=True):
     """Confirms that a QoS 2 PUBLISH will not be retransmitted."""
 
-    packet_id: int
-    reason: Reason = Reason.SUCCESS
-    properties: Properties = NO_PROPERTIES
 
-
-class PubcompPacket(msgspec.Struct, frozen=True):
+class PubcompPacket(_ExchangePacket, frozen=True):
     """Completes a QoS 2 exchange and frees its packet identifier."""
-
-    packet_id: int
-    reason: Reason = Reason.SUCCESS
-    properties: Properties = NO_PROPERTIES
 
 
 class TopicRequest(msgspec.Struct, frozen=True, gc=False):

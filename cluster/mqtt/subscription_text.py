@@ -26,11 +26,12 @@ from cluster.errors import FilterError
 from cluster.language import tree
 from cluster.language.context import names_in
 from cluster.language.limits import DEFAULT_LIMITS, FilterLimits
+from cluster.language.patterns import topic_pattern_fault
 from cluster.language.replay_clauses import Past, split_past
 from cluster.language.text import filter_and_rule
 from cluster.language.tree import Tree
 from cluster.mqtt.packets import Properties
-from cluster.mqtt.reasons import ViolationError, malformed
+from cluster.mqtt.reasons import malformed
 from cluster.mqtt.topics import (
     CLIENT_TOPICS,
     SYSTEM_TOPICS,
@@ -135,7 +136,7 @@ def read_subscription(
         except FilterError as error:
             # The text may be an ordinary topic that contains a `?`. The error stands if the text exceeded a limit,
             # looks like a filter, or is not a valid topic filter either.
-            if error.limit is not None or _LIKE_A_FILTER.search(suffix) or not _is_topic_filter(asked):
+            if error.limit is not None or _LIKE_A_FILTER.search(suffix) or topic_pattern_fault(asked):
                 raise
             warning = f"treated as a plain topic, because the text after ? is not a filter: {error}"
         else:
@@ -143,7 +144,7 @@ def read_subscription(
                 raise FilterError("a filter behind a ? needs topics before it; # are all")
             asked = topics
     # For example `air/#?`. The check below would close the connection, whereas this refuses one subscription.
-    elif behind_topics and "?" in asked and not _is_topic_filter(asked):
+    elif behind_topics and "?" in asked and topic_pattern_fault(asked):
         raise FilterError("a filter is missing after the ?")
     check_topic_filter(asked)
     # Each property is parsed within its own limits, so their total is bounded before any of them is parsed.
@@ -164,14 +165,6 @@ def read_subscription(
         named = tree.comparison(NAME_ATTRIBUTE, "==", CLIENT_EVENTS)
         joined = tree.all_of([joined, named, tree.kind_test(SCOPE_ATTRIBUTE, "string")])
     return TopicSubscription(text, asked, joined, group, echo, "".join(rules), warning, *pasts)
-
-
-def _is_topic_filter(text: str) -> bool:
-    try:
-        check_topic_filter(text)
-    except ViolationError:
-        return False
-    return True
 
 
 def _filter_and_rule(text: str, limits: FilterLimits, *, is_plain: bool = False) -> tuple[Tree, str, Past | None]:
