@@ -152,18 +152,13 @@ def _wrong_network(config: Config, guarded: bool) -> Iterator[tuple[str, str]]:
             f"{metrics.host} is not loopback, so anyone on the network can read the metrics; "
             "set metrics.token_file, or metrics.insecure to true to accept that",
         )
-    if guarded and not is_loopback(config.web.host) and config.web_tls is None and config.web.insecure is None:
-        yield (
-            "web.host",
-            f"{config.web.host} is open to others and there is no TLS: set web.tls, "
-            "or set web.insecure: no-tls behind a proxy that terminates TLS",
-        )
-    if guarded and not is_loopback(config.ngsi.host) and config.ngsi.tls is None and config.ngsi.insecure is None:
-        yield (
-            "ngsi.host",
-            f"{config.ngsi.host} is open to others and there is no TLS: set ngsi.tls, "
-            "or set ngsi.insecure: no-tls behind a proxy that terminates TLS",
-        )
+    for key, server, tls in (("web", config.web, config.web_tls), ("ngsi", config.ngsi, config.ngsi.tls)):
+        if guarded and not is_loopback(server.host) and tls is None and server.insecure is None:
+            yield (
+                f"{key}.host",
+                f"{server.host} is open to others and there is no TLS: set {key}.tls, "
+                f"or set {key}.insecure: no-tls behind a proxy that terminates TLS",
+            )
     for section in ("web", "ngsi", "client_port"):
         for proxy in getattr(config, section).proxies:
             try:

@@ -43,10 +43,9 @@ def config_from(
     Raises:
         ConfigError: The document is invalid. The message names the source and the key.
     """
-    mistaken = _other_kind(document)
-    if mistaken is not None:
-        key, text = mistaken
-        raise ConfigError(problem_at(source, lines, (key,), text))
+    for key, what in OTHER_KINDS.items():
+        if isinstance(document, dict) and key in document:
+            raise ConfigError(problem_at(source, lines, (key,), f"this is {what}, not the configuration of a cluster"))
     document = _without_empty_sections(document, Config())
     if isinstance(document, dict) and isinstance(document.get("pipeline"), dict):
         document = _with_pipeline_defaults(document, source, lines)
@@ -155,15 +154,3 @@ def _without_empty_sections(document: Any, defaults: Settings) -> Any:
         if value is not None or not (isinstance(default, Settings) or default in ({}, [])):
             kept[key] = _without_empty_sections(value, default) if isinstance(default, Settings) else value
     return kept
-
-
-def _other_kind(document: Any) -> tuple[str, str] | None:
-    """Detect a YAML file that is not a cluster configuration, such as a scaling policy.
-
-    Returns the key that reveals this and an error message, or None.
-    """
-    if isinstance(document, dict):
-        for key, what in OTHER_KINDS.items():
-            if key in document:
-                return key, f"this is {what}, not the configuration of a cluster"
-    return None
