@@ -82,7 +82,7 @@ class Permission:
     """
 
     __slots__ = (
-        *("_given", "_markers", "_receive", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
+        *("_given", "_markers", "receive_form", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
         *("_scope", "attributes", "carries", "client", "defines", "names_conditions", "past", "results"),
         *("identity", "interest", "publish_form", "set_values", "unrestricted_publish", "unrestricted_receive", "user"),
         *("_template", "acknowledges"),
@@ -104,7 +104,7 @@ class Permission:
         self.limits = given.limits
         self.attributes = attributes
         self._given = _encode((given, sorted(attributes.items())))  # for comparisons that distinguish 1 from True
-        self._receive_tree, self._receive, self.receives = _of_user(given.receive, user, client, attributes)
+        self._receive_tree, self.receive_form, self.receives = _of_user(given.receive, user, client, attributes)
         # Without a value to write, the client's own value would pass.
         can_set = attributes_in(given.set.values()) <= attributes.keys()
         _, publish, self.publishes = _of_user(given.publish if can_set else NONE, user, client, attributes)
@@ -119,23 +119,18 @@ class Permission:
         self.acknowledges = given.acknowledge or given.define != NONE
         self._template = given.receive  # with its placeholders
         self._scope = scope_of(self.receives)  # the id of the receive filter, which marks results computed under it
-        self.names_conditions = bool(conjunctions_naming(self._receive, NAME_ATTRIBUTE))
-        self.results = ResultGrants(self._receive, self.receives)
-        self.unrestricted_receive = self._receive == EVERYWHERE
+        self.names_conditions = bool(conjunctions_naming(self.receive_form, NAME_ATTRIBUTE))
+        self.results = ResultGrants(self.receive_form, self.receives)
+        self.unrestricted_receive = self.receive_form == EVERYWHERE
         self.unrestricted_publish = self._rights.is_unrestricted
         # Internal clients may write reserved names. A cluster without users cannot distinguish them from others.
         self._markers = () if user in ("", INTERNAL_USER) else markers_of(self._rights.reserved)
 
     @property
-    def receive_form(self) -> NormalForm:
-        """The user's receive filter as an OR of ANDs. It is empty if the user receives nothing."""
-        return self._receive
-
-    @property
     def receives_without_terms(self) -> str:
         """`receives`, widened if necessary so that every released version can parse it."""
-        form = tuple(map(without_terms, self._receive))
-        if form == self._receive:
+        form = tuple(map(without_terms, self.receive_form))
+        if form == self.receive_form:
             return self.receives
         return ALL if (tree := tree_of_normal(form)) is None else text_of(tree)
 
@@ -190,9 +185,9 @@ class Permission:
         except MALFORMED:
             return False
         if READINGS in values:
-            return all(normal_matches(self._receive, reading) for reading in readings_in(values))
+            return all(normal_matches(self.receive_form, reading) for reading in readings_in(values))
         if SCOPE_ATTRIBUTE not in values:  # a reading, not a condition's result
-            return normal_matches(self._receive, values)
+            return normal_matches(self.receive_form, values)
         if values[SCOPE_ATTRIBUTE] == self._scope:
             return True
         return SHARED_ATTRIBUTE not in values and normal_matches(self.results.form, values)

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from itertools import product
+from itertools import chain, product
 from math import prod
 from typing import Any, Final
 
@@ -91,7 +91,7 @@ class PublishingRights:
         self._appended = b"".join(_encode(name) + _encode(value) for name, value in values.items())
         # The topic is not part of the payload, so it is not written there.
         self._written = {name: value for name, value in values.items() if name != _TOPIC}
-        self._tested = sorted(_attributes_of(form) - values.keys() - {_TOPIC})  # the other names that the filter tests
+        self._tested = sorted(atom_inputs(*chain(*form)) - values.keys() - {_TOPIC})  # the filter's other names
         self._topic = values[_TOPIC] if is_topic(values.get(_TOPIC)) else None  # the topic that the role forces
         self._topic_form = tuple(  # the filter reduced to its tests of the topic
             tuple(atom for atom in atoms if not isinstance(atom, GeoAtom) and _TOPIC in atom_inputs(atom))
@@ -418,7 +418,3 @@ def _same_as_text(one: Any, other: Any) -> bool:
     if type(one) is type(other) or type(other) not in _SCALARS or str not in (type(one), type(other)):
         return _same(one, other)
     return str(one).lower() == str(other).lower() if bool in (type(one), type(other)) else str(one) == str(other)
-
-
-def _attributes_of(form: NormalForm) -> set[str]:
-    return {name for conjunction in form for name in atom_inputs(*conjunction)}
