@@ -69,28 +69,6 @@ _UNKNOWN = math.nan  # cache marker for a value that is flagged V but is not a n
 
 
 @dataclass(frozen=True, slots=True)
-class Station:
-    """A row of estaciones.csv."""
-
-    number: int
-    name: str
-    kind: str
-    latitude: float
-    longitude: float
-    altitude: int
-
-    def attributes(self) -> Publication:
-        return {
-            "station": self.name,
-            "station_id": self.number,
-            "station_type": self.kind,
-            "lat": self.latitude,
-            "lon": self.longitude,
-            "altitude": self.altitude,
-        }
-
-
-@dataclass(frozen=True, slots=True)
 class _Columns:
     """The column positions and separator of one of Madrid's data files, taken from its header."""
 
@@ -116,6 +94,7 @@ class _File:
 
 
 _Row = tuple[int, int, int, date, str]  # line number, station, magnitude, day, the line
+_Stations = dict[int, Publication]  # the attributes of each station, by its number
 _Series = tuple[Publication, str, list[float | None]]  # shared attributes, quantity, a value for each hour
 
 
@@ -163,7 +142,7 @@ class MadridYear:
             bytes_before += file.size
         self.fraction = 1.0
 
-    def _prepare(self, report: ReadingsReport) -> tuple[dict[int, Station], list[_File]]:
+    def _prepare(self, report: ReadingsReport) -> tuple[_Stations, list[_File]]:
         stations = self._stations(report)
         files = []
         for path in [self._only] if self._only else _candidates(self._folder, report):
@@ -178,14 +157,14 @@ class MadridYear:
         files.sort(key=lambda file: (file.first_day, file.path.name))
         return stations, files
 
-    def _stations(self, report: ReadingsReport) -> dict[int, Station]:
+    def _stations(self, report: ReadingsReport) -> _Stations:
         for path in _csv_files(self._folder):
             if path.name.lower().startswith("estaciones"):
                 return read_stations(path, report)
         raise ReadingsError(f"{self._folder}: no estaciones.csv or estaciones.csv.gz, which gives the stations")
 
     def _rows_by_day(
-        self, file: _File, stations: dict[int, Station], seen: set[tuple[int, int, date]], report: ReadingsReport
+        self, file: _File, stations: _Stations, seen: set[tuple[int, int, date]], report: ReadingsReport
     ) -> dict[date, list[_Row]]:
         """Group a file's rows by day, in file order. Rows with an invalid or duplicate key are reported and skipped."""
         days: dict[date, list[_Row]] = {}
@@ -214,7 +193,7 @@ class MadridYear:
         return days
 
 
-def _key(fields: tuple[str, ...], stations: dict[int, Station]) -> tuple[int, int, date]:
+def _key(fields: tuple[str, ...], stations: _Stations) -> tuple[int, int, date]:
     """Parse a row's (station, pollutant code, day). Raises ValueError with the reason if they are invalid."""
     try:
         station, magnitude, year, month, day = map(int, fields)
@@ -231,7 +210,7 @@ def _key(fields: tuple[str, ...], stations: dict[int, Station]) -> tuple[int, in
 
 
 def _series(
-    row: _Row, file: _File, stations: dict[int, Station], numbers: dict[str, float], report: ReadingsReport
+    row: _Row, file: _File, stations: _Stations, numbers: dict[str, float], report: ReadingsReport
 ) -> _Series | None:
     """Parse a row's 24 hourly values, with None for invalid ones. Return None if the row has no valid value."""
     number, station, magnitude, day, line = row
@@ -266,7 +245,7 @@ def _series(
         return None
     report.valid += valid
     quantity = QUANTITIES[magnitude][0]
-    return {**stations[station].attributes(), "time": 0, "quantity": quantity}, quantity, values
+    return {**stations[station], "time": 0, "quantity": quantity}, quantity, values
 
 
 def _number(text: str) -> float:
@@ -353,7 +332,7 @@ def separator_of(header: str) -> str:
     return max(";,\t", key=header.count)
 
 
-def read_stations(path: Path, report: ReadingsReport) -> dict[int, Station]:
+def read_stations(path: Path, report: ReadingsReport) -> _Stations:
     """Read the station list (UTF-8 or Latin-1), keyed by station number. Invalid rows go into the report.
 
     Raises:
@@ -375,27 +354,28 @@ def read_stations(path: Path, report: ReadingsReport) -> dict[int, Station]:
     if missing:
         raise ReadingsError(f"{path}: its header lacks {', '.join(missing)}")
     wanted = operator.itemgetter(*(header.index(name) for name in STATION_COLUMNS))
-    stations: dict[int, Station] = {}
+    stations: _Stations = {}
     for row in rows:
         if not any(field.strip() for field in row):
             continue
         try:
             number, name, longitude, latitude, altitude, kind = (field.strip() for field in wanted(row))
-            station = Station(
-                number=int(number),
-                name=name,
-                kind=kind,
-                latitude=parse_coordinate(latitude, "NS"),
-                longitude=parse_coordinate(longitude, "EOW"),
-                altitude=int(altitude),
-            )
+            station_id = int(number)
+            station: Publication = {
+                "station": name,
+                "station_id": station_id,
+                "station_type": kind,
+                "lat": parse_coordinate(latitude, "NS"),
+                "lon": parse_coordinate(longitude, "EOW"),
+                "altitude": int(altitude),
+            }
         except (ValueError, IndexError) as error:
             report.trouble(path.name, rows.line_num, f"not a station: {error}")
             continue
-        if station.number in stations:
-            report.trouble(path.name, rows.line_num, f"station {station.number} is a duplicate")
+        if station_id in stations:
+            report.trouble(path.name, rows.line_num, f"station {station_id} is a duplicate")
             continue
-        stations[station.number] = station
+        stations[station_id] = station
     if not stations:
         raise ReadingsError(f"{path}: not one station in it can be used")
     return stations
