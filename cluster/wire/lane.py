@@ -43,8 +43,6 @@ class Lane:
     accumulate in the backlog, which only the senders' own flow control bounds.
 
     Args:
-        resend_ms: The retransmission timeout while connected. Use None on a lossless transport such as TCP, where
-            retransmitting would only add to a slow peer's load.
         ack_every_ms: The minimum interval between the acknowledgements that `tick` sends. It does not apply if no
             message has arrived since the previous tick.
     """
@@ -54,7 +52,6 @@ class Lane:
         *,
         window_messages: int = WINDOW_MESSAGES,
         window_bytes: int = WINDOW_BYTES,
-        resend_ms: int | None = None,
         ack_every_ms: int = 0,
     ) -> None:
         assert window_messages >= 1, "a lane without a window"
@@ -63,7 +60,6 @@ class Lane:
         self._window_bytes = window_bytes
         self._ack_after_messages = window_messages // 8
         self._ack_after_bytes = window_bytes // 8
-        self._resend_ms = resend_ms
         self._ack_every_ms = ack_every_ms
         self.connected = False
         # Send side: sequence numbers up to `_acknowledged` are confirmed, then come `_flight` and `_backlog`.
@@ -73,7 +69,6 @@ class Lane:
         self._backlog: deque[bytes] = deque()
         self._backlog_bytes = 0
         self._out: list[bytes] = []
-        self._progress_ms: int | None = None  # when the retransmission timer started; None until the next tick
         self._least: tuple[int, int] | None = None  # minimum (messages, bytes) buffered after an ACK
         # Receive side: messages up to `_received` were delivered, and those up to `_ack_sent` were acknowledged.
         self._received = 0
@@ -157,7 +152,6 @@ class Lane:
         self.connected = True
         self._ack_sent = self._received
         self._bytes_since_ack = 0
-        self._progress_ms = None
         self._go_back()
         self._refill()
 
@@ -179,7 +173,6 @@ class Lane:
         while self._acknowledged < upto:
             self._flight_bytes -= len(self._flight.popleft())
             self._acknowledged += 1
-            self._progress_ms = None
 
     # Receiving
 
@@ -210,7 +203,7 @@ class Lane:
 
     @property
     def owes_ack(self) -> bool:
-        """Whether a received message is unacknowledged. Without `resend_ms`, only such a lane needs `tick`."""
+        """Whether a received message is unacknowledged. Only such a lane needs `tick`."""
         return self._ack_sent < self._received
 
     def _send_ack(self) -> None:
@@ -219,7 +212,7 @@ class Lane:
         self._out.append(_frame_start(HEADER_BYTES, ACK, self._received))
 
     def tick(self, now_ms: int) -> None:
-        """Send an acknowledgement if one is due, and retransmit if `resend_ms` has elapsed without progress."""
+        """Send an acknowledgement if one is due."""
         if not self.connected:
             return
         if self.owes_ack:
@@ -227,10 +220,3 @@ class Lane:
                 self._ack_due_ms = now_ms + self._ack_every_ms
                 self._send_ack()
             self._received_at_tick = self._received
-        if self._resend_ms is not None and self._flight:
-            if self._progress_ms is None:
-                self._progress_ms = now_ms
-            elif now_ms - self._progress_ms >= self._resend_ms:
-                self._progress_ms = now_ms
-                self._go_back()
-                self._send_ack()  # `_go_back` cleared the buffered acknowledgement

@@ -17,6 +17,30 @@ def bodies(lane: Lane) -> list[bytes]:
     return out
 
 
+class ResendingLane(Lane):
+    """A lane that also retransmits after `resend_ms` without progress, as a network that loses frames requires."""
+
+    def __init__(self, resend_ms: int | None = None, **options: int) -> None:
+        super().__init__(**options)
+        self._resend_ms = resend_ms
+        self._timer: tuple[int, int] | None = None  # the acknowledged number when it started, and the time
+
+    def connect(self, peer_received: int) -> None:
+        super().connect(peer_received)
+        self._timer = None
+
+    def tick(self, now_ms: int) -> None:
+        super().tick(now_ms)
+        if not self.connected or self._resend_ms is None or not self._flight:
+            return
+        if self._timer is None or self._timer[0] != self._acknowledged:
+            self._timer = self._acknowledged, now_ms
+        elif now_ms - self._timer[1] >= self._resend_ms:
+            self._timer = self._acknowledged, now_ms
+            self._go_back()
+            self._send_ack()  # `_go_back` cleared the buffered acknowledgement
+
+
 class Network:
     """Both ends of a lane over a faulty network. `faults` is the fraction of frames lost, duplicated or reordered."""
 
@@ -24,7 +48,7 @@ class Network:
         self.rng = rng
         self.faults = faults
         self.window = window
-        self.ends = [Lane(window_messages=window[0], window_bytes=window[1], resend_ms=resend_ms) for _ in range(2)]
+        self.ends = [ResendingLane(resend_ms, window_messages=window[0], window_bytes=window[1]) for _ in range(2)]
         self.flying: list[list[bytes]] = [[], []]  # by receiver
         self.sent: list[list[bytes]] = [[], []]  # by sender
         self.got: list[list[bytes]] = [[], []]  # by receiver

@@ -128,17 +128,6 @@ def test_a_duplicate_is_dropped_counted_and_answered() -> None:
     assert bodies(other) == [HEADER.pack(ACK, 1)]
 
 
-def test_a_resend_does_not_swallow_the_acknowledgement_that_is_due() -> None:
-    one, other = pair(resend_ms=100)
-    one.send(b"mine")
-    bodies(one)
-    one.tick(0)
-    other.send(b"theirs")
-    assert one.receive(bodies(other)[0]) == b"theirs"
-    one.tick(200)
-    assert HEADER.pack(ACK, 1) in bodies(one)
-
-
 @pytest.mark.parametrize(
     "body",
     [b"", b"\0", HEADER.pack(DATA, 1)[:-1], HEADER.pack(7, 1), HEADER.pack(ACK, 1), HEADER.pack(ACK, (1 << 64) - 1)],
