@@ -104,6 +104,7 @@ class Permission:
         self.limits = given.limits
         self.attributes = attributes
         self._given = _encode((given, sorted(attributes.items())))  # for comparisons that distinguish 1 from True
+        # `receive_form` is the receive filter as an OR of ANDs. It is empty if the user receives nothing.
         self._receive_tree, self.receive_form, self.receives = _of_user(given.receive, user, client, attributes)
         # Without a value to write, the client's own value would pass.
         can_set = attributes_in(given.set.values()) <= attributes.keys()
