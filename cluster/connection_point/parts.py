@@ -251,7 +251,8 @@ class Parts:
         order = self.login_order = LoginOrder(membership, table)
         board = self.notice_board = NoticeBoard(incarnation, membership, channel)
         self.wills = Wills(board, self.detached_publishers, counters, connections.refusal_log)
-        self.will_watch = WillWatch(clock, membership, order, board, stored_wills := StoredWills(journal))
+        stored_wills = StoredWills(journal)
+        self.will_watch = WillWatch(clock, membership, order, board, stored_wills, counters, RefusalLog(clock, out))
         channel.on_restart.append(self.will_watch.remove_all)
         mqtt_sessions = self.mqtt_sessions = MqttSessions(
             clock=clock,

@@ -219,7 +219,7 @@ class PeerMessages:
                 parts.older_logins.taken(message)
             case LatestLogin(login_us):
                 parts.login_order.observe(login_us)
-                if parts.mqtt_sessions.stored_wills.topics:  # after a crash, this login must not pass for a return
+                if parts.mqtt_sessions.stored_wills.digests:  # after a crash, this login must not pass for a return
                     parts.rule_runner.store.save_next_heartbeat()
             case TakeoverBarrier():
                 parts.takeovers.received(message)

@@ -134,11 +134,11 @@ class LoginNotice(msgspec.Struct, frozen=True, array_like=True, gc=False):
     login        the coordinator has not confirmed this login             `clear`, once it is applied
     clean        the same, for a clean start                              `clear`, once it is applied and stored
     waiting      a login of this client waits for its persistent session
-    topic        a login has the topic of this held will                  `returned` if devices share it, or `clear`
+    match        a login has the digest of this held will                 `returned` if devices share it, or `clear`
     withdrawn    the notice with this number is obsolete
     """
 
-    word: Literal["held", "due", "login", "clean", "waiting", "topic", "withdrawn", "returned", "clear"]
+    word: Literal["held", "due", "login", "clean", "waiting", "match", "withdrawn", "returned", "clear"]
     number: int  # chosen by the connection point that asks
     client_id: str = ""
     login_us: int = 0
@@ -146,8 +146,7 @@ class LoginNotice(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """For a will that is or was held: identifies a device that returns under another client id, by user and will."""
     held_us: int = 0
     """The login time from which such a return counts."""
-    topic_digest: bytes = b""
-    """Like `will_digest`, but by user and the will's topic, if that topic may identify the device."""
+    topic: str = ""  # the start of a held will's topic, for the log
 
 
 class LoginNotices(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=54, gc=False):

@@ -28,7 +28,7 @@ from cluster.mqtt.packets import (
     Will,
 )
 from cluster.mqtt.payloads import PayloadReader
-from cluster.mqtt.publishing import MqttPublishing, WillDigests
+from cluster.mqtt.publishing import MqttPublishing
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
 from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.subscribing import Subscribing
@@ -318,8 +318,8 @@ class MqttLogin:
             self._link.write(ConnackPacket(False, _REFUSALS[frame.code], self._link.explained(frame.reason)))
         self._link.is_over = True
 
-    def will_digests(self, user: str) -> WillDigests:
-        return self._publishing.will_digests(user)
+    def will_digest(self, user: str) -> bytes:
+        return self._publishing.will_digest(user)
 
     def detached_will(self) -> DetachedPublication | None:
         return None if self._instance is None else self._publishing.detached_will(self._instance)

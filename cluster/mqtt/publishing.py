@@ -15,7 +15,6 @@ import re
 import struct
 from collections.abc import Callable, Iterator
 from hashlib import sha256
-from typing import NamedTuple
 
 import msgspec
 
@@ -38,7 +37,6 @@ from cluster.mqtt.reasons import Reason, ViolationError
 from cluster.mqtt.receipts import Receipts
 from cluster.mqtt.topics import is_reserved
 from cluster.payloads.decoded import TooManyReadingsError, Value
-from cluster.payloads.sparkplug import NAMESPACE
 from cluster.wire.content import About, Content, content_attributes, payload_attributes, take_content
 from cluster.wire.frames import (
     ACKNOWLEDGE_MATCHED,
@@ -77,29 +75,24 @@ _RESERVED = "topics under $SYS/ and $share/ are reserved for the broker"
 _REFUSED = Reason.NOT_AUTHORIZED, ""
 """The reply to a client that publishes to a reserved topic."""
 
-
-class WillDigests(NamedTuple):
-    """The `will_digest` and `topic_digest` of a `LoginNotice`, or empty bytes. They are never stored."""
-
-    whole: bytes = b""
-    topic: bytes = b""
-
-
-NO_WILL = WillDigests()
 _ASSIGNED_ID = re.compile(r"mqtt-[0-9a-f]{13,16}")  # as in `login.py`; a MAC address is shorter
 _UNIX_TIME = rb"(1[7-9]|2[01])\d{8}(\d{3}){0,3}"  # from 2023 to 2039, in s, ms, us or ns
 _TIME = re.compile(rb"(?<![\w.-])(%b|\d{4}-\d\d-\d\d([T ]\d\d:\d\d(:\d\d)?)?)(\.\d+)?(Z|\b)" % _UNIX_TIME)
+_WORD_START = rb"(?:(?<![A-Za-z])|(?<=[a-z])(?=[A-Z]))"  # as in `boot_count` and `bdSeq`, but not in `account`
+_LABEL = rb"(?i:seq|sequence|count|boot|uptime|time|timestamp|ts(?! ))(?:_m?s)?"  # "ts 1" may be a sensor
+_LABELLED = re.compile(rb'(%b%b"?[ :=]{1,3})("[^"]{0,20}\d:\d\d[^"]{0,20}"|"?\d+(\.\d+)?\b)' % (_WORD_START, _LABEL))
+_SPARKPLUG_WILL = re.compile(r"(spBv1\.0/STATE|/NDEATH)/.")
 
 
-def digests_of_will(user: str, client_id: str, publication: bytes) -> WillDigests:
-    """Return what identifies the device of an encoded will. The user is "" in a broker without users."""
+def digest_of_will(user: str, client_id: str, publication: bytes) -> bytes:
+    """Return a digest of what stays the same in a device's encoded wills. The user is "" in a broker without users."""
     attributes, name = msgspec.msgpack.decode(publication), client_id.rpartition("/")[2]
     topic, will = attributes["topic"], take_content(attributes) or Content()
-    is_named = name.encode() in will.payload  # the topic may then be a fleet's, and the id may resemble a time
-    lasting = b"" if NAMESPACE in topic else will.payload if is_named else _TIME.sub(b"\0", will.payload)
-    whole = sha256(_encode((user, topic, msgspec.structs.replace(will, payload=lasting)))).digest()[:16]
-    has_own_topic = _ASSIGNED_ID.fullmatch(name) or (will.retain and not is_named)
-    return WillDigests(whole, sha256(_encode((user, topic))).digest()[:16] if has_own_topic else b"")
+    texts = [will.payload, *("=".join(pair).encode() for pair in will.user_property)]
+    # Any other number may be a device's, and so may a time if it is the client id.
+    texts = [one if name.encode() in one else _LABELLED.sub(b"\\1\0", _TIME.sub(b"\0", one)) for one in texts]
+    lasting = texts, msgspec.structs.replace(will, payload=b"", user_property=()), bool(_ASSIGNED_ID.fullmatch(name))
+    return sha256(_encode((user, topic, None if _SPARKPLUG_WILL.search(topic) else lasting))).digest()[:16]
 
 
 def retained_key(topic: str) -> str:
@@ -524,8 +517,8 @@ class MqttPublishing:
             except NotPermittedError as error:
                 self._log("will refused", packet.topic, str(error))
 
-    def will_digests(self, user: str) -> WillDigests:
-        return NO_WILL if self._will is None else digests_of_will(user, self._link.client_id, self._will[1])
+    def will_digest(self, user: str) -> bytes:
+        return b"" if self._will is None else digest_of_will(user, self._link.client_id, self._will[1])
 
     def drop_will(self) -> None:
         self._will = None

@@ -15,6 +15,7 @@ SHOWN_BY = {
     "A session ends with its connection": [
         (CASES, "a_clean_session_misses_what_is_published_while_it_is_away"),
         ("unit/mqtt/test_moving_a_fleet", "a_slow_clean_subscriber_gets_its_queue_before_it_must_reconnect"),
+        ("unit/mqtt/test_restarts", "a_will_that_is_dropped_for_another_client_id_is_counted_and_logged"),
     ],
     "A queue is full": [
         ("unit/mqtt/test_backlog", "messages_that_a_slow_subscriber_loses_are_logged"),

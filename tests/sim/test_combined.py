@@ -34,6 +34,7 @@ KNOWN = {
     "group-deduplicates-like-others": (1, "liveness", "aim,crash,slow-disks,group,sdk-publisher"),
     "will-reserves-credit": (2, "liveness", "users,rates,wills,devices,cut"),
     "deadline-runs-while-paused": (1, "liveness", "users,flood"),
+    "will-known-by-topic": (17, "presence", "presence,moves"),
     "will-not-held": (1, "will", "fleet,moves"),
     "login-timed-when-read": (8, "takeover", "presence,suspended-worker"),
     "last-report-wins": (28, "takeover", "presence,suspended-worker"),

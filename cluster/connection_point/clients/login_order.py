@@ -26,7 +26,7 @@ GENERATION_MAX: Final = 120_000
 _ELSEWHERE: Final = "\0"  # a prefix that no client id has
 
 Device = str | bytes
-"""What identifies a returning device: its client id, or one of its `WillDigests`."""
+"""What identifies a returning device: its client id, or its `digest_of_will`."""
 
 
 def last_login_of(session: Session) -> int:

@@ -204,7 +204,7 @@ class ConnectionArrivals:
         parts.connections.traces.attach(connection)
         self._close(key, "taken")
         parts.sessions.welcome(session, False, [])
-        parts.mqtt_sessions.stored_wills.add(connection, endpoint.mqtt.login.will_digests(connection.permission.user))
+        parts.mqtt_sessions.stored_wills.add(connection, endpoint.mqtt.login.will_digest(connection.permission.user))
         for chunk in filter(len, state.unsent):
             session.outbox.push(chunk)
         if session.guard is not None:  # the permission has changed during the move

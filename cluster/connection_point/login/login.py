@@ -52,7 +52,6 @@ from cluster.messages import (
     SessionOpened,
 )
 from cluster.messages.sessions import UNKNOWN_HOME, LoginNotice
-from cluster.mqtt.publishing import NO_WILL
 from cluster.users.permission import Permission
 from cluster.wire import frames
 from cluster.wire.frames import Bye
@@ -347,16 +346,16 @@ class Login:
         session, mqtt = connection.session, connection.endpoint.mqtt
         if session is None or connection.endpoint.is_abandoned:
             return
-        digests = NO_WILL if mqtt is None else mqtt.login.will_digests(connection.permission.user)
+        digest = b"" if mqtt is None else mqtt.login.will_digest(connection.permission.user)
         retry = partial(self._clocks.after, connection.number, partial(self._finish, connection))
-        if self._will_watch.delays(session.client_id, session.login_us, digests, retry):
+        if self._will_watch.delays(session.client_id, session.login_us, digest, retry):
             return
         session.awaits_takeover = False
         if session.durable is None:
             session.greeting = None
             self._sessions.welcome(session, resumed=False, listed=[])
-            self._will_watch.logged_in(session.client_id, session.login_us, digests)
-            self._stored_wills.add(connection, digests)
+            self._will_watch.logged_in(session.client_id, session.login_us, digest)
+            self._stored_wills.add(connection, digest)
         else:
             self._durable_sessions.greet(session)
 

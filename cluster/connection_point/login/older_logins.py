@@ -128,11 +128,11 @@ class OlderLogins:
                 case "held" if slot != self._board.slot and self._has_moved_here(notice):
                     self._board.answer(slot, notice.number, has_returned=True)
                 case "held":
-                    self._watch.check_topic((slot, notice.number))
+                    self._watch.check_match((slot, notice.number))
                 case "due":
-                    self._watch.check_topic((slot, notice.number), partial(self._apply, slot, notice))
-                case "topic":
-                    self._board.answer(slot, notice.number, has_returned=self._watch.is_topic_shared(notice))
+                    self._watch.check_match((slot, notice.number), partial(self._apply, slot, notice))
+                case "match":
+                    self._board.answer(slot, notice.number, has_returned=self._watch.is_shared(notice))
                 case "login" | "clean":
                     self._apply(slot, notice)
                 case "withdrawn":

@@ -17,6 +17,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from msgspec.msgpack import decode
 from msgspec.structs import replace
 
 from cluster.config import Config
@@ -32,7 +33,7 @@ from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Connection, Session
 from cluster.messages import Log
 from cluster.messages.sessions import LoginNotice
-from cluster.mqtt.publishing import digests_of_will
+from cluster.mqtt.publishing import digest_of_will
 from cluster.users.gate import Gate, LoggedIn
 from cluster.users.names import owner_of
 from cluster.users.permission import Permission
@@ -127,9 +128,10 @@ class HeldWills:
     ) -> None:
         self._drop(client_id)
         has_user = owner.identity is not None if isinstance(owner, DueWill) else bool(owner.permission.user)
-        digests = digests_of_will(owner_of(client_id) if has_user else "", client_id, will.payload)
+        digest = digest_of_will(owner_of(client_id) if has_user else "", client_id, will.payload)
         held_us = self._order.floor_us if since_ms else max(self._order.floor_us, self._alive_us)
-        notice = self._wills.describe(client_id, login_us, digests, held_us)
+        notice = self._wills.describe(client_id, login_us)
+        notice = replace(notice, will_digest=digest, held_us=held_us, topic=decode(will.payload)["topic"][:100])
         self.held[client_id] = _HeldWill(since_ms, owner, will, notice)
         self._board.post(notice, lambda _: self._returned(client_id))
 

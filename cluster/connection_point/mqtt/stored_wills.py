@@ -13,7 +13,6 @@ from functools import partial
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.notes import DueWill, PublicationId, remove_note, save_note
 from cluster.connection_point.state.records import Connection
-from cluster.mqtt.publishing import WillDigests
 
 
 class StoredWills:
@@ -21,14 +20,14 @@ class StoredWills:
         self._journal = journal
         self.unwritten: dict[int, Connection] = {}  # these three are by connection number
         self._written: dict[int, PublicationId] = {}
-        self._topic_of: dict[int, bytes] = {}
-        self.topics: Counter[bytes] = Counter()  # the number of these wills with each `WillDigests.topic`
+        self._digest_of: dict[int, bytes] = {}
+        self.digests: Counter[bytes] = Counter()  # the number of these wills with each `digest_of_will`
 
-    def add(self, connection: Connection, digests: WillDigests) -> None:
+    def add(self, connection: Connection, digest: bytes) -> None:
         """Store the will, if any, of a clean session that has logged in or moved here."""
-        if digests.whole:
-            self.unwritten[connection.number], self._topic_of[connection.number] = connection, digests.topic
-            self.topics[digests.topic] += 1
+        if digest:
+            self.unwritten[connection.number], self._digest_of[connection.number] = connection, digest
+            self.digests[digest] += 1
 
     def write(self) -> None:
         if self._journal.waits_for:
@@ -45,17 +44,13 @@ class StoredWills:
     def take(self, connection: Connection) -> Callable[[], None]:
         """Return the action that deletes an ending connection's note. Run it once the will is published or dropped."""
         self.unwritten.pop(connection.number, None)
-        if (topic := self._topic_of.pop(connection.number, None)) is not None:
-            self.topics[topic] -= 1
-            if not self.topics[topic]:
-                del self.topics[topic]
+        if (digest := self._digest_of.pop(connection.number, None)) is not None:
+            self.digests[digest] -= 1
+            if not self.digests[digest]:
+                del self.digests[digest]
         key = self._written.pop(connection.number, None)
-        return _do_nothing if key is None else partial(self._journal.write, remove_note(key))
+        return (lambda: None) if key is None else partial(self._journal.write, remove_note(key))
 
     def delete(self, connection: Connection) -> None:
         """Delete the note of a connection that has ended, unless its will was taken."""
         self.take(connection)()
-
-
-def _do_nothing() -> None:
-    pass

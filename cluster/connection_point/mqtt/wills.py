@@ -12,9 +12,9 @@ The hard case is a process that is suspended between any two steps. The barrier 
 gives up on it, and cannot work without the coordinator. So the barrier only decides whether the will comes first or is
 dropped, and their order does not depend on it.
 
-A held will's device may return under a new client id. A login of the same user then counts if its will is equal but for
-times, and no other held will is. The topic alone counts only for an assigned client id or a retained will, and only if
-no connection point knows another device with it. The one with the login first asks them all, with the notice `topic`.
+A held will's device may return under a new client id. A login then counts if its will has the same `digest_of_will`,
+and no connection point knows another device with that digest. The one with the login asks them all, with the notice
+`match`. The topic alone does not count: a device that wakes up would cancel a dead one's will on a fleet's topic.
 """
 
 from __future__ import annotations
@@ -33,7 +33,6 @@ from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.membership import Membership
 from cluster.messages.sessions import LoginNotice
-from cluster.mqtt.publishing import NO_WILL, WillDigests
 from cluster.users.permission import Permission
 from cluster.wire.mqtt_state import DetachedPublication
 from cluster.wire.sequences import Key
@@ -65,11 +64,9 @@ class Wills:
         """Return the publisher instances that can still publish here without a connection."""
         return {*self._undecided.values(), *self._publishers.instances()}
 
-    def describe(self, client_id: str, login_us: int, digests: WillDigests = NO_WILL, held_us: int = 0) -> LoginNotice:
+    def describe(self, client_id: str, login_us: int) -> LoginNotice:
         """Return a new notice about a will."""
-        return LoginNotice(
-            "held", next(self._board.numbers), client_id, login_us, digests.whole, held_us, digests.topic
-        )
+        return LoginNotice("held", next(self._board.numbers), client_id, login_us)
 
     def publish(
         self,
@@ -114,8 +111,17 @@ class WillWatch:
     """Knows the held and due wills of all connection points, and compares them with the logins at this one."""
 
     def __init__(
-        self, clock: Clock, membership: Membership, order: LoginOrder, board: NoticeBoard, stored_wills: StoredWills
+        self,
+        clock: Clock,
+        membership: Membership,
+        order: LoginOrder,
+        board: NoticeBoard,
+        stored_wills: StoredWills,
+        counters: Counters,
+        log: RefusalLog,
     ) -> None:
+        self._counters = counters
+        self._log = log  # its own, so that a returning fleet does not crowd out refusals
         self._stored_wills = stored_wills
         self._clock = clock
         self._membership = membership
@@ -131,10 +137,8 @@ class WillWatch:
         self.wills[key] = _Watched(notice, self._clock.now_ms)
         for device in _devices(notice):
             self._by_device.setdefault(device, set()).add(key)
-        if len(self._by_device.get(notice.will_digest, ())) > 1:
+        if notice.will_digest and self.is_shared(notice):
             self._ambiguous.add(notice.will_digest)
-        if notice.topic_digest and self.is_topic_shared(notice):
-            self._ambiguous.add(notice.topic_digest)
 
     def remove(self, key: NoticeId) -> None:
         if (watched := self.wills.pop(key, None)) is None:
@@ -158,58 +162,62 @@ class WillWatch:
             self.remove_all(slot)
 
     def has_returned(self, notice: LoginNotice) -> bool:
-        """Return whether the device of a will has completed a newer login here."""
-        has_same_id = self._order.has_returned(notice.client_id, notice.login_us)
-        return has_same_id or self._has_login(notice.will_digest, notice)
+        """Return whether the client id of a will has completed a newer login here."""
+        return self._order.has_returned(notice.client_id, notice.login_us)
 
-    def _has_login(self, digest: bytes, notice: LoginNotice) -> bool:
-        return digest not in self._ambiguous and self._order.has_returned(digest, notice.held_us)
+    def _has_match(self, notice: LoginNotice) -> bool:
+        return self._order.has_returned(notice.will_digest, notice.held_us)
 
-    def is_topic_shared(self, notice: LoginNotice) -> bool:
-        """Return whether another device of the same user has a will on this will's topic, held or connected here."""
-        topic = notice.topic_digest
-        if any(self.wills[key].notice.client_id != notice.client_id for key in self._by_device.get(topic, ())):
+    def is_shared(self, notice: LoginNotice) -> bool:
+        """Return whether another device has a will with this will's digest, held or connected here."""
+        digest = notice.will_digest
+        if any(self.wills[key].notice.client_id != notice.client_id for key in self._by_device.get(digest, ())):
             return True
-        own = int(self._order.has_returned(topic, notice.held_us))  # one connection since the hold may be the device
-        return topic in self._ambiguous or self._stored_wills.topics[topic] > own
+        own = int(self._has_match(notice))  # one connection since the hold may be the device
+        return digest in self._ambiguous or self._stored_wills.digests[digest] > own
 
-    def check_topic(self, key: NoticeId, otherwise: Action = lambda: None) -> None:
-        """Have a will dropped if a login here has its topic, and no connection point knows that topic as shared."""
-        notice = self.wills[key].notice if key in self.wills else None
-        if notice is None or not self._has_login(notice.topic_digest, notice):
+    def check_match(self, key: NoticeId, otherwise: Action = lambda: None) -> None:
+        """Have a will dropped if a login here has its digest, and no connection point knows that digest as shared."""
+        will = self.wills[key].notice if key in self.wills else None
+        if not will or will.will_digest in self._ambiguous or not self._has_match(will):
             otherwise()
             return
-        query = replace(notice, word="topic", number=next(self._board.numbers))
+        query = replace(will, word="match", number=next(self._board.numbers))
 
         def decide(is_shared: bool) -> None:
             self._board.withdraw(query.number)
-            if not is_shared:
-                self._board.answer(*key, has_returned=True)
-            elif key in self.wills:
-                self._ambiguous.add(query.topic_digest)
+            if key in self.wills and is_shared:
+                self._ambiguous.add(query.will_digest)
                 otherwise()
+            elif key in self.wills:
+                self._counters["wills_matched"] += 1
+                reason = f"another client id has logged in with a matching will on topic {query.topic!r}"
+                self._log.write_about("will dropped", query.client_id, "", reason)
+                self._board.answer(*key, has_returned=True)
+                self.remove(key)  # or a second query would count it again
 
         self._board.post(query, decide)
 
-    def logged_in(self, client_id: str, login_us: int, digests: WillDigests = NO_WILL) -> None:
+    def logged_in(self, client_id: str, login_us: int, digest: bytes = b"") -> None:
         """Record a login that has got its CONNACK, and have the device's older wills dropped."""
         self._order.record(client_id, login_us)
-        for digest in filter(None, digests):
-            self._order.record(digest, login_us)
-        for slot, number in self._older_wills(login_us, client_id, digests.whole):
+        for slot, number in (own := self._older_wills(login_us, client_id)):
             self._board.answer(slot, number, has_returned=True)
-        for key in self._older_wills(login_us, digests.topic):
-            self.check_topic(key)
+        if digest and not own:  # a device that returns under its own id is not another will's device too
+            self._order.record(digest, login_us)
+            for key in self._older_wills(login_us, digest):
+                self.check_match(key)
 
-    def delays(self, client_id: str, login_us: int, digests: WillDigests, retry: Action) -> bool:
+    def delays(self, client_id: str, login_us: int, digest: bytes, retry: Action) -> bool:
         """Return whether a CONNACK must wait for a will, and if so call `retry` after that wait."""
-        for key in self._older_wills(login_us, client_id, *digests):
+        for key in self._older_wills(login_us, client_id, digest):
             if self._holds_connack(key):
                 self._awaited.setdefault(key, []).append(retry)
                 return True
         return False
 
     def tick(self) -> None:
+        self._log.tick()
         for key in [key for key in self._awaited if not self._holds_connack(key)]:
             self._release(key)
 
@@ -229,4 +237,4 @@ class WillWatch:
 
 
 def _devices(notice: LoginNotice) -> tuple[Device, ...]:
-    return notice.client_id, *filter(None, (notice.will_digest, notice.topic_digest))
+    return (notice.client_id, notice.will_digest) if notice.will_digest else (notice.client_id,)

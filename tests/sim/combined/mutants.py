@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import contextmanager
 from pkgutil import resolve_name
 from unittest.mock import patch
@@ -139,6 +140,7 @@ MUTANTS = {
     ),
     "socket-not-read": returns(".endpoints.mqtt_clients.MqttEndpoint.catch_up"),
     "will-ignores-return": returns(".mqtt.wills.WillWatch.has_returned", False),
+    "will-known-by-topic": changed("mqtt.publishing._SPARKPLUG_WILL", lambda _: re.compile("")),
     "will-not-held": returns(".mqtt.held_wills.HeldWills.hold"),
     "leaves-before-socket": changed(".migration.session_receiver.STEP_MS", lambda _: -1),
     "earlier-marks-stay-behind": returns("wire.sequences.Watermarks.latest", []),

@@ -7,7 +7,7 @@ meanwhile. A login then waits in the kernel's queue, and an impatient device aba
 * A connection has no will after its DISCONNECT, or if it was closed before the broker read its CONNECT.
 * A message that precedes DISCONNECT arrives, even from a device that does not wait for CONNACK.
 * Once quiet, the retained presence is true, only each device's newest connection lives, and a clean start has ended
-  the persistent session.
+  the persistent session. Another device on a dead one's will topic does not cancel that will.
 """
 
 from __future__ import annotations
@@ -140,6 +140,20 @@ class Presence:
         return not (run.crashes or run.has_cuts or was_moved)
 
 
+class Sleeper(MqttClient):
+    """A device that wakes up after another one has died. It has the same will topic, and publishes nothing."""
+
+    def __init__(self, run, topic):
+        super().__init__(run, f"sleeper-{topic.rpartition('/')[2]}", BOSS, is_persistent=False)
+        self._topic = topic
+
+    def will(self):
+        return Message(0, BOSS, {"topic": self._topic}, b"offline sleeper", retain=True)
+
+    def receive(self, connection, packet):
+        require(not packet.reason, f"liveness: {self.name} gets {packet}")
+
+
 class Beacon(MqttClient):
     """A device that reconnects until it dies. One that `_renames` has a new client id, and maybe will, each time."""
 
@@ -154,7 +168,7 @@ class Beacon(MqttClient):
         run.note(f"{name}: plain {self.is_plain}, renames {self._renames}, waits {self._patience_s} s")
 
     def _payload(self, word):
-        return f"{word} {self.topic} {0 if self._keeps_will else len(self.connections)}".encode()
+        return f"{word} {self.topic} seq={0 if self._keeps_will else len(self.connections)}".encode()
 
     def will(self):
         return Message(0, BOSS, {"topic": self.topic}, self._payload("offline"), retain=True)
@@ -176,6 +190,8 @@ class Beacon(MqttClient):
             self._is_dead = run.has_faults and run.rng.random() < 0.1
             await asyncio.sleep(RETRY_S)
         run.note(f"{self.name} stays away")
+        if self._renames:
+            await Sleeper(run, self.topic).connect()
 
     async def _wait_for_connack(self, connection):
         try:

@@ -6,14 +6,15 @@ import msgspec
 import pytest
 
 from cluster.config import MqttSettings
+from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.migration.release import STEP_MS
 from cluster.connection_point.mqtt.wills import WillWatch
 from cluster.connection_point.notes import is_note
 from cluster.messages import ClientBytes
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, Will
-from cluster.mqtt.publishing import digests_of_will
-from cluster.wire.content import payload_attributes
+from cluster.mqtt.publishing import digest_of_will
+from cluster.wire.content import Content, content_attributes
 from tests.support.mqtt.scripted import WILL, Scripted
 from tests.support.mqtt.world import KeptClient, MqttWorld
 from tests.support.users.tokens import token
@@ -132,12 +133,13 @@ def interrupt(world, cause, *devices):
     [
         ("", "", True, "death/node", False),
         ("node-1", "node-2", True, "death/node", True),
+        ("node-1", "node-2", True, "death/node", False),
         ("node-1", "node-2", True, "spBv1.0/plant/NDEATH/node", False),
         ("", "", False, "death/node", False),
     ],
-    ids=["assigned", "random and retained", "random with Sparkplug", "as paho-mqtt reconnects"],
+    ids=["assigned", "random and retained", "random", "random with Sparkplug", "as paho-mqtt reconnects"],
 )
-def test_a_will_whose_payload_changes_is_recognised_by_its_topic(cause, before, after, clean_start, topic, retain):
+def test_a_will_whose_counter_changes_is_recognised(cause, before, after, clean_start, topic, retain):
     world = started(watcher := KeptClient("watcher", topic))
     node = Scripted(world, before, 1, will=Will(topic, b"bdSeq 1", 2, retain))
     interrupt(world, cause, node)
@@ -149,19 +151,42 @@ def test_a_will_whose_payload_changes_is_recognised_by_its_topic(cause, before, 
     assert watcher.got == [(topic, b"bdSeq 2")]
 
 
+SLEEPERS = {
+    "no ids": ("", b"pump", "", b"valve", False),
+    "retained without the ids": ("a1", b"pump", "b2", b"valve", True),
+    "no ids, and numbers for names": ("", b'{"id":1,"seq":4}', "", b'{"id":2,"seq":5}', True),
+    "stable ids": ("dev1", b"dev1", "dev2", b"dev2", False),
+    "retained": ("dev1", b"dev1", "dev2", b"dev2", True),
+    "only the sleeper has an id": ("", b"offline", "dev2", b"offline", False),
+    "ids that resemble times": ("1767000001", b"1767000001", "1767000002", b"1767000002", False),
+}
+
+
 @pytest.mark.full(after=2)
 @pytest.mark.parametrize("cause", DISCONNECTIONS)
-@pytest.mark.parametrize(
-    ("dead", "sleeper", "retain"),
-    [("dev1", "dev2", False), ("dev1", "dev2", True), ("", "dev2", False), ("1767000001", "1767000002", False)],
-    ids=["stable ids", "retained", "only the sleeper has an id", "ids that resemble times"],
-)
-def test_a_device_that_wakes_up_does_not_cancel_the_will_of_a_dead_one(cause, dead, sleeper, retain):
-    world, payload = started(watcher := KeptClient("watcher", "fleet/offline")), dead.encode() or b"dev1"
+@pytest.mark.parametrize("case", SLEEPERS)
+def test_a_device_that_wakes_up_does_not_cancel_the_will_of_a_dead_one(cause, case):
+    dead, payload, sleeper, other_payload, retain = SLEEPERS[case]
+    world = started(watcher := KeptClient("watcher", "fleet/offline"))
     interrupt(world, cause, Scripted(world, dead, 1, will=Will("fleet/offline", payload, 2, retain)))
-    Scripted(world, sleeper, 0, will=Will("fleet/offline", sleeper.encode(), 2, retain))
+    Scripted(world, sleeper, 0, will=Will("fleet/offline", other_payload, 2, retain))
     world.wait(2 * HOLD_S)
     assert watcher.got == [("fleet/offline", payload)]
+
+
+@pytest.mark.parametrize("slot", [0, 1])
+@pytest.mark.parametrize("client_id", ["valve", "pump"])
+def test_a_will_that_is_dropped_for_another_client_id_is_counted_and_logged(slot, client_id, monkeypatch):
+    lines = []
+    monkeypatch.setattr(RefusalLog, "write_about", lambda _, *line: lines.append(line))
+    world, will = started(watcher := KeptClient("watcher", "gone")), Will("gone", b"offline", 2)
+    interrupt(world, "restart", Scripted(world, "pump", 1, will=will))
+    Scripted(world, client_id, slot, will=will)
+    world.wait(2 * HOLD_S)
+    machines = [world.assembly.roles[one].machine for one in world.assembly.connection_points()]
+    line = "will dropped", "pump", "", "another client id has logged in with a matching will on topic 'gone'"
+    assert (watcher.got, lines) == ([], [line] * (client_id != "pump"))
+    assert sum(one.counters["wills_matched"] for one in machines) == len(lines)
 
 
 @pytest.mark.full(after=2)
@@ -191,45 +216,82 @@ def test_devices_on_one_will_topic_are_recognised_although_their_wills_have_time
         (b"dev-1767000001", b"dev-1767000002", False),
         (b"176700000001", b"176700000002", False),
         (b"1767000001ab", b"1767000002ab", False),
+        (b'{"bdSeq": 9,"boot_count":"3"}', b'{"bdSeq": 10,"boot_count":"4"}', True),
+        (b"off uptime_s=1.5 ts=20", b"off uptime_s=17 ts=1767000000", True),
+        (b'{"time":"Mon Jan  4 04:32:26 2027"}', b'{"time":"Tue Jan  5 11:00:00 2027"}', True),
+        (b"sensor 1", b"sensor 2", False),
+        (b"ts 1 offline", b"ts 2 offline", False),
+        (b'{"account":1}', b'{"account":2}', False),
+        (b'{"counter":1}', b'{"counter":2}', False),
+        (b'{"sequence":"left"}', b'{"sequence":"right"}', False),
+        (b"seq=1a", b"seq=2a", False),
     ],
 )
-def test_only_the_times_in_a_will_may_change(first, second, is_same):
-    def digests(payload):
-        attributes = payload_attributes(payload, 0, False, 1000) | {"topic": "gone"}
-        return digests_of_will("", "random", msgspec.msgpack.encode(attributes))
+def test_only_the_times_and_counters_in_a_will_may_change(first, second, is_same):
+    assert (digest("gone", payload=first) == digest("gone", payload=second)) == is_same
 
-    assert (digests(first) == digests(second)) == is_same
+
+def digest(topic, client_id="random", **content):
+    attributes = content_attributes(Content(**content), 1000) | {"topic": topic}
+    return digest_of_will("", client_id, msgspec.msgpack.encode(attributes))
+
+
+@pytest.mark.parametrize(("name", "is_same"), [("seq", True), ("device", False)])
+def test_user_properties_are_compared_like_the_payload(name, is_same):
+    first, second = (digest("gone", user_property=((name, value),)) for value in "12")
+    assert (first == second) == is_same
+
+
+@pytest.mark.parametrize(
+    ("topic", "is_same"),
+    [
+        ("spBv1.0/plant/NDEATH/node", True),
+        ("site/spBv1.0/plant/NDEATH/node", True),
+        ("spBv1.0/STATE/host", True),
+        ("spBv1.0/plant/offline", False),
+    ],
+)
+def test_any_payload_matches_on_a_topic_that_names_a_sparkplug_client(topic, is_same):
+    assert (digest(topic, payload=b"\x08\x01") == digest(topic, payload=b"\x08\x02")) == is_same
 
 
 @pytest.mark.full(after=1)
 @pytest.mark.parametrize("cause", DISCONNECTIONS)
 @pytest.mark.parametrize("slot", [0, 1])
 @pytest.mark.parametrize("newcomer", [None, "b", "c"])
-def test_devices_that_share_a_will_topic_do_not_cancel_a_dead_one(cause, slot, newcomer):
+@pytest.mark.parametrize(
+    "payloads",
+    [(b"a", b"b", b"c"), (b"seq 1", b"seq 2", b"seq 3"), (b"off",) * 3],
+    ids=["different", "matching", "identical"],
+)
+def test_devices_that_share_a_will_topic_do_not_cancel_a_dead_one(cause, slot, newcomer, payloads):
+    wills = {name: Will("gone", payload, 2) for name, payload in zip("abc", payloads, strict=True)}
     world = started(watcher := KeptClient("watcher", "gone"))
-    dead = Scripted(world, "", 1, will=Will("gone", b"a", 2))
+    dead = Scripted(world, "", 1, will=wills["a"])
     world.wait(1)
-    other = Scripted(world, "", slot, will=Will("gone", b"b", 2))
+    other = Scripted(world, "", slot, will=wills["b"])
     interrupt(world, cause, dead)
+    expected = [payloads[0]]
     if other.socket is None:
-        Scripted(world, "", 0, will=Will("gone", b"b", 2))
-    elif newcomer == "b":
+        other = Scripted(world, "", 0, will=wills["b"])
+        expected += [payloads[1]] * (payloads[1] != b"b")  # either of two matching devices may have returned
+    if newcomer == "b":
         world.wait(HOLD_S // 2)  # until a replacement has announced the will
         other.say(DisconnectPacket())
     if newcomer:
-        Scripted(world, "", 0, will=Will("gone", newcomer.encode(), 2))
+        Scripted(world, "", 0, will=wills[newcomer])
     world.wait(2 * HOLD_S)
-    assert watcher.got == [("gone", b"a")]
+    assert sorted(payload for _, payload in watcher.got) == expected
 
 
 def ask_only_when_due(monkeypatch):
-    """Act as if the question that a login raises about a will's topic were still unanswered when the will is due."""
-    check = WillWatch.check_topic
-    monkeypatch.setattr(WillWatch, "check_topic", lambda self, key, *due: due and check(self, key, *due))
+    """Act as if the question that a login raises about a matching will were still unanswered when the will is due."""
+    check = WillWatch.check_match
+    monkeypatch.setattr(WillWatch, "check_match", lambda self, key, *due: due and check(self, key, *due))
 
 
 @pytest.mark.full
-def test_a_due_will_does_not_follow_a_login_with_its_topic(monkeypatch):
+def test_a_due_will_does_not_follow_a_login_with_a_matching_will(monkeypatch):
     ask_only_when_due(monkeypatch)
     world = started(watcher := KeptClient("watcher", "gone"))
     interrupt(world, "restart", Scripted(world, "", 1, will=Will("gone", b"boot 1", 2)))
@@ -240,19 +302,19 @@ def test_a_due_will_does_not_follow_a_login_with_its_topic(monkeypatch):
 
 @pytest.mark.full
 @pytest.mark.parametrize("is_late", [False, True], ids=["held", "due before the answer"])
-def test_a_shared_will_topic_that_only_a_third_connection_point_knows_counts(is_late, monkeypatch):
+def test_a_matching_will_that_only_a_third_connection_point_knows_counts(is_late, monkeypatch):
     world = started(watcher := KeptClient("watcher", "gone"))
     world.scale(connection_points=3)
     world.run_until(lambda: len(world.assembly.serving) == 3)
-    dead, _ = (Scripted(world, "", slot, will=Will("gone", name.encode(), 2)) for name, slot in (("a", 2), ("b", 1)))
+    dead, _ = (Scripted(world, "", slot, will=Will("gone", b"seq %d" % slot, 2)) for slot in (2, 1))
     world.wait(1)
     world.scale(connection_points=2)
     world.run_until(lambda: not dead.socket)
     if is_late:
         ask_only_when_due(monkeypatch)
-    Scripted(world, "", 0, will=Will("gone", b"c", 2))
+    Scripted(world, "", 0, will=Will("gone", b"seq 3", 2))
     world.wait(2 * HOLD_S)
-    assert watcher.got == [("gone", b"a")]
+    assert watcher.got == [("gone", b"seq 2")]
 
 
 @pytest.mark.parametrize(("user", "expected"), [("ana", []), ("bob", WILL)])
