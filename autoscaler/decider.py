@@ -36,14 +36,16 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from autoscaler.decision import Capacity, Decision, Estimate, Forecast, LayerDecision, Stage
+from autoscaler.decision import Decision, Estimate, LayerDecision, Stage
 from autoscaler.grid import Bounds, Grid, Ladder, grid_of
 from autoscaler.inputs.history import History
 from autoscaler.inputs.signals import LAYERS, WORKER, Signals
+from autoscaler.model.fitted import FittedCapacity
 from autoscaler.periods import excluded, period_of
 from autoscaler.policy import LayerPolicy, ScalingPolicy, Slo, SplitMerge
 from autoscaler.stages.burn import Level, Watch
 from autoscaler.stages.effectiveness import Effectiveness
+from autoscaler.stages.forecast import PolicyForecast
 from autoscaler.stages.gates import cost_per_hour
 from autoscaler.stages.guards import MinRatio, affordable, free_cores
 from autoscaler.stages.layer import LayerMachine
@@ -72,7 +74,9 @@ class Decider:
         grow: Whether nodes can be requested. Growth then always waits for capacity, and decisions report how much.
     """
 
-    def __init__(self, policy: ScalingPolicy, capacity: Capacity, forecast: Forecast, *, grow: bool = False) -> None:
+    def __init__(
+        self, policy: ScalingPolicy, capacity: FittedCapacity, forecast: PolicyForecast, *, grow: bool = False
+    ) -> None:
         if grow:
             guards = msgspec.structs.replace(policy.guards, require_placeable=True)
             policy = msgspec.structs.replace(policy, guards=guards)

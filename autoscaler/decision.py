@@ -1,14 +1,10 @@
-"""The result of evaluating a scaling policy, and the interfaces of the capacity model and the load forecast."""
+"""The result of evaluating a scaling policy, and the answers of the capacity model."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Protocol
-
 import msgspec
 
-from autoscaler.grid import Grid, Work
-from autoscaler.inputs.signals import Signals
+from autoscaler.grid import Grid
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):
@@ -135,69 +131,6 @@ class Prediction(msgspec.Struct, frozen=True, kw_only=True):
 class Sizing(msgspec.Struct, frozen=True, kw_only=True):
     """The layer size that the capacity model recommends for a target utilisation."""
 
-    size: int | None
-    """The fewest processes that stay within the target utilisation, or None if no number does."""
     best: int
-    """Equal to `size`, or the size with the most capacity if none is sufficient."""
+    """The fewest processes that stay within the target, or the size with the most capacity if none does."""
     reason: str
-
-
-class Capacity(Protocol):
-    """The interface of the model that predicts each layer's capacity. Predictions are None until it has enough data.
-
-    In all methods, `rate` is in publications per second and `subscriptions` is the total over all partitions. `sizes`
-    lists every layer and `grid.PARTITIONS`; a `size` argument overrides the layer's entry.
-    """
-
-    def observe(self, now_s: float, signals: Signals) -> None:
-        """Train the model on one interval's metrics. Do not call this during a resize or the warm-up after it."""
-        ...
-
-    def predict(
-        self, layer: str, size: int, rate: float, subscriptions: int, sizes: Mapping[str, int]
-    ) -> Prediction | None:
-        """Predict the layer's utilisation and capacity with `size` processes."""
-        ...
-
-    def best_size(
-        self,
-        layer: str,
-        rate: float,
-        subscriptions: int,
-        sizes: Mapping[str, int],
-        utilization: float,
-        limit: int,
-        grids: Sequence[Grid] = (),
-    ) -> Sizing | None:
-        """Return the fewest processes that keep the layer at or below the target utilisation.
-
-        The candidates are `grids` if given, and otherwise the sizes up to `limit`.
-        """
-        ...
-
-    def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
-        """Estimate how busy a matcher is with matching and with subscription changes.
-
-        Unlike the predictions, this estimate is available even without enough data.
-        """
-        ...
-
-    def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:
-        """Return a sentence for the operator about the observations behind a layer's predictions."""
-        ...
-
-
-class Forecast(Protocol):
-    """The interface for anticipating load: the publication rate forecast and the policy's cron schedule."""
-
-    def observe(self, now_s: float, rate: float | None) -> None:
-        """Record one interval's publication rate, or None if it is missing."""
-        ...
-
-    def rate_ahead(self, now_s: float, horizon_s: float) -> float | None:
-        """Return the peak publication rate expected in the next `horizon_s` seconds, or None without a forecast."""
-        ...
-
-    def floors(self, now_s: float, horizon_s: float) -> dict[str, int]:
-        """Return each layer's minimum size in the next `horizon_s` seconds, according to the cron schedule."""
-        ...

@@ -4,9 +4,9 @@
 
     utilisation    the fraction of time that a layer's busiest slice works at a given load
     capacity       the publication rate at which that slice reaches a given utilisation. The cluster's capacity is
-        limited by its weakest layer or by the shared cores
+        limited by its weakest layer
     need           the smallest layer size (or matcher grid) that stays within a target utilisation
-    best_matchers  the matcher count beyond which another layer or the cores are the bottleneck
+    best_matchers  the matcher count beyond which another layer is the bottleneck
     confidence     the number of observations behind a prediction, and its expected error
 
 Layers are sized by busy time, not by latency, which grows too steeply near saturation (DS2, OSDI 2018, makes the same
@@ -154,17 +154,12 @@ class CapacityModel:
 
     Args:
         first: The coefficients to use before anything is measured.
-        cores: Number of cores that all slices share, or None if each slice has its own.
         from_interest: Whether `first` was derived from the output of `kittiwake analyse interest`.
     """
 
-    def __init__(
-        self, first: Coefficients | None = None, *, cores: float | None = None, from_interest: bool = False
-    ) -> None:
+    def __init__(self, first: Coefficients | None = None, *, from_interest: bool = False) -> None:
         first = first or prior()
-        self.cores = cores
         self.from_interest = from_interest
-        self.observations = 0
         self._fits = {
             layer: LeastSquares(
                 [first[layer][name] for name in names],
@@ -183,7 +178,6 @@ class CapacityModel:
         A `row` has the amount of each kind of work per second, with wake-ups last. The fit finds the seconds that each
         kind costs, such that `row @ costs` is the measured utilisation `share`.
         """
-        self.observations += 1
         key = size_key(seen.sizes)
         rate = seen.load.publications_per_s
         if seen.overload is not None:
@@ -243,17 +237,9 @@ class CapacityModel:
         cost_s = self.skew(layer, sizes[layer]) * self.seconds(layer, sizes, load)
         return target / cost_s if cost_s > 0 else math.inf
 
-    def machine_capacity(self, sizes: Sizes, load: Load, target: float = 1.0) -> float:
-        """Return the publication rate at which all broker processes together saturate their shared cores."""
-        if self.cores is None:
-            return math.inf
-        cost_s = sum(sizes[layer] * self.seconds(layer, sizes, load) for layer in LAYERS)
-        return target * self.cores / cost_s if cost_s > 0 else math.inf
-
-    def whole(self, sizes: Sizes, load: Load, target: float = 1.0) -> tuple[float, str]:
-        """Return the cluster's capacity in publications per second, and the bottleneck (a layer or "cores")."""
-        capacities = {layer: self.capacity(layer, sizes, load, target) for layer in LAYERS}
-        capacities["cores"] = self.machine_capacity(sizes, load, target)
+    def whole(self, sizes: Sizes, load: Load) -> tuple[float, str]:
+        """Return the cluster's capacity in publications per second, and the layer that is its bottleneck."""
+        capacities = {layer: self.capacity(layer, sizes, load) for layer in LAYERS}
         weakest = min(capacities, key=lambda name: capacities[name])
         return capacities[weakest], weakest
 
@@ -351,7 +337,7 @@ class CapacityModel:
         if best == counts[-1]:
             return Need(best, f"up to {best} each matcher adds capacity")
         _, bottleneck = capacities[best + step]
-        limit = "the cores that all slices share" if bottleneck == "cores" else f"the {PLURAL[bottleneck]}"
+        limit = f"the {PLURAL[bottleneck]}"
         return Need(
             best,
             f"{best} carry {capacity:,.0f} publications/s; with more, {limit} would carry less or no more than that",

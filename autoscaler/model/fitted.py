@@ -1,4 +1,4 @@
-"""Trains the capacity model on live metrics, and exposes it to scaling decisions through the `Capacity` interface.
+"""Trains the capacity model on live metrics, and answers the queries of scaling decisions.
 
 The decider supplies only the publication rate and the subscription count. Notifications per publication and the rate of
 subscription changes are moving averages of recent intervals.
@@ -42,15 +42,17 @@ GAIN: Final = 0.01
 
 
 class FittedCapacity:
-    """A capacity model that is trained on the cluster's metrics.
+    """A capacity model that is trained on the cluster's metrics. Predictions are None until it has enough data.
+
+    In all methods, `rate` is in publications per second and `subscriptions` is the total over all partitions. `sizes`
+    lists every layer and `grid.PARTITIONS`; a `size` argument overrides the layer's entry.
 
     Args:
         interest: A workload summary that sets the initial coefficients; see `costs.prior`.
-        cores: Number of cores that all slices share, or None if each slice has its own.
     """
 
-    def __init__(self, interest: Interest | None = None, *, cores: float | None = None) -> None:
-        self.model = CapacityModel(prior(interest), cores=cores, from_interest=interest is not None)
+    def __init__(self, interest: Interest | None = None) -> None:
+        self.model = CapacityModel(prior(interest), from_interest=interest is not None)
         self.speedups = Speedups()
         self._fan_out: float | None = None
         self._messages = self._mqtt_messages = 0.0  # decaying sums, so that quiet intervals weigh little
@@ -83,6 +85,7 @@ class FittedCapacity:
         return Load(max(rate, LEAST_RATE), subscriptions, self._fan_out or 0.0, changes, self.mqtt_share)
 
     def work(self, partitions: int, rate: float, subscriptions: int) -> Work:
+        """Estimate how busy a matcher is with matching and with subscription changes, even without enough data."""
         return self.model.work(partitions, self.load(rate, subscriptions))
 
     def knows(self, layer: str, sizes: Mapping[str, int], load: Load) -> bool:
@@ -127,7 +130,11 @@ class FittedCapacity:
         limit: int,
         grids: Sequence[Grid] = (),
     ) -> Sizing | None:
-        """See `Capacity.best_size`. The cost of waking from idle is ignored, because it decreases under load."""
+        """Return the fewest processes that keep the layer at or below the target utilisation.
+
+        The candidates are `grids` if given, and otherwise the sizes up to `limit`. The cost of waking from idle is
+        ignored, because it decreases under load.
+        """
         load = self.load(rate, subscriptions)
         if not self.knows(layer, sizes, load):
             return None
@@ -137,11 +144,11 @@ class FittedCapacity:
         else:
             need = self.model.need(layer, sizes, load, utilization, limit)
             steps = [{**sizes, layer: size} for size in range(1, limit + 1)]
-        if need.count is not None:
-            return Sizing(size=need.count, best=need.count, reason=need.reason)
-        return Sizing(size=None, best=self._largest_useful_size(layer, steps, load), reason=need.reason)
+        best = self._largest_useful_size(layer, steps, load) if need.count is None else need.count
+        return Sizing(best=best, reason=need.reason)
 
     def rests_on(self, layer: str, rate: float, subscriptions: int, sizes: Mapping[str, int]) -> str:
+        """Return a sentence for the operator about the observations behind a layer's predictions."""
         load = self.load(rate, subscriptions)
         words = self.model.confidence(layer, sizes, load).words
         if self.model.seen(layer) and not self.knows(layer, sizes, load):

@@ -25,7 +25,6 @@ import msgspec
 
 from autoscaler.controller import Controller
 from autoscaler.decider import Decider
-from autoscaler.decision import Forecast
 from autoscaler.grid import grid_of
 from autoscaler.inputs.signals import DELAY_BOUNDS_MS, LAYERS, Histogram, NodeSignals, Signals, SliceSignals, Spread
 from autoscaler.model.costs import Load
@@ -194,7 +193,7 @@ def replay(
         plant: The model of the recorded cluster (the "plant" of control theory).
         yardstick: The policy whose objectives and prices are used for scoring.
     """
-    forecast: Forecast = PolicyForecast(policy.forecast, policy.timezone, policy.look_back_period_s)
+    forecast = PolicyForecast(policy.forecast, policy.timezone, policy.look_back_period_s)
     controller = Controller(Decider(policy, FittedCapacity(policy.capacity.known), forecast))
     controller.set_mode("auto")
     controller.resume()

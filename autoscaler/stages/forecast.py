@@ -177,7 +177,7 @@ class HoltWinters:
 
 
 class PolicyForecast:
-    """Implements `decision.Forecast` as configured in a policy's `forecast` section.
+    """The publication rate forecast and the cron schedule of a policy's `forecast` section.
 
     Raises:
         ConfigError: A cron expression or the timezone is invalid.

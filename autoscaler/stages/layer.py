@@ -177,7 +177,7 @@ class LayerMachine:
             # The capacity model sizes the layer if it has enough data. Otherwise, the utilisation is assumed to grow in
             # proportion to the rate.
             elif sizing is not None:
-                wanted = max(wanted, float(sizing.best if sizing.size is None else sizing.size))
+                wanted = max(wanted, float(sizing.best))
             elif busy is not None and rate > 0:
                 wanted = max(wanted, trace.size * busy * ahead / rate / utilization.target)
             if self._layer == CONNECTION_POINT and wanted > trace.wanted:

@@ -19,11 +19,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from autoscaler.decision import Capacity, Prediction, Proposal, Sizing
+from autoscaler.decision import Prediction, Proposal, Sizing
 from autoscaler.grid import EPSILON, PARTITIONS, Grid, Ladder, Work, grid_of, partitions_of
 from autoscaler.inputs.history import History, Seen
 from autoscaler.inputs.signals import LAYERS, OVERLOADED
 from autoscaler.model.capacity import SATURATED, WAITING_S
+from autoscaler.model.fitted import FittedCapacity
 from autoscaler.policy import (
     ConnectionCount,
     LayerPolicy,
@@ -60,7 +61,7 @@ class Scene:
 
     history: History
     levels: Mapping[str, Level]  # how well each latency objective is met, by name
-    capacity: Capacity
+    capacity: FittedCapacity
     sizes: Mapping[str, int]
     """The current size of every layer, plus the matcher partition count."""
     decided: dict[str, int] = field(default_factory=dict)

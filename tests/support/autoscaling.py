@@ -156,7 +156,7 @@ class Knowing(Unknowing):
             size for size in range(1, limit + 1) if self.predict(layer, size, rate, 0, sizes).utilization <= utilization
         ]  # type: ignore[union-attr]
         best = max(range(1, len(self.capacities) + 1), key=lambda size: self.capacities[size - 1])
-        return Sizing(size=within[0] if within else None, best=within[0] if within else best, reason=self.reason)
+        return Sizing(best=within[0] if within else best, reason=self.reason)
 
 
 class Foreseeing:

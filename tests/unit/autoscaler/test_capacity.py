@@ -8,7 +8,6 @@ import random
 
 import pytest
 
-from autoscaler.decision import Capacity
 from autoscaler.grid import Bounds, Grid
 from autoscaler.inputs.signals import LAYERS, SliceSignals
 from autoscaler.model.capacity import CapacityModel, Observation, observation
@@ -37,9 +36,18 @@ def observed(
     return Observation(size, load, mean, busiest)
 
 
-def exact(truth: Coefficients, cores: float | None = None) -> CapacityModel:
+class OnFourCores(CapacityModel):
+    """The paper's machine, whose cores all slices share."""
+
+    def whole(self, sizes, load):
+        capacity, weakest = super().whole(sizes, load)
+        cost_s = sum(sizes[layer] * self.seconds(layer, sizes, load) for layer in LAYERS)
+        return min(capacity, 4 / cost_s), weakest
+
+
+def exact(truth: Coefficients, kind: type[CapacityModel] = CapacityModel) -> CapacityModel:
     """Return a capacity model whose prior is the true coefficients."""
-    return CapacityModel({layer: {k: max(v, 1e-15) for k, v in truth[layer].items()} for layer in LAYERS}, cores=cores)
+    return kind({layer: {k: max(v, 1e-15) for k, v in truth[layer].items()} for layer in LAYERS})
 
 
 def test_least_squares_finds_what_it_was_given() -> None:
@@ -247,7 +255,7 @@ PAPER: Coefficients = {
 
 
 def best(subscriptions: float, exit_points: int = 2) -> int:
-    count = exact(PAPER, cores=4).best_matchers(sizes(1, exit_points), Load(1, subscriptions), 12).count
+    count = exact(PAPER, OnFourCores).best_matchers(sizes(1, exit_points), Load(1, subscriptions), 12).count
     assert count is not None
     return count
 
@@ -275,7 +283,7 @@ def predicted(model: CapacityModel, sizes: dict[str, int], load: Load) -> SizeRe
 
 def test_six_matchers_and_a_million_subscriptions_gain_what_the_paper_measured() -> None:
     """3.4 times; Karp-Flatt e "sinks to the 10-20 % region" there, and is larger with fewer subscriptions."""
-    model = exact(PAPER, cores=4)
+    model = exact(PAPER, OnFourCores)
     large = predicted(model, sizes(6, 2), Load(1, 1_000_000))
     small = predicted(model, sizes(6, 2), Load(1, 100_000))
     assert large.speedup == pytest.approx(3.4, abs=0.2)
@@ -425,7 +433,7 @@ def test_a_bad_summary_names_the_field(change: dict[str, object], said: str) -> 
 
 
 def test_the_deciders_view_is_empty_before_the_first_observation() -> None:
-    model: Capacity = FittedCapacity()
+    model = FittedCapacity()
     for now in range(4):
         model.observe(now, reported(sizes(2), Load(1000, 100_000, 2)))
     model.observe(5, reported(sizes(2), Load(1000, 100_000, 2), transition=True))
@@ -446,10 +454,9 @@ def test_the_deciders_view_of_a_fitted_layer() -> None:
     assert now.efficiency == pytest.approx(now.speedup / 2)
     sizing = model.best_size(MATCHER, 4000, 200_000, sizes(2), 0.6, 16)
     assert sizing is not None
-    assert sizing.size == sizing.best == 3
+    assert sizing.best == 3
     hopeless = model.best_size(MATCHER, 60_000, 200_000, sizes(2), 0.6, 16)
     assert hopeless is not None
-    assert hopeless.size is None
     assert hopeless.best == 16
     assert "the largest grid that is allowed, 1 x 16" in hopeless.reason
     assert [one.sizes[MATCHER] for one in model.results()] == [1, 2]

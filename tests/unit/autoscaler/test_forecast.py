@@ -8,7 +8,6 @@ import random
 
 import pytest
 
-from autoscaler.decision import Forecast
 from autoscaler.policy import ForecastPolicy, Scheduled
 from autoscaler.stages.forecast import HoltWinters, Linear, PolicyForecast
 from cluster.errors import ConfigError
@@ -114,7 +113,7 @@ def test_the_forecast_uses_the_method_of_the_policy() -> None:
     def made(method: str) -> PolicyForecast:
         return PolicyForecast(ForecastPolicy(method=method, season_s=2880), look_back_s=60)  # type: ignore[arg-type]
 
-    checked: Forecast = made("linear")
+    checked = made("linear")
     for method, expected in (("none", None), ("schedule", None), ("linear", 100.0), ("holt_winters", 1000.0)):
         forecast = made(method)
         for at in range(0, 3 * 2880 + 1, 10):

@@ -37,7 +37,7 @@ class Answers(Unknowing):
         if layer != "exit_point":
             return None
         size = next(one for one in range(1, 99) if 0.2 * sizes["matcher"] / one <= rest[0])
-        return Sizing(size=size, best=size, reason=f"{size} would do")
+        return Sizing(best=size, reason=f"{size} would do")
 
 
 def test_exit_points_by_ratio_grow_in_the_matchers_transition_whatever_their_own_delay() -> None:
