@@ -55,7 +55,7 @@ def replay(policies: tuple[str, ...], recording: str, plot: str | None, as_json:
         for path, policy in zip(policies, loaded, strict=True):
             run = replayed(policy, source, plant, loaded[0], lambda: bar.update(1))
             if any(other.name == run.name for other in runs):
-                run.name = run.trace.name = f"{run.name} ({Path(path).name})"
+                run.name = f"{run.name} ({Path(path).name})"
             runs.append(run)
     document = report(runs, plant, recording, loaded[0])
     click.echo(json.dumps(document, indent=2) if as_json else "\n".join(lines(document)))
@@ -64,7 +64,7 @@ def replay(policies: tuple[str, ...], recording: str, plot: str | None, as_json:
 
         delays = [one.target for one in loaded[0].slo if one.metric == "notification_delay_ms"]
         try:
-            draw([run.trace for run in runs], plot, target_ms=min(delays, default=None))
+            draw(runs, plot, target_ms=min(delays, default=None))
         except ValueError as error:
             raise click.BadParameter(str(error), param_hint="--plot") from error
 

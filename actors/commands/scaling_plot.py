@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from autoscaler.inputs.signals import LAYERS
-from autoscaler.simulation.replay import Point, Trace
+from autoscaler.simulation.replay import Point, ReplayResult
 
 COLOURS = dict(zip(LAYERS, ("#7a7a7a", "#2a7f9e", "#b02a2a", "#3f8f3f"), strict=True))
 UNITS = (  # for the time axis: the shortest span that uses a unit, the unit's seconds, and its name
@@ -21,7 +21,7 @@ UNITS = (  # for the time axis: the shortest span that uses a unit, the unit's s
 LEAST_MS = 0.5
 
 
-def draw(traces: Sequence[Trace], path: Path | str, *, target_ms: float | None = None, title: str = "") -> None:
+def draw(runs: Sequence[ReplayResult], path: Path | str, *, target_ms: float | None = None, title: str = "") -> None:
     """Write the plot to `path`, in the format given by its extension.
 
     Args:
@@ -36,36 +36,36 @@ def draw(traces: Sequence[Trace], path: Path | str, *, target_ms: float | None =
     matplotlib.use("Agg")
     from matplotlib import pyplot
 
-    traces = [trace for trace in traces if trace.points]
-    if not traces:
+    runs = [run for run in runs if run.points]
+    if not runs:
         raise ValueError("there is nothing to draw")
-    first = min(trace.points[0].at_s for trace in traces)
-    span = max(trace.points[-1].at_s for trace in traces) - first
+    first = min(run.points[0].at_s for run in runs)
+    span = max(run.points[-1].at_s for run in runs) - first
     unit, word = next((unit, word) for least, unit, word in UNITS if span >= least)
     figure, axes = pyplot.subplots(
-        3, len(traces), figsize=(1.5 + 4.5 * len(traces), 7.5), sharex="all", sharey="row", squeeze=False
+        3, len(runs), figsize=(1.5 + 4.5 * len(runs), 7.5), sharex="all", sharey="row", squeeze=False
     )
     try:
-        for column, trace in enumerate(traces):
+        for column, run in enumerate(runs):
             load, sizes, delay = (axes[row][column] for row in range(3))
-            at = [(point.at_s - first) / unit for point in trace.points]
+            at = [(point.at_s - first) / unit for point in run.points]
             for axis in (load, sizes, delay):
-                for begin, end in predicted_spans(trace.points):
+                for begin, end in predicted_spans(run.points):
                     axis.axvspan((begin - first) / unit, (end - first) / unit, color="0.94", linewidth=0)
-            load.plot(at, [_or_gap(point.rate) for point in trace.points], color="#1f4e9c", linewidth=1)
+            load.plot(at, [_or_gap(point.rate) for point in run.points], color="#1f4e9c", linewidth=1)
             for place, layer in enumerate(LAYERS):
                 # Offset the lines slightly, so that layers of equal size do not hide each other.
-                counts = [point.sizes[layer] + 0.06 * (place - 1.5) for point in trace.points]
+                counts = [point.sizes[layer] + 0.06 * (place - 1.5) for point in run.points]
                 sizes.step(at, counts, where="post", color=COLOURS[layer], linewidth=1.3, label=layer.replace("_", " "))
             # Raise latencies to LEAST_MS, because a logarithmic axis has no zero. Keep NaN, which is drawn as a gap.
-            latencies = (_or_gap(point.p99_ms) for point in trace.points)
+            latencies = (_or_gap(point.p99_ms) for point in run.points)
             p99 = [LEAST_MS if value < LEAST_MS else value for value in latencies]
             delay.plot(at, p99, color="#1f4e9c", linewidth=1, label="p99")
             if target_ms is not None:
                 delay.axhline(target_ms, color="#b02a2a", linewidth=0.8, linestyle=":", label="target")
             delay.set_yscale("log")
             delay.set_xlabel(word)
-            load.set_title(trace.name)
+            load.set_title(run.name)
         axes[0][0].set_ylabel("publications per second")
         axes[0][0].set_ylim(bottom=0)
         axes[1][0].set_ylabel("slices")
@@ -73,7 +73,7 @@ def draw(traces: Sequence[Trace], path: Path | str, *, target_ms: float | None =
         axes[2][0].set_ylabel("latency, ms")
         axes[1][0].legend(loc="upper left", fontsize=8)
         axes[2][0].legend(loc="upper left", fontsize=8)
-        shaded = "shaded: predicted" if any(point.predicted for trace in traces for point in trace.points) else ""
+        shaded = "shaded: predicted" if any(point.predicted for run in runs for point in run.points) else ""
         figure.suptitle("; ".join(filter(None, (title, shaded))), fontsize=10)
         figure.tight_layout()
         figure.savefig(path, dpi=110)

@@ -213,7 +213,7 @@ class History:
                 if (counts[slot] >= count and spans[slot] >= least_s) or spans[slot] >= most_s:
                     incomplete.discard(slot)
         all_reported = bool(slots) and all(windows[slot] for slot in slots)
-        return {slot: _merge_spreads(windows[slot]) for slot in slots if slot not in incomplete}, all_reported
+        return {slot: merge_spreads(windows[slot]) for slot in slots if slot not in incomplete}, all_reported
 
     def _slots(self, layer: str) -> list[int]:
         return list(self._intervals[-1].slices.get(layer, {})) if self._intervals else []
@@ -262,7 +262,7 @@ def _averaged_node(node: NodeSignals, rows: list[dict[str, NodeSignals]]) -> Nod
     )
 
 
-def _merge_spreads(spreads: list[Spread]) -> Spread:
+def merge_spreads(spreads: list[Spread]) -> Spread:
     known = [one for one in spreads if one.count]
     if not known:
         return Spread(0, 0.0, 0.0, 0.0)

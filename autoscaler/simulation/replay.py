@@ -26,6 +26,7 @@ import msgspec
 from autoscaler.controller import Controller
 from autoscaler.decider import Decider
 from autoscaler.grid import grid_of
+from autoscaler.inputs.history import merge_spreads
 from autoscaler.inputs.signals import DELAY_BOUNDS_MS, LAYERS, Histogram, NodeSignals, Signals, SliceSignals, Spread
 from autoscaler.model.costs import Load
 from autoscaler.model.fitted import FittedCapacity
@@ -79,14 +80,6 @@ class Point:
 
 
 @dataclass
-class Trace:
-    """The samples of one policy's replay in time order, for plotting."""
-
-    name: str
-    points: list[Point] = field(default_factory=list)
-
-
-@dataclass
 class Fit:
     """The capacity model fitted to a recording, and the recording's totals."""
 
@@ -113,7 +106,7 @@ class ReplayResult:
 
     name: str
     card: Scorecard
-    trace: Trace
+    points: list[Point] = field(default_factory=list)
     measured_s: float = 0.0
     predicted_s: float = 0.0
     waited_s: float = 0.0
@@ -169,13 +162,13 @@ def fit(intervals: Intervals) -> Fit | None:
 
 def recorded(intervals: Intervals, plant: Fit, yardstick: ScalingPolicy) -> ReplayResult:
     """Score the recorded cluster itself, as a baseline for the replayed policies."""
-    run = ReplayResult("as recorded", Scorecard(yardstick), Trace("as recorded"))
+    run = ReplayResult("as recorded", Scorecard(yardstick))
     stride = -(-plant.intervals // POINTS)
     for index, (at_s, signals) in enumerate(intervals):
         run.card.add(at_s, signals.interval_s, signals.shape, signals.delay, signals.subscribe_ack)
         run.measured_s += signals.interval_s
         if index % stride == 0:
-            run.trace.points.append(_point(at_s, signals, False))
+            run.points.append(_point(at_s, signals, False))
     run.card.finish()
     return run
 
@@ -197,7 +190,7 @@ def replay(
     controller = Controller(Decider(policy, FittedCapacity(policy.capacity.known), forecast))
     controller.set_mode("auto")
     controller.resume()
-    run = ReplayResult(policy.metadata.name, Scorecard(yardstick), Trace(policy.metadata.name))
+    run = ReplayResult(policy.metadata.name, Scorecard(yardstick))
     if policy.layers.worker is not None:  # the layers of a worker share one core, so they form one queue
         plant = fit((at_s, worker_signals(one)) for at_s, one in intervals) or plant
         intervals = ((at_s, worker_signals(one)) for at_s, one in intervals)
@@ -219,7 +212,7 @@ def replay(
         else:
             run.measured_s += signals.interval_s
         if index % stride == 0:
-            run.trace.points.append(_point(at_s, simulated, predicted))
+            run.points.append(_point(at_s, simulated, predicted))
         advance()
     run.card.finish()
     return run
@@ -390,10 +383,8 @@ def _scaled_match_times(slices: Iterable[SliceSignals], ratio: float) -> Spread 
     known = [one.match_ms for one in slices if one.match_ms is not None and one.match_ms.count]
     if not known:
         return None
-    count = sum(one.count for one in known)
-    mean = sum(one.mean * one.count for one in known) / count
-    least, most = min(one.min for one in known), max(one.max for one in known)
-    return Spread(count // len(known), least * ratio, most * ratio, mean * ratio)
+    total = merge_spreads(known)
+    return Spread(total.count // len(known), total.min * ratio, total.max * ratio, total.mean * ratio)
 
 
 def _bytes_per_message(slices: Iterable[SliceSignals]) -> float:

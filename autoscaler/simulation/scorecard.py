@@ -97,8 +97,3 @@ class Scorecard:
     def cost(self) -> float:
         prices = self.policy.cost.replica_hour
         return sum(hours * float(getattr(prices, layer)) for layer, hours in self.replica_hours.items())
-
-    @property
-    def missed(self) -> float:
-        """The number of minutes in which the worst-performing latency objective was missed."""
-        return max(self.missed_minutes.values(), default=0.0)

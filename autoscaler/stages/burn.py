@@ -52,26 +52,22 @@ class Window:
     def __init__(self, window_s: float) -> None:
         self._window_s = window_s
         self._rows: deque[tuple[float, Histogram]] = deque()
-        self._sum = [0] * BUCKETS
+        self.counts = [0] * BUCKETS
+        """The bucket counts summed over the window. Callers must not modify the list."""
 
     def add(self, now_s: float, counts: Histogram | None) -> None:
         while self._rows and self._rows[0][0] <= now_s - self._window_s + 1e-9:
             for place, count in enumerate(self._rows.popleft()[1]):
-                self._sum[place] -= count
+                self.counts[place] -= count
         if counts is not None:
             assert len(counts) == BUCKETS, f"a histogram of {len(counts)} buckets instead of {BUCKETS}"
             self._rows.append((now_s, counts))
             for place, count in enumerate(counts):
-                self._sum[place] += count
+                self.counts[place] += count
 
     def clear(self) -> None:
         self._rows.clear()
-        self._sum = [0] * BUCKETS
-
-    @property
-    def counts(self) -> list[int]:
-        """The bucket counts summed over the window. Callers must not modify the list."""
-        return self._sum
+        self.counts = [0] * BUCKETS
 
 
 class Watch:

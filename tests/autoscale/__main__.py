@@ -10,7 +10,7 @@ import click
 
 from actors.storage.recording import Recorder
 from autoscaler.policy_file import load_policy
-from tests.autoscale.run import play
+from tests.autoscale.run import missed, play
 from tests.autoscale.scenarios import SCENARIOS
 
 CONFIGS = Path(__file__).parents[2] / "configs"
@@ -48,7 +48,7 @@ def main(
             reached = "-" if outcome.reached_after is None else str(outcome.reached_after)
             print(
                 f"{name:8}  {seed:4}  {card.transitions:11}  {card.oscillations:12}  {outcome.late_turns:10}"
-                f"  {reached:>6}  {card.missed:10.1f}  {card.cost:4.2f}  {card.cost / outcome.optimum:10.2f}"
+                f"  {reached:>6}  {missed(card):10.1f}  {card.cost:4.2f}  {card.cost / outcome.optimum:10.2f}"
                 f"  {time.monotonic() - began:7.1f}",
                 flush=True,
             )

@@ -21,7 +21,7 @@ from autoscaler.simulation.scorecard import Scorecard
 from autoscaler.stages.forecast import PolicyForecast
 from cluster.messages import MATCHER
 from tests.autoscale.cluster import Cluster
-from tests.autoscale.run import BEGIN_S
+from tests.autoscale.run import BEGIN_S, missed
 from tests.autoscale.scenarios import HOUR, Scenario
 
 POLICY = """
@@ -98,7 +98,7 @@ def main(seeds):
         for name, (partners, matchers) in variants.items():
             one = crowd(seed, partners=partners, matchers=matchers)
             costs = f"{one.card.cost:8.2f}  {one.borrowed_cost:8.2f}  {one.metered_hours:16,.0f}"
-            print(f"{seed:4}  {name:24}  {one.card.missed:10.1f}  {costs}", flush=True)
+            print(f"{seed:4}  {name:24}  {missed(one.card):10.1f}  {costs}", flush=True)
 
 
 if __name__ == "__main__":

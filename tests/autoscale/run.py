@@ -184,3 +184,8 @@ class Best:
                 if self._cluster.truth.utilisation(layer, sizes, load) * worst <= target:
                     break
         return sum(sizes[layer] * float(getattr(prices, layer)) for layer in LAYERS)
+
+
+def missed(card: Scorecard) -> float:
+    """Return the number of minutes in which the worst-performing latency objective was missed."""
+    return max(card.missed_minutes.values(), default=0.0)

@@ -15,7 +15,7 @@ from autoscaler.policy import LayerPolicies, ScalingPolicy, Tolerance
 from autoscaler.policy_file import load_policy
 from tests.autoscale.__main__ import main
 from tests.autoscale.cluster import Cluster
-from tests.autoscale.run import START, play
+from tests.autoscale.run import START, missed, play
 from tests.autoscale.scenarios import SCENARIOS
 from tests.support.selection import seeds, slow, soak
 
@@ -101,7 +101,7 @@ def test_a_load_step_is_answered_within_three_transitions(
     assert outcome.trouble == []
     assert outcome.reached_after is not None
     assert outcome.reached_after <= 3
-    assert outcome.card.missed <= 5
+    assert missed(outcome.card) <= 5
 
 
 @pytest.mark.full
@@ -118,7 +118,7 @@ def test_subscription_changes_are_answered_with_partitions_which_go_again(policy
     outcome = play(0, flood, policy, 6.0)
     assert outcome.trouble == []
     assert next(grid for at, grid in reversed(outcome.grids) if at < 600).partitions >= 3
-    assert outcome.card.missed <= 2
+    assert missed(outcome.card) <= 2
     assert outcome.grids[-1][1].size == 1
 
 
@@ -140,7 +140,7 @@ def test_waking_up_is_no_reason_to_grow(policy: ScalingPolicy) -> None:
     """At 80 times the load, one slice per layer is up to 90% busy but still meets the latency objective."""
     outcome = play(1, SCENARIOS["wakes"], policy, 30.0)
     assert outcome.trouble == []
-    assert outcome.card.missed == 0
+    assert missed(outcome.card) == 0
     assert max(sum(sizes.values()) for _, sizes in outcome.sizes) == 4
 
 
@@ -173,7 +173,7 @@ def test_cores_that_clients_keep_busy_are_full_as_well(policy: ScalingPolicy, se
     totals = [(at, sum(sizes.values())) for at, sizes in outcome.sizes]
     most = max([4, *(total for at, total in totals if at > 300)])
     assert most <= 5, "one slice a layer, and one more before they were seen full"
-    assert outcome.card.missed > 1, "it is asked for more"
+    assert missed(outcome.card) > 1, "it is asked for more"
 
 
 @pytest.mark.full
@@ -197,7 +197,7 @@ def test_connection_points_are_for_those_who_connect(name: str, most: int) -> No
     assert outcome.trouble == []
     assert 2 <= max(sizes["connection_point"] for _, sizes in outcome.sizes) <= most
     if name == "churn":
-        assert outcome.card.missed == 0
+        assert missed(outcome.card) == 0
 
 
 @pytest.mark.full(after=1)

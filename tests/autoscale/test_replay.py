@@ -16,7 +16,7 @@ from autoscaler.inputs.signals import LAYERS, NodeSignals, Signals
 from autoscaler.policy import ScalingPolicy
 from autoscaler.policy_file import load_policy
 from autoscaler.simulation.replay import Fit, fit, recorded, replay
-from tests.autoscale.run import play
+from tests.autoscale.run import missed, play
 from tests.autoscale.scenarios import SCENARIOS
 from tests.support.selection import slow
 
@@ -55,8 +55,8 @@ def test_the_same_policy_does_about_the_same(
     assert run.measured_s > 0.4 * real.measured_s, "much of the time it has the same sizes"
     assert run.card.cost == pytest.approx(real.card.cost, rel=0.1)
     assert abs(run.card.transitions - real.card.transitions) <= 3
-    assert run.card.missed <= real.card.missed + 3
-    assert run.trace.points[-1].sizes["matcher"] == pytest.approx(real.trace.points[-1].sizes["matcher"], abs=1)
+    assert missed(run.card) <= missed(real.card) + 3
+    assert run.points[-1].sizes["matcher"] == pytest.approx(real.points[-1].sizes["matcher"], abs=1)
 
 
 def test_a_policy_that_cannot_grow_misses_the_service_level(
@@ -69,10 +69,10 @@ def test_a_policy_that_cannot_grow_misses_the_service_level(
     }
     small = msgspec.structs.replace(policy, layers=msgspec.structs.replace(policy.layers, **layers))
     run, real = replay(small, recording, plant, policy), recorded(recording, plant, policy)
-    assert run.card.missed > real.card.missed + 10
+    assert missed(run.card) > missed(real.card) + 10
     assert run.card.cost < real.card.cost
-    assert max(point.sizes["matcher"] for point in run.trace.points) == 2
-    late = [point.p99_ms for point in run.trace.points if point.predicted and point.p99_ms is not None]
+    assert max(point.sizes["matcher"] for point in run.points) == 2
+    late = [point.p99_ms for point in run.points if point.predicted and point.p99_ms is not None]
     assert max(late) > 1000
 
 
@@ -94,7 +94,7 @@ def test_what_is_predicted_agrees_with_the_truth(policy: ScalingPolicy) -> None:
     truth = play(5, scenario, policy, INTERVAL_S)
     assert run.predicted_s > 0.5 * (run.measured_s + run.predicted_s)
     # The model has hardly any data below eight matchers, so allow an error of two.
-    ends = run.trace.points[-1].sizes["matcher"], truth.sizes[-1][1]["matcher"]
+    ends = run.points[-1].sizes["matcher"], truth.sizes[-1][1]["matcher"]
     assert abs(ends[0] - ends[1]) <= 2, ends
     assert run.card.cost == pytest.approx(truth.card.cost, rel=0.35)
 
@@ -108,7 +108,7 @@ def test_missing_signals_stay_missing(policy: ScalingPolicy, begin_s: float) -> 
     assert plant is not None
     run = replay(policy, kept, plant, policy)
     first = kept[0][0] - begin_s
-    counts = [point.sizes["matcher"] for point in run.trace.points if 3600 - 54 < point.at_s - first < 5400 - 12]
+    counts = [point.sizes["matcher"] for point in run.points if 3600 - 54 < point.at_s - first < 5400 - 12]
     assert counts == sorted(counts), "it never shrinks while nothing is heard of the matchers"
 
 
@@ -174,7 +174,7 @@ def test_full_cores_hold_a_replayed_policy_by_what_others_take_of_them(
     def most(others: float) -> int:
         told = [(at_s, beside(signals, others)) for at_s, signals in recording[::3]]
         run = replay(policy, told, plant, policy)
-        return max(sum(point.sizes.values()) for point in run.trace.points)
+        return max(sum(point.sizes.values()) for point in run.points)
 
     assert most(10.0) == most(0.0) >= 12
     assert most(56.0) <= 6, "5 slices at first, busy for about a core and a half"

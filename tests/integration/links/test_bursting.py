@@ -15,6 +15,7 @@ from cluster.client import connect
 from cluster.connection_point.login import referrals
 from cluster.uplink.settings import BrokerSettings
 from tests.autoscale.burst import PARTNERS, POLICY, crowd
+from tests.autoscale.run import missed
 from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.brokers.links import linked, overloaded_policy, subscribed_to
 from tests.support.conversation import conversation
@@ -77,7 +78,7 @@ def test_a_policy_names_the_line_of_a_wrong_partner():
 @pytest.mark.parametrize("hours", [0.6, slow(3.0)])
 def test_partners_absorb_a_flash_crowd(hours):
     alone, helped = (crowd(0, partners=partners, hours=hours) for partners in (False, True))
-    assert helped.card.missed < alone.card.missed / 2
+    assert missed(helped.card) < missed(alone.card) / 2
     assert helped.peaks[VALENCIA] == 1500, "the cheaper partner is filled, and not beyond its limit"
     assert helped.metered_hours == pytest.approx(helped.true_hours)
     assert helped.is_bursting == (hours < 1)

@@ -134,7 +134,7 @@ def test_a_recording_of_workers_serves_plan_and_replay(tmp_path):
     planned = json.loads(output)["workers"]
     assert planned["capacity_per_s"] / planned["count"] == pytest.approx(CAPACITY, rel=0.3)
     made, recording = policy(layers=WORKERS), Recording(tmp_path)
-    assert replay(made, recording, fit(recording), made).trace.points[-1].sizes == dict.fromkeys(LAYERS, 4)
+    assert replay(made, recording, fit(recording), made).points[-1].sizes == dict.fromkeys(LAYERS, 4)
 
 
 def test_plan_reports_when_no_number_of_workers_will_do():
