@@ -21,7 +21,7 @@ from cluster.output.errors import OutputError
 from cluster.output.manifest import Segment
 from cluster.output.rows import int64s
 from cluster.output.schema import PLAIN, SCHEMA
-from cluster.output.segments import STEP_ROWS, MemoryTaken
+from cluster.output.segments import ROW_GROUP, STEP_ROWS, MemoryTaken
 
 BATCH_BYTES = 32 << 20
 """Target memory size of a decoded batch. A batch may be twice as large if row sizes vary."""
@@ -58,9 +58,10 @@ def read_segment(
 def read_batches(
     disk: Disk,
     segment: Segment,
-    columns: list[str] | None,
-    filter: pc.Expression | None,
-    rows_max: int,
+    filter: pc.Expression | None = None,
+    *,
+    columns: list[str] | None = None,
+    rows_max: int = ROW_GROUP,
     offsets: range | None = None,
 ) -> Iterator[pa.RecordBatch]:
     """Iterate over a segment's rows in order, holding only the compressed file and one batch in memory.
@@ -165,7 +166,7 @@ def _decoded(
 def measure(disk: Disk, segment: Segment) -> MemoryTaken:
     """Decode a segment to measure the memory size of its rows. Raises as `read_batches`."""
     taken = MemoryTaken()
-    for batch in read_batches(disk, segment, None, None, STEP_ROWS):
+    for batch in read_batches(disk, segment, rows_max=STEP_ROWS):
         taken.add(pa.Table.from_batches([batch]))
     return taken
 

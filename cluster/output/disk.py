@@ -197,31 +197,24 @@ class LocalDisk:
 
         Returns a context that releases the lock when closed, or None if another process holds it.
         """
-        lock = contextlib.ExitStack()
-        full = self.root / path
-        full.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        descriptor = os.open(full, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        lock.callback(os.close, descriptor)
         try:
-            fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+            return self._lock(path, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
         except BlockingIOError:
-            lock.close()
             return None
-        except OSError:
-            lock.close()
-            raise
-        return lock
 
     @contextlib.contextmanager
     def locked(self, path: str) -> Iterator[None]:
+        with self._lock(path, fcntl.LOCK_EX):
+            yield
+
+    def _lock(self, path: str, operation: int) -> contextlib.ExitStack:
         full = self.root / path
         full.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        descriptor = os.open(full, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
-            yield
-        finally:
-            os.close(descriptor)
+        with contextlib.ExitStack() as lock:
+            descriptor = os.open(full, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            lock.callback(os.close, descriptor)
+            fcntl.flock(descriptor, operation)
+            return lock.pop_all()
 
 
 def write_whole(disk: Disk, folder: str, name: str, data: bytes) -> None:

@@ -25,7 +25,6 @@ from cluster.output.errors import OffsetsGoneError, OutputError
 from cluster.output.identity import log_ids
 from cluster.output.manifest import FOLDER, Lost, Manifest, Segment, newest, read_manifest, slot_folder, slots_in
 from cluster.output.schema import SCHEMA
-from cluster.output.segments import ROW_GROUP
 
 _Read = TypeVar("_Read")
 
@@ -140,7 +139,8 @@ class Log:
         rows_max: int = 16_384,
     ) -> Iterator[pa.RecordBatch]:
         """Yield a segment's rows in batches, to bound memory use. `filter` may use only scalar columns."""
-        for found in self._resolve(segment, filter, partial(self._batches, columns=columns, rows_max=rows_max)):
+        read = partial(read_batches, self.disk, columns=columns, rows_max=rows_max)
+        for found in self._resolve(segment, filter, read):
             yield from found
 
     def _resolve(
@@ -189,23 +189,13 @@ class Log:
             inside = first <= segment.first and segment.last < stop
             offsets = None if inside else range(first, stop)
             empty = True
-            for batches in self._resolve(segment, None, partial(self._batches, columns=columns, offsets=offsets)):
+            read = partial(read_batches, self.disk, columns=columns, offsets=offsets)
+            for batches in self._resolve(segment, None, read):
                 for batch in batches:
                     empty = False
                     yield pa.Table.from_batches([batch]).select(columns or SCHEMA.names)
             if empty:
                 yield SCHEMA.empty_table().select(columns or SCHEMA.names)
-
-    def _batches(
-        self,
-        segment: Segment,
-        filter: pc.Expression | None,
-        *,
-        columns: list[str] | None,
-        rows_max: int = ROW_GROUP,
-        offsets: range | None = None,
-    ) -> Iterator[pa.RecordBatch]:
-        return read_batches(self.disk, segment, columns, filter, rows_max, offsets)
 
 
 def open_log(place: str | Path) -> Log:

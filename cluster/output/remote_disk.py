@@ -49,12 +49,8 @@ class RemoteDisk:
     """A folder on a pyarrow file system, such as an object store."""
 
     def __init__(self, system: pafs.FileSystem, root: str) -> None:
-        self._system = system
+        self.system: Any = system
         self.root = root.rstrip("/")
-
-    @property
-    def system(self) -> Any:
-        return self._system
 
     def __str__(self) -> str:
         return f"{self.system.type_name}:{self.root}"

@@ -44,9 +44,8 @@ def by_day(table: pa.Table) -> list[tuple[str, pa.Table]]:
     return [(date_of(int(day) * DAY_US), table.filter(flags(days == day))) for day in found]
 
 
-def encode_segment(tables: Iterable[pa.Table]) -> tuple[bytes, int]:
+def encode_segment(tables: Iterable[pa.Table]) -> bytes:
     sink = pa.BufferOutputStream()
-    rows = 0
     with pq.ParquetWriter(
         sink,
         SCHEMA,
@@ -64,7 +63,6 @@ def encode_segment(tables: Iterable[pa.Table]) -> tuple[bytes, int]:
                 writer.write_table(pa.concat_tables(row_group))
                 row_group, size = [], 0
             row_group.append(table)
-            rows += len(table)
             size += table_bytes
             if size >= ROW_GROUP_BYTES or sum(map(len, row_group)) >= ROW_GROUP:
                 writer.write_table(pa.concat_tables(row_group))
@@ -72,7 +70,7 @@ def encode_segment(tables: Iterable[pa.Table]) -> tuple[bytes, int]:
         if row_group:
             writer.write_table(pa.concat_tables(row_group))
     data: bytes = sink.getvalue().to_pybytes()
-    return data, rows
+    return data
 
 
 _NESTED_DICTIONARY_COLUMNS = [
@@ -142,7 +140,7 @@ def write_segment(disk: Disk, tables: Iterable[pa.Table], day: str, name: str) -
         name: A suffix that distinguishes the file from others with the same first offset.
     """
     statistics = _Statistics(tables)
-    data, _ = encode_segment(statistics)
+    data = encode_segment(statistics)
     folder = folder_of(day)
     full = f"{statistics.slot:05d}-{statistics.first:016d}-{name}.parquet"
     write_whole(disk, folder, full, data)

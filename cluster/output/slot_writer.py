@@ -144,7 +144,6 @@ class SlotWriter:
             _Closed(one.path, None, one.next, local.size(one.path), is_recovered=True) for one in recovered_files
         )
         self._recovered = {file.path: file for file in recovered_files}  # their contents, until they are sealed
-        self._appended = 0  # counts records, not rows
         self._file, self._path = self._create_wal()
         self._header_bytes = self._write_header(self._file)  # of the current file
         self._file.sync()
@@ -201,8 +200,8 @@ class SlotWriter:
 
     # Appending
 
-    def append(self, batch: Sequence[Matched], released_us: int) -> int:
-        """Append records to the write-ahead file, and return the total number appended so far.
+    def append(self, batch: Sequence[Matched], released_us: int) -> None:
+        """Append records to the write-ahead file.
 
         Uses a single write, because each system call must reacquire the GIL from the sealing thread.
 
@@ -222,8 +221,6 @@ class SlotWriter:
                     self._file.cut(position)
                 raise
             self.next = next_offset
-            self._appended += len(batch)
-            return self._appended
 
     def dropped(self, time_us: int) -> None:
         """Record that rows were given up on a full disk, so that readers learn of the gap."""
@@ -270,28 +267,24 @@ class SlotWriter:
         with self._mutex:
             return sum(one.size for one in self._closed)
 
-    def sync(self) -> int:
-        """Flush all appended records to disk, and return how many are now durable. Raises OSError."""
+    def sync(self) -> None:
+        """Flush all appended records to disk. Raises OSError."""
         with self._syncing:
-            return self._sync()
-
-    def _sync(self) -> int:
-        with self._mutex:
-            appended, file, position = self._appended, self._file, self._file.position
-            rotated, self._unsynced, next_offset = self._unsynced, [], self.next
-            names = self._names_file if self._names_need_sync else None
-            self._names_need_sync = False
-        for one in rotated:
-            one.sync()
-            one.close()
-        if names is not None:
-            names.sync()
-        file.sync()
-        with self._mutex:
-            self._synced_next = next_offset
-            if file is self._file:
-                self._synced_bytes = max(self._synced_bytes, position)
-        return appended
+            with self._mutex:
+                file, position = self._file, self._file.position
+                rotated, self._unsynced, next_offset = self._unsynced, [], self.next
+                names = self._names_file if self._names_need_sync else None
+                self._names_need_sync = False
+            for one in rotated:
+                one.sync()
+                one.close()
+            if names is not None:
+                names.sync()
+            file.sync()
+            with self._mutex:
+                self._synced_next = next_offset
+                if file is self._file:
+                    self._synced_bytes = max(self._synced_bytes, position)
 
     def rotate(self) -> bool:
         """Start a new write-ahead file, unless the current one is empty.

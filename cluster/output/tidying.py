@@ -25,7 +25,6 @@ from cluster.output.continuity import segment_named
 from cluster.output.decoding import measure, read_batches
 from cluster.output.errors import ObjectStorageError, OutputError
 from cluster.output.manifest import Change, Manifest, Segment, read_newest
-from cluster.output.segments import ROW_GROUP
 from cluster.output.slot_log import SlotLog
 
 MERGE_COUNT = 16
@@ -78,7 +77,7 @@ class _UnreadableError(Exception):
 
 
 class Tidying:
-    """Runs compaction and retention for one exit point's log. `merged` and `expired` count the affected segments."""
+    """Runs compaction and retention for one exit point's log. `merged` counts the merged segments."""
 
     def __init__(self, log: SlotLog, settings: TidySettings) -> None:
         self._log = log
@@ -86,7 +85,6 @@ class Tidying:
         self._deletions: deque[tuple[float, str]] = deque()  # (time of deletion, path) of unlisted files, oldest first
         self._swept_s = self._fully_swept_s = -math.inf
         self.merged = 0
-        self.expired = 0
         self.skipped: dict[str, str] = {}
         """The reason why each skipped segment could not be merged, by path."""
         self.budget_notice = ""
@@ -181,7 +179,6 @@ class Tidying:
             self._log.disk.remove(path)
         self._log.commit(Change(why="expire", first=first, next=manifest.next, removed=paths))
         self._delete_later(paths, now_s)
-        self.expired += len(expired)
         return True
 
     def _exceeds_budget(self, oldest: Segment, total: int) -> bool:
@@ -248,7 +245,7 @@ class Tidying:
         """Yield the rows of these segments in batches. Raises _UnreadableError."""
         for one in group:
             try:
-                batches = read_batches(self._log.disk, one, None, None, ROW_GROUP)
+                batches = read_batches(self._log.disk, one)
                 while (batch := next(batches, None)) is not None:
                     table = pa.Table.from_batches([batch])
                     del batch  # free it before the next batch is decoded

@@ -83,7 +83,7 @@ def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
             continue
         if torn := log.torn(slot):
             findings.append(_note(slot, "", f"{torn} bytes at the manifest's end are an incomplete line"))
-        offsets = _Offsets()
+        offsets = _Duplicates()
         for segment in log.segments(slot):
             listed.add(segment.path)
             checked = _SegmentCheck(segment)
@@ -91,7 +91,7 @@ def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
                 for batch in log.batches(segment, rows_max=ROW_GROUP):
                     table = pa.Table.from_batches([batch])
                     checked.add(table)
-                    offsets.add(table)
+                    offsets.add(int64s(table.column("offset")))
                     publications.add(table)
             except OffsetsGoneError:
                 continue  # deleted by retention during the check
@@ -102,7 +102,7 @@ def verify(disk: Disk, local: ReadableDisk | None = None) -> Verified:
             findings += checked.findings()
             rows += checked.rows
             segments += 1
-        findings += offsets.findings(log, slot)
+        findings += _check_offsets(offsets, log, slot)
     findings += publications.findings()
     findings += _check_unlisted(disk, write_ahead, log, listed)
     findings += _check_write_ahead(local or disk, log)
@@ -159,29 +159,20 @@ class _Duplicates:
             self.count += len(again)
 
 
-class _Offsets:
-    """Finds duplicate and missing offsets in one exit point's log."""
-
-    def __init__(self) -> None:
-        self._duplicates = _Duplicates()
-
-    def add(self, table: pa.Table) -> None:
-        self._duplicates.add(int64s(table.column("offset")))
-
-    def findings(self, log: Log, slot: int) -> Iterator[Finding]:
-        duplicates = self._duplicates
-        if duplicates.count:
-            yield _problem(slot, "", f"{duplicates.count} offsets are duplicated, starting at {duplicates.first}")
-        position, stop = log.slots()[slot]
-        missing: list[tuple[int, int]] = []  # (count, first offset) for each range between the recorded losses
-        for one in sorted(log.lost(slot), key=lambda one: one.first):
-            yield _problem(slot, one.file, f"offsets {one.first} to {one.last} were lost to damage")
-            missing.append(duplicates.numbers.missing(position, min(one.first, stop)))
-            position = max(position, one.last + 1)
-        missing.append(duplicates.numbers.missing(position, stop))
-        if gap_starts := [start for count, start in missing if count]:
-            total = sum(count for count, _ in missing)
-            yield _problem(slot, "", f"{total} offsets are missing, the first {gap_starts[0]}")
+def _check_offsets(offsets: _Duplicates, log: Log, slot: int) -> Iterator[Finding]:
+    """Find duplicate and missing offsets in one exit point's log."""
+    if offsets.count:
+        yield _problem(slot, "", f"{offsets.count} offsets are duplicated, starting at {offsets.first}")
+    position, stop = log.slots()[slot]
+    missing: list[tuple[int, int]] = []  # (count, first offset) for each range between the recorded losses
+    for one in sorted(log.lost(slot), key=lambda one: one.first):
+        yield _problem(slot, one.file, f"offsets {one.first} to {one.last} were lost to damage")
+        missing.append(offsets.numbers.missing(position, min(one.first, stop)))
+        position = max(position, one.last + 1)
+    missing.append(offsets.numbers.missing(position, stop))
+    if gap_starts := [start for count, start in missing if count]:
+        total = sum(count for count, _ in missing)
+        yield _problem(slot, "", f"{total} offsets are missing, the first {gap_starts[0]}")
 
 
 class _Publications:

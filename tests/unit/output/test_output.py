@@ -156,8 +156,7 @@ def test_writing_does_not_load_pandas() -> None:
 def test_an_empty_column_is_one() -> None:
     table = table_of(0, [row(0, {})])
     assert table.column("numbers").to_pylist() == [[]]
-    data, rows = encode_segment([table])
-    assert rows == 1
+    data = encode_segment([table])
     assert pa.parquet.read_table(pa.BufferReader(data)).num_rows == 1
 
 
