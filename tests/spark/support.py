@@ -14,6 +14,7 @@ from cluster.output.identity import ensure_id
 from cluster.output.reader import open_log
 from cluster.output.rows import attributes_of
 from cluster.spark.jobs import running
+from cluster.spark.pipeline.rebuilding import request_rebuild
 from cluster.spark.pipeline.rounds import Pipeline
 from tests.spark import made
 from tests.support.output.pipeline_oracle import assert_equals_batch_run, rows_of
@@ -59,6 +60,9 @@ class Lake:
         self.settings = PipelineSettings(to=self.to, tables=tables or {"air": TableSettings()})
         self.pipeline = Pipeline(self.spark, open_log(self.log), self.settings, report, batch_rows=batch_rows)
         return self.pipeline
+
+    def rebuild(self, name, *, discard_history=False):
+        request_rebuild(open_log(self.log), self.settings, name, discard_history=discard_history)
 
     def run(self):
         statuses = self.pipeline.run_round()

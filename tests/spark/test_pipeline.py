@@ -225,7 +225,7 @@ def test_changed_settings_gaps_rebuilds_and_a_new_log(lake):
     assert "columns.no2" in broken.error
     assert "pipeline rebuild air" in read_status(open_log(lake.log), lake.settings)[0].error
     assert (working.error, working.rows) == ("", 3)
-    lake.pipeline.rebuild("air", discard_history=True)  # only the log still has the rejected row
+    lake.rebuild("air", discard_history=True)  # only the log still has the rejected row
     lake.run()
     lake.check()
     assert read_changes(lake.to, "air_1h", before).position != before
@@ -244,7 +244,7 @@ def test_changed_settings_gaps_rebuilds_and_a_new_log(lake):
     lake.publish({"no2": 6})
     lake.run()
     assert [row["no2"] for row in lake.rows()] == [2, 5000, 5, 6]
-    lake.pipeline.rebuild("air", discard_history=True)
+    lake.rebuild("air", discard_history=True)
     assert lake.run().rows == 1
     lake.check()
 

@@ -145,7 +145,7 @@ def test_derived_columns_are_aggregated_and_survive_bad_values(lake, any_size, c
     assert status.rescued_values == {"t": 1, "derive.ratio": 1, "derive.root": 1, "derive.code": 1}
     assert [one.split()[2] for one in caplog.messages if "uses no attribute" in one] == ["derive.typo"]
     lake.start(air=TableSettings(every=("1h",), stamps="start", columns=table.columns, derive={"t": "t + 10"}))
-    lake.pipeline.rebuild("air")
+    lake.rebuild("air")
     assert lake.run().rescued_values == {"t": 1}
     assert sums(lake) == {"t": 22, "RH": 1, "rh": 2, "a.b c": 4}
 

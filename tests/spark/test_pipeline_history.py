@@ -123,15 +123,15 @@ def test_settings_apply_from_now_on_and_a_rebuild_keeps_the_history(lake):
     lake.publish({"x": -3}, {"x": 50})
     lake.start(batch_rows=4, air=replace(AIR, filter="x < 0 or x > 2", expect={"ok": "x != 50"}))
     assert (lake.run().rejected, values(lake)) == (2, [-3, 1, 2, 9, 50])
-    lake.pipeline.rebuild("air")
+    lake.rebuild("air")
     assert (lake.run().task, values(lake)) == ("rebuilding", [-3, 1, 2, 9, 50])
     staged = set(Path(lake.to).rglob("part-*"))
     assert command(lake, "rebuild", "air", "--cancel").exit_code == 0
     assert (lake.run().task, set(Path(lake.to).rglob("part-*")) < staged) == ("", True)
-    lake.pipeline.rebuild("air")
+    lake.rebuild("air")
     status = settled(lake)
     assert (status.rows, status.rejected, values(lake), sums(lake)) == (5, 2, [-3, -2, 1, 9, 200], [("", 205)])
-    lake.pipeline.rebuild("air", discard_history=True)
+    lake.rebuild("air", discard_history=True)
     assert (settled(lake).rejected, values(lake), sums(lake)) == (1, [-3, -2, 7, 8], [("", 10)])
 
 
@@ -148,7 +148,7 @@ def test_an_erasure_and_a_rebuild_survive_a_kill_at_every_commit(lake, monkeypat
     expire(lake.log, 0, 4)
     changed = replace(AIR, key="room", expect={"ok": "x > 1"}, columns={"x": "long"})
     assert "pipeline rebuild air" in lake.start(air=changed).run_round()[0].error
-    lake.pipeline.rebuild("air")
+    lake.rebuild("air")
     assert "kittiwake reload" in lake.start(air=AIR).run_round()[0].error
     request_erasure(open_disk(lake.to), Erasure("anna", ("station",), NOON_US + 3))
     commit, seen = Table._commit, set()
@@ -185,7 +185,8 @@ def test_the_command_erases_a_device_everywhere_and_for_good(lake, store_url):
         assert text in result.output
     assert (sums(lake), sums(lake, "rooms_1d"), len(lake.rows("air_rejected"))) == ([("8", 1)], [("7", 201)], 1)
     assert copied(store_url, "air_1d") == aggregates(lake.to, "air_1d")
-    lake.start(air=AIR, new=TableSettings()).rebuild("air", discard_history=True)
+    lake.start(air=AIR, new=TableSettings())
+    lake.rebuild("air", discard_history=True)
     assert (lake.run().rejected, values(lake), values(lake, "new")) == (1, [1], [1, 200])
 
 
@@ -210,7 +211,8 @@ def test_rows_expire_and_their_aggregates_stay_until_the_device_is_erased(lake):
     lake.start(air=table)
     status = lake.run()
     assert (status.rows, status.rejected, values(lake)) == (1, 0, [2])
-    lake.start(air=replace(table, timezone="Asia/Kolkata")).rebuild("air")
+    lake.start(air=replace(table, timezone="Asia/Kolkata"))
+    lake.rebuild("air")
     lake.publish({"station": "a", "x": 3, "time": NOON_S - 5 * 86_400})
     assert (settled(lake).rows, sums(lake)) == (1, [("a", 4), ("b", 2)])
     write_deltalake(Path(lake.to, "air_15m"), pa.table({"mine": [1]}))

@@ -16,9 +16,11 @@ earlier total, so that a replayed batch is counted once.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import reduce
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 import pyarrow as pa
@@ -43,6 +45,7 @@ COLUMNS = ("time_accepted", "subscriptions", "clients", "nulls", *MAPS)
 SUM_COLUMNS = ("kind", "name", "publications", "matches")
 CLIENT_BITS = 20
 """A subscription id is the client number shifted left by this many bits, plus the client's subscription number."""
+_Value = TypeVar("_Value")
 PARTS = 10  # the number of quantile ranges per attribute
 
 
@@ -226,8 +229,8 @@ def summary(counted: list[tuple[str, str, int, int]], options: JobOptions) -> Su
         matched_share=total["matched"] / published,
         matches_per_publication=Spread(
             mean=matches / published,
-            p50=_quantile(spread, 0.5),
-            p95=_quantile(spread, 0.95),
+            p50=weighted_quantile(spread, 0.5),
+            p95=weighted_quantile(spread, 0.95),
             max=max(count for count, _ in spread),
         ),
         notifications_per_publication=total["notifications"] / published,
@@ -335,11 +338,11 @@ def _estimated_bytes() -> Column:
     return reduce(lambda left, right: left + right, [*names, texts, plain])
 
 
-def _quantile(spread: list[tuple[int, int]], share: float) -> int:
-    """Return a quantile of the matches per publication, from sorted (matches, publications) pairs."""
+def weighted_quantile(spread: Sequence[tuple[_Value, int]], share: float) -> _Value:
+    """Return a quantile of sorted (value, publications) pairs."""
     remaining = share * sum(publications for _, publications in spread)
-    for count, publications in spread:
+    for value, publications in spread:
         remaining -= publications
         if remaining <= 0:
-            return count
+            return value
     return spread[-1][0]

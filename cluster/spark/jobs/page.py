@@ -10,6 +10,7 @@ from cluster.readings.limits import Limit
 from cluster.spark.jobs import charts
 from cluster.spark.jobs.charts import GRADES, name_of
 from cluster.spark.jobs.facts import Compliance, Facts, Phase, length_of
+from cluster.spark.jobs.interest import weighted_quantile
 from cluster.spark.jobs.svg import number
 
 STYLE = Path(__file__).with_name("report.css")
@@ -132,13 +133,7 @@ def _summary(facts: Facts) -> str:
 
 def _median(facts: Facts) -> float:
     """Return the median of the time buckets' median latencies, weighted by publication count."""
-    rows = sorted((one.p50, one.publications) for one in facts.delays)
-    half = sum(weight for _, weight in rows) / 2
-    for value, weight in rows:
-        half -= weight
-        if half <= 0:
-            return value
-    return rows[-1][0]
+    return weighted_quantile(sorted((one.p50, one.publications) for one in facts.delays), 0.5)
 
 
 def _sets(facts: Facts) -> list[str]:

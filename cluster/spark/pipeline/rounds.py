@@ -25,7 +25,7 @@ from cluster.spark.pipeline.changes import read_published
 from cluster.spark.pipeline.delta import ConflictError, Table
 from cluster.spark.pipeline.erasing import aggregates_of, erase, pending_erasures
 from cluster.spark.pipeline.loading import BatchLoader
-from cluster.spark.pipeline.rebuilding import rebuild, request_rebuild
+from cluster.spark.pipeline.rebuilding import rebuild
 from cluster.spark.pipeline.state import selection_of
 from cluster.spark.pipeline.status import check_definition, reason_of, settings_for, table_status
 from cluster.spark.storage import SparkStorage
@@ -81,10 +81,6 @@ class Pipeline:
         except OutputError:  # another log may have replaced it, which each table detects by the ID
             self.log = log_on(self.log.disk)
         return [self._run_table(name, table) for name, table in self._settings.tables.items()]
-
-    def rebuild(self, name: str, *, discard_history: bool = False) -> None:
-        """Request a rebuild of a table. The next calls of `run_round` carry it out."""
-        request_rebuild(log_on(self.log.disk), self._settings, name, discard_history=discard_history)
 
     def _run_table(self, name: str, configured: TableSettings) -> TableStatus:
         table, rejected, errors = self._table(name), self._table(name + REJECTED_SUFFIX), []
