@@ -19,8 +19,7 @@ from msgspec.structs import replace
 
 from actors.startup.run_files import RUN_FILE, RunFile
 from cluster.errors import KittiwakeError
-from cluster.health.verdict import Flow
-from cluster.uplink.health import uplink_flow
+from cluster.health.verdict import Flow, damage_fault
 from cluster.uplink.reading import Reading
 from cluster.uplink.status import UplinkStatus, status_lines
 from cluster.uplink.store import DiskError
@@ -63,6 +62,14 @@ class UplinkReport(msgspec.Struct, frozen=True):
             details = [line for line in status_lines(self.down) if not line.startswith(("uplink", "interest"))]
             down = ["", f"{self.destination} -> {self.name}", *details]
         return [f"{self.name} -> {self.destination}", *status_lines(self.up), *self.problems, *down]
+
+
+def uplink_flow(kind: Literal["uplink", "link"], name: str, status: UplinkStatus) -> Flow:
+    """Describe one direction of an uplink or link for the health verdict."""
+    problems = [*status.problems, *(f"{one.text}; {one.advice}" for one in map(damage_fault, status.damaged))]
+    return Flow(
+        kind, name, status.stalled_s, status.cut_s, status.trouble, problems, status.last_loss, status.last_loss_s
+    )
 
 
 def reading_document(reading: Reading) -> dict[str, Any]:

@@ -11,7 +11,6 @@ import asyncio
 import contextlib
 import hashlib
 import math
-import os
 import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -33,6 +32,7 @@ from cluster.config.sinks import SESSION_PREFIX, Sink
 from cluster.coordinator.start_gate import HOLD_MS
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import PUSH_SINK
+from cluster.helpers.files import replace_file
 from cluster.helpers.installation import installed_name
 from cluster.users.names import INTERNAL_USER
 from cluster.wire.sink_queues import sink_id_of
@@ -66,10 +66,7 @@ def request_reload(config: Config, sinks: dict[str, Sink]) -> str:
         with open_store(config) as store:
             store.documents.put(RELOADED, msgspec.json.encode(reloaded))
     else:
-        aside = config.directory / f"{RELOADED}.{reloaded.revision}"
-        with open(aside, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
-            file.write(msgspec.json.encode(reloaded))
-        aside.replace(config.directory / RELOADED)
+        replace_file(config.directory / RELOADED, msgspec.json.encode(reloaded), durable=False)
     return reloaded.revision
 
 

@@ -22,5 +22,4 @@
     machine       the uplink itself, which connects all of these
     status        the state of an uplink, for people and programs
     metrics       the same for Prometheus
-    health        the same for the health verdict
 """

@@ -10,6 +10,7 @@ from functools import partial
 import msgspec
 import pytest
 
+from actors.edge.control import uplink_flow
 from actors.uplink import connection
 from actors.uplink.running import running_uplink
 from cluster import connect
@@ -22,7 +23,6 @@ from cluster.mqtt.reasons import Reason
 from cluster.uplink import attempts
 from cluster.uplink.destination import BLANK, PublishingDestination
 from cluster.uplink.forms import Route, gateway_stamp
-from cluster.uplink.health import uplink_flow
 from cluster.uplink.reading import NoPrivacyRules
 from cluster.uplink.settings import BrokerSettings, OutboxSettings
 from cluster.uplink.source import SubscribingSource

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from actors.edge.control import uplink_flow
 from cluster.health.verdict import faults_of
 from cluster.uplink.destination import LEASE_US
 from cluster.uplink.forms import Route
-from cluster.uplink.health import uplink_flow
 from cluster.uplink.metrics import uplink_series
 from cluster.uplink.reading import NoPrivacyRules
 from cluster.uplink.status import status_lines

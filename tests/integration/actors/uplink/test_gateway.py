@@ -6,12 +6,12 @@ import contextlib
 
 import pytest
 
+from actors.edge.control import uplink_flow
 from actors.uplink.connection import Dialer
 from cluster import connect
 from cluster.client.address import parse_url, tcp_connector
 from cluster.errors import ConfigError
 from cluster.health.verdict import faults_of
-from cluster.uplink.health import uplink_flow
 from cluster.uplink.settings import BrokerSettings
 from tests.support.brokers.edge import edge_broker, write_users
 from tests.support.brokers.gateway import gateway
