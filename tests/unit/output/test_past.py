@@ -162,7 +162,7 @@ def test_the_budget_waits_until_the_rows_of_an_earlier_release_have_expired(tmp_
         log = SlotLog(output.disk, 0, Claim())
         tidying = Tidying(log, settings)
         tidying.step(later_us / 1e6)
-        assert not tidying.expired
+        assert not log.manifest.expired
         assert "keeps growing" in tidying.budget_notice
     tidying.step(later_us / 1e6 + 1.5 * 86_400)
     assert not log.manifest.segments
