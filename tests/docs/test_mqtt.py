@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import re
 
+import pytest
 import yaml
 
+from actors.listener.web_socket import WebSocket
 from cluster.config import config_from
 from cluster.connection_point.mqtt.payload_rules import payload_reader
 from cluster.mqtt.payloads import PayloadReader
@@ -31,3 +33,26 @@ def test_the_example_rules_and_devices_place_a_reading(tmp_path) -> None:
     assert reader.attributes("tele/shed/SENSOR", b'{"t":1}').items() >= {"lat": 40.4238, "district": "Centro"}.items()
     feature = b'{"id":"n1","geometry":{"coordinates":[-3.7,40.4]},"properties":{"no2":3}}'
     assert reader.attributes("geo", feature) == {"station": "n1", "lat": 40.4, "lon": -3.7, "no2": 3, "topic": "geo"}
+
+
+@pytest.mark.parametrize(
+    ("origin", "is_local", "status"),
+    [
+        ("https://app.example", False, 101),
+        ("https://app.example", True, 101),
+        ("https://app.example:8443", False, 403),
+        ("https://broker.example", False, 101),
+        ("https://broker.example", True, 403),  # through a proxy on the broker's machine
+    ],
+)
+def test_the_websocket_example_admits_these_pages(origin: str, is_local: bool, status: int) -> None:
+    settings = config_from(yaml.safe_load(manual.blocks(manual.page("reference/mqtt.md"), "yaml")[0])).mqtt
+    (listener,) = settings.listeners
+    assert not listener.needs_tls
+    socket = WebSocket(settings.origins, 1 << 20, is_local=is_local)
+    socket.received(
+        f"GET /mqtt HTTP/1.1\r\nHost: broker.example:{listener.port}\r\nOrigin: {origin}\r\n"
+        "Upgrade: websocket\r\nConnection: Upgrade\r\n"
+        "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n".encode()
+    )
+    assert socket.to_send().startswith(b"HTTP/1.1 %d " % status)
