@@ -230,7 +230,7 @@ class Durable(Settings, frozen=True):
     unsettled_ranges: Maximum gaps in a client's acknowledgements. At the limit, new deliveries pause until a gap
     closes.
     publisher_away_s: How long a migrated or recovered session keeps its deduplication state for a publisher. If a
-    publisher is disconnected for longer and then retransmits, those publications may be duplicated or lost.
+    publisher is disconnected for longer and then retransmits, those publications may be duplicated.
     dead_letter_bytes: Maximum size of the dead-letter file. A full file is merged into `.1`, of the same size.
     await_readers: Whether a full queue with the policy `block` makes publishers wait for up to `flow.stall_ms` while
     its reader is disconnected. With false, it drops its oldest notifications instead.

@@ -139,7 +139,7 @@ class SaveWatermarks(NamedTuple):
 
 
 class RemovePublisher(NamedTuple):
-    """Delete the sequence number that `SaveWatermarks` has saved, because the publisher instance is finished."""
+    """Delete the sequence number that `SaveWatermarks` has saved, because its publisher is finished or silent."""
 
     publisher: str
     instance: int

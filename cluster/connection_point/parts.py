@@ -52,6 +52,7 @@ from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.queue.recent import Recent
+from cluster.connection_point.queue.silent_publishers import PointWatermarks
 from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.routing.changes import PendingChanges
 from cluster.connection_point.routing.client_names import ClientNames
@@ -77,7 +78,6 @@ from cluster.connection_point.subscribing.subscription_intake import Subscriptio
 from cluster.interest.directory import SourceDirectory
 from cluster.messages import Definition
 from cluster.users.gate import Gate
-from cluster.wire.sequences import Watermarks
 
 TRACKED_PUBLISHERS = 1_000_000
 """Maximum number of publishers whose last delivered sequence is tracked, at about 200 bytes each."""
@@ -104,7 +104,7 @@ class Parts:
         channel = self.channel = PeerChannel(incarnation, clock, membership, out)
         counters = self.counters = new_counters()
         gate = self.gate = Gate(key)
-        watermarks = self.watermarks = Watermarks(TRACKED_PUBLISHERS)
+        watermarks = self.watermarks = PointWatermarks(TRACKED_PUBLISHERS)
         recent = self.recent = Recent()
         client_names = self.client_names = ClientNames(config.output.path is not None)
         clocks = self.clock_sync = ClockSync(

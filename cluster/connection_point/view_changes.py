@@ -104,6 +104,7 @@ class ViewChanges:
             restart_mark_expiry(session.queue)
             if session.arrival is not None:
                 session.arrival.is_doubtful = True
+        parts.watermarks.recover()
         parts.forwarder.discard()
         parts.changes.abandon_replay()
         parts.barrier.former = None

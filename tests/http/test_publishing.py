@@ -275,3 +275,12 @@ async def test_a_side_topic_is_marked_as_over_mqtt(tmp_path):
         stream = await client.subscribe("exists n")
         await api.post("topics/homeassistant/light/x/config", {"n": 0})
         assert (await anext(stream))._sent.about == About("discovery")
+
+
+@conversation
+async def test_a_repeated_request_is_published_twice(tmp_path):
+    async with api_of(tmp_path) as api, api.connect() as client:
+        stream = await client.subscribe("exists n")
+        for n in (1, 1, 2):
+            await api.post("publish", {"n": n})
+        assert [one["n"] for one in await received(stream, 3)] == [1, 1, 2]

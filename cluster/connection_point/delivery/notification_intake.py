@@ -24,6 +24,7 @@ from cluster.connection_point.queue import deduplication
 from cluster.connection_point.queue.marks import matches_of
 from cluster.connection_point.queue.outbox import Chunk
 from cluster.connection_point.queue.recent_publishers import digest_of
+from cluster.connection_point.queue.silent_publishers import PointWatermarks
 from cluster.connection_point.retained.initial import admitted
 from cluster.connection_point.routing.shared_groups import GroupDeliveries, shared_numbers
 from cluster.connection_point.rules.audience import (
@@ -42,7 +43,7 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.helpers import fast_paths
 from cluster.messages import Deliver
 from cluster.messages.ids import SESSION_MASK
-from cluster.wire.sequences import Key, Watermarks
+from cluster.wire.sequences import Key
 
 LONG_RUN = 32
 """The average batch size from which deduplication works on whole batches of publications."""
@@ -63,7 +64,7 @@ class NotificationIntake:
         clock: Clock,
         table: ClientTable,
         counters: Counters,
-        watermarks: Watermarks,
+        watermarks: PointWatermarks,
         journal: Journal,
         tokens: RunTokens,
         rule_runner: RuleRunner,
@@ -125,6 +126,8 @@ class NotificationIntake:
             duplicates = self._watermarks.take_runs(names, run_of, sequence_of)
         else:
             duplicates = self._watermarks.take(map(names.__getitem__, run_of), sequence_of)
+        if late := self._watermarks.late(names, run_of, sequence_of):
+            late, duplicates = late - duplicates, late | duplicates
         if duplicates:
             self._counters["duplicates"] += len(duplicates)
         sessions, splits = self._table.sessions, SplitMessages(message.splits) if message.splits else None
@@ -157,7 +160,8 @@ class NotificationIntake:
             ):
                 # A duplicate is not queued, but its first copy may still be beyond the queue's limit. Acknowledging the
                 # duplicate at once would unblock the publisher too early.
-                new, duplicate_runs = self._deduplicate(session, chunk, runs, chosen, run_of, duplicates)
+                known = duplicates - late if late and session.queue.had_marks else duplicates
+                new, duplicate_runs = self._deduplicate(session, chunk, runs, chosen, run_of, known)
                 if splits is not None:
                     repeated_splits = splits.repeated(chunk, new)
                 chunk = new
@@ -205,6 +209,7 @@ class NotificationIntake:
     def discard_publishers(self, finished: list[Key]) -> None:
         """Delete the watermarks of publisher instances that will never retransmit."""
         for key in finished:
+            self._watermarks.retired.discard(key)
             if self._watermarks.discard(key):
                 self._journal.write(RemovePublisher(*key))
         self._replays.publishers_finished(finished)

@@ -12,8 +12,10 @@ from typing import Final
 
 from cluster.connection_point.clients.sweep import Sweep
 from cluster.connection_point.durable.session import DurableSession
+from cluster.connection_point.journal import RemovePublisher
 from cluster.connection_point.queue import deduplication
 from cluster.connection_point.queue.interface import SessionQueue
+from cluster.connection_point.queue.silent_publishers import PointWatermarks
 from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.state.table import ClientTable
 from cluster.users.gate import Gate
@@ -27,8 +29,9 @@ CHECK_MS: Final = 1000
 class Deadlines:
     """Selects the resident sessions to check in each second."""
 
-    def __init__(self, table: ClientTable, resident_sessions: ResidentSessions) -> None:
+    def __init__(self, table: ClientTable, resident_sessions: ResidentSessions, watermarks: PointWatermarks) -> None:
         self._resident_sessions = resident_sessions
+        self._watermarks = watermarks
         self._sweep = Sweep(table.sessions, PASS_MS)
         self._swept: list[SessionQueue] = []
         self._watched: dict[int, DurableSession] = {}
@@ -53,9 +56,16 @@ class Deadlines:
         """Delete expired deduplication state, also of sessions without a disk. Do not call this during a recovery."""
         in_use = [one for one in self._swept if one.marks is not None or one.publishers.digests != b""]
         in_memory = [one for one in in_use if not isinstance(one, DurableSession)]
+        self._swept, away_ms = [], self._resident_sessions.publisher_away_ms
+        if self._watermarks.must_retire(now_ms, away_ms):
+            for key in self._watermarks.retire():
+                self._resident_sessions.journal.write(RemovePublisher(*key))
+            if self._watermarks.must_retire(now_ms, away_ms):
+                return
         for session in (*self, *in_memory):
-            deduplication.expire_marks(session, now_ms, self._resident_sessions.publisher_away_ms)
-        self._swept = []
+            if session.marks is not None:
+                self._watermarks.watch(now_ms)
+            deduplication.expire_marks(session, now_ms, away_ms)
 
     def expired(self, now_ms: int, gate: Gate) -> list[DurableSession]:
         """Return the disconnected sessions that have expired or whose user was removed.

@@ -25,6 +25,7 @@ from cluster.connection_point.migration.handover import Handovers
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
+from cluster.connection_point.queue.silent_publishers import PointWatermarks
 from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.routing.changes import PendingChanges
 from cluster.connection_point.routing.client_names import ClientNames
@@ -52,7 +53,6 @@ from cluster.messages.sessions import Deletion
 from cluster.users.gate import Gate
 from cluster.wire import columns, frames
 from cluster.wire.results import PUBLISHER_PREFIX
-from cluster.wire.sequences import Watermarks
 from cluster.wire.sink_queues import PROVISIONAL_VARIABLE, RETIRING_VARIABLE
 
 
@@ -66,7 +66,7 @@ class DurableSessions:
         table: ClientTable,
         out: Output,
         gate: Gate,
-        watermarks: Watermarks,
+        watermarks: PointWatermarks,
         client_names: ClientNames,
         resident_sessions: ResidentSessions,
         sessions: SessionFactory,
@@ -96,7 +96,7 @@ class DurableSessions:
         self._client_names = client_names
         self._resident_sessions = resident_sessions
         self._journal = resident_sessions.journal
-        self.deadlines = Deadlines(table, resident_sessions)
+        self.deadlines = Deadlines(table, resident_sessions, watermarks)
         self._sessions = sessions
         self._mqtt_sessions = mqtt_sessions
         self._publication_intake = publication_intake

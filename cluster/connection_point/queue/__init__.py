@@ -10,6 +10,7 @@ recent      a bounded history of deliveries and drops, for `kittiwake why`
 residence   the state of a session's move
 marks       deduplication for a session that has moved to another connection point
 recent_publishers  the publishers whose marks a session takes along
+silent_publishers  retires the watermarks that may be ahead of a moved session
 deduplication      updates a session's marks and recent publishers
 guard       enforces a changed permission until the matchers have caught up
 """

@@ -96,6 +96,6 @@ def expire_marks(session: SessionQueue, now_ms: int, away_ms: int) -> None:
     if session.publishers.tick(now_ms, away_ms):
         session.save()  # or an idle session would need all watermarks again after each restart
     if session.marks is not None and session.marks.tick_expiry(now_ms, away_ms):
-        session.marks = None
+        session.marks, session.had_marks = None, True
         session.save_marks(None)
         session.save()

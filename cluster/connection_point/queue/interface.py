@@ -35,6 +35,8 @@ class SessionQueue(ABC):
     """
 
     is_durable = False
+    had_marks = False
+    """Whether its marks have expired, so that retired watermarks may be ahead of it (`silent_publishers.py`)."""
 
     def __init__(self) -> None:
         self.residence = Residence()

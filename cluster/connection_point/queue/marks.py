@@ -8,10 +8,10 @@ with the former home. The session therefore keeps its own *marks*: for each publ
 session received at any home. Each mark of a durable session is a row on disk.
 
 All marks of a session are deleted together, `durable.publisher_away_s` (one hour) after the latest of the move, the
-last recovery, and the start of this incarnation. The session then uses the connection point's watermarks again. That is
-correct, because any publication that can still be retransmitted first arrived while the session was here.
+last recovery, and the start of this incarnation. The session then uses the connection point's watermarks again. Those
+that may be ahead of it have been retired by then (`silent_publishers.py`), so it misses nothing.
 
-An hour is enough because there are only two sources of retransmissions:
+An hour rarely causes a duplicate, because there are only two sources of retransmissions:
 
 * A connection point retransmits unacknowledged publications only after a recovery. Without a failure they are
   acknowledged within moments, and a recovery restarts the hour.
@@ -19,10 +19,8 @@ An hour is enough because there are only two sources of retransmissions:
 
 A publication from before the move can therefore arrive later only if it stayed unacknowledged for the whole hour: its
 publisher was cut off and kept its instance, a slice that died during the move could not be replaced, or a slow `block`
-subscriber held up the publisher and then a slice died. The connection point's watermarks decide in that case. The
-session may receive an unflagged duplicate, if its former home delivered the publication and no later one of that
-publisher arrived here. It misses the publication, if its copy was lost in the move and a later one arrived here for
-other sessions. This is the price of not tracking every publisher forever.
+subscriber held up the publisher and then a slice died. The session may then receive an unflagged duplicate. This is
+the price of not tracking every publisher forever.
 """
 
 from __future__ import annotations

@@ -148,3 +148,27 @@ async def test_the_end_of_the_reader_ends_the_wait(monkeypatch):
         reader.close()
         with pytest.raises(BrokenPipeError):
             await printing
+
+
+@on_linux
+@simulated
+async def test_lines_that_a_pipe_has_accepted_are_not_delivered_again(monkeypatch):
+    async def to_thread(function, *arguments):
+        return function(*arguments)
+
+    reading, writing = os.pipe()
+    with open(reading, "rb", 0), open(writing, "wb") as writer:  # nobody reads it
+        monkeypatch.setattr(subscribe, "sys", SimpleNamespace(stdout=SimpleNamespace(buffer=writer)))
+        monkeypatch.setattr(subscribe, "_has_reader", lambda: False)
+        monkeypatch.setattr(asyncio, "to_thread", to_thread)
+        async with LocalCluster() as local, local.connect() as meter:
+            session = {"durable": True, "manual_ack": True}
+            monkeypatch.setattr(subscribe, "connected", lambda *_, **__: local.connect("lab", **session))
+            printing = asyncio.create_task(
+                subscribe._subscribe(("true",), None, "block", "none", 2, False, True, {}, {}, None, session)
+            )
+            await asyncio.sleep(0.1)
+            await meter.publish_many({"n": n} for n in range(3))
+            await printing
+            async with local.connect("lab", durable=True) as lab:
+                assert (await anext(await lab.take_up(0))).attributes["n"] == 2

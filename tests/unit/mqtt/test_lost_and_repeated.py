@@ -6,12 +6,30 @@ from collections import Counter, defaultdict, deque
 
 import pytest
 
-from cluster.config import Durable, Transitions
+from cluster.config import Durable, Transitions, config_from
 from cluster.connection_point import parts
+from cluster.connection_point.queue import silent_publishers
 from cluster.exit_point import machine as exit_point
-from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER, Commit, Peer
+from cluster.messages import (
+    ACCESS_POINT,
+    CONNECTION_POINT,
+    EXIT_POINT,
+    MATCHER,
+    Acknowledge,
+    Commit,
+    Peer,
+    Publications,
+)
 from cluster.mqtt import receipts
-from cluster.mqtt.packets import PubackPacket, PublishPacket, SubackPacket, SubscribePacket, TopicRequest
+from cluster.mqtt.packets import (
+    PubackPacket,
+    PublishPacket,
+    PubrelPacket,
+    SubackPacket,
+    SubscribePacket,
+    TopicRequest,
+    Will,
+)
 from cluster.mqtt.reasons import Reason
 from tests.support.mqtt.site import PERSISTENT, Site
 
@@ -95,6 +113,34 @@ def test_a_crash_loses_a_message_with_qos_0():
     assert numbers(screen) == [2]
 
 
+def test_a_crash_loses_client_events():
+    site = HoldingSite(log=config_from({"log": {"client_events": True}}).log)
+    watcher = site.device("watcher", "$kittiwake/clients/+/sensor")
+    sensor = site.device("sensor", slot=1)
+    site.holds = lambda sender, receiver, _: sender == SECOND and receiver.layer == ACCESS_POINT
+    sensor.drop()
+    site.crash_second()
+    assert [topic for topic, _ in watcher.messages()] == ["$kittiwake/clients/connected/sensor"]
+
+
+def test_a_crash_just_after_a_will_repeats_it_to_a_clean_session_that_returns():
+    site = HoldingSite()
+    screen, lamp = site.device("screen", "t", slot=1), site.device("lamp", slot=1, will=Will("t", b"1", 1, False))
+    site.wait(2)
+    site.holds = lambda _, receiver, one: receiver == SECOND and isinstance(one, Acknowledge)
+    lamp.drop()
+    site.wait(1)
+    site.held.clear()
+    site.holds = lambda sender, _, one: sender == SECOND and isinstance(one, Publications)
+    site.crash(SECOND)
+    site.run_until(lambda: site.held)
+    returned = site.device("screen", "t")
+    site.holds = lambda *_: False
+    site.release(list(site.held))
+    site.wait(1)
+    assert (numbers(screen), numbers(returned)) == ([1], [1])
+
+
 @pytest.mark.parametrize(
     ("qos", "session", "expected"), [(1, PERSISTENT, [1, 1]), (2, {}, [1, 1]), (2, PERSISTENT, [1])]
 )
@@ -105,6 +151,17 @@ def test_a_resent_message_is_recognised_only_with_qos_2_in_a_persistent_session(
     sensor.drop()
     site.device("sensor", **session).say(message(1, qos, duplicate=True))
     assert numbers(screen) == expected
+
+
+def test_a_message_that_is_resent_after_its_pubrel_is_a_new_one():
+    """paho-mqtt 2.2 does this if it has missed PUBCOMP, and its first attempt to reconnect fails."""
+    site = Site()
+    screen = site.device("screen", "t")
+    (sensor := site.device("sensor", **PERSISTENT)).say(message(1, 2))
+    sensor.say(PubrelPacket(1))
+    sensor.drop()
+    site.device("sensor", **PERSISTENT).say(message(1, 2, duplicate=True))
+    assert numbers(screen) == [1, 1]
 
 
 def test_a_resent_retained_message_replaces_a_newer_value():
@@ -153,21 +210,67 @@ def test_a_publisher_that_is_no_longer_tracked_is_delivered_twice(monkeypatch, l
     assert numbers(screen).count(1) == copies
 
 
-def move_and_retransmit_late(site):
+def move_and_retransmit_late(site, *, restarts=False):
     site.scale(connection_points=1)
     site.run_until(lambda: len(site.assembly.connection_points()) == 1)
-    site.wait(5)
+    site.wait(8)
+    if restarts:
+        site.crash(FIRST)
+        site.run_until(lambda: FIRST in site.assembly.serving)
+        site.wait(1)
     retransmit(site)
     return numbers(site.device("screen", **PERSISTENT))
 
 
-@pytest.mark.parametrize(("away_s", "expected"), [(2, []), (3600, [1])])
-def test_a_late_retransmission_misses_a_session_that_has_moved(away_s, expected):
+@pytest.mark.parametrize(
+    ("away_s", "restarts", "copies"), [(2, False, 1), (2, True, 2), (3600, False, 1), (3600, True, 1)]
+)
+def test_a_late_retransmission_reaches_a_session_that_has_moved(away_s, restarts, copies):
     site = HoldingSite(durable=Durable(publisher_away_s=away_s))
+    site.device("screen", "t", slot=1, **PERSISTENT).drop()
+    site.device("neighbour", "t", **PERSISTENT).drop()
+    interrupt_a_publication(site)
+    assert move_and_retransmit_late(site, restarts=restarts) == [1]
+    assert numbers(site.device("neighbour", **PERSISTENT)) == copies * [1]
+
+
+def test_marks_outlast_the_watermarks_of_all_silent_publishers(monkeypatch):
+    monkeypatch.setattr(silent_publishers, "CHECKED_PER_SECOND", 1)
+    site = HoldingSite(durable=Durable(publisher_away_s=2))
+    site.device("screen", "t", slot=1, **PERSISTENT).drop()
+    site.device("neighbour", "#")
+    for number in range(10):
+        site.device(f"other{number}").say(PublishPacket("other", b"0"))
+    interrupt_a_publication(site)
+    assert move_and_retransmit_late(site) == [1]
+
+
+def test_each_recovery_retires_the_watermarks_of_its_silent_publishers():
+    site = HoldingSite(durable=Durable(publisher_away_s=2))
+    site.device("earlier", "other", slot=1, **PERSISTENT).drop()
+    site.scale(connection_points=1)
+    site.wait(8)
+    site.scale(connection_points=2)
+    site.run_until(lambda: SECOND in site.assembly.serving)
+    site.wait(1)
     site.device("screen", "t", slot=1, **PERSISTENT).drop()
     site.device("neighbour", "t")
     interrupt_a_publication(site)
-    assert move_and_retransmit_late(site) == expected
+    assert move_and_retransmit_late(site) == [1]
+
+
+def test_an_interrupted_late_retransmission_repeats_only_what_was_forgotten():
+    site = HoldingSite(durable=Durable(publisher_away_s=2))
+    site.device("screen", "t", slot=1, **PERSISTENT).drop()
+    neighbour, sensor = site.device("neighbour", "t"), site.device("sensor", slot=1, **PERSISTENT)
+    site.hold_output_to(SECOND)
+    sensor.say(message(1, 2), message(2, 2))
+    site.crash_second()
+    assert move_and_retransmit_late(site) == [1]
+    screen, sensor = site.device("screen", **PERSISTENT), site.device("sensor", **PERSISTENT)
+    sensor.say(message(1, 2, duplicate=True), message(2, 2, duplicate=True), message(3, 2))
+    assert (numbers(screen), numbers(neighbour)) == ([2, 3], [1, 2, 3])
+    assert not site.assembly.roles[FIRST].machine.parts.watermarks.retired
 
 
 @pytest.mark.parametrize(("away_s", "expected"), [(2, [1, 1]), (3600, [1])])

@@ -87,6 +87,20 @@ def test_new_readings_overtake_the_backlog_with_beside():
     assert [n for n in site.numbers if n >= 100] == [100, 101, 102]
 
 
+def test_a_reading_is_withheld_until_the_uplink_learns_of_the_subscription():
+    site = Site("n < 0", city={"timing": {"client_heartbeat_ms": 60_000}})
+    site.process.cut(silently=True)
+    site.clients.append(newcomer := Subscriber(site.city, "newcomer", "n > 0"))
+    site.run(0.5)
+    assert newcomer.is_subscribed
+    site.publish([1])
+    site.process.cut()
+    site.reconnect()
+    site.run(2)
+    site.publish([2])
+    assert [one["n"] for one in newcomer.received] == [2]
+
+
 def test_a_subscriber_that_comes_during_a_cut_gets_what_was_measured_since_the_lease_ended():
     site = Site("n < 0", city={"timing": {"client_heartbeat_ms": 60_000}})
     site.publish([1])
