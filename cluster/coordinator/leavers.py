@@ -27,10 +27,7 @@ class Leavers:
         """Ask the clients of these connection points to migrate to the remaining ones."""
         shared = self._shared
         stay = [slot for slot in shared.current_view.connection_points if slot not in slots]
-        addresses = []
-        for slot in stay:
-            join = shared.records[Peer(CONNECTION_POINT, slot)].join
-            addresses.append("" if join is None else join.client_address)
+        addresses = [shared.client_address(slot) for slot in stay]
         to_ask = [slot for slot in slots if not shared.records[Peer(CONNECTION_POINT, slot)].moving]
         if not to_ask:
             return

@@ -105,9 +105,7 @@ class Logins:
         home = shared.sessions.find_or_assign_home(slot, request, slots)
         record = shared.records.get(Peer(CONNECTION_POINT, home))
         if record is not None and record.moving and home != slot:
-            home, record = UNKNOWN_HOME, None  # the session is about to migrate
-        address = ""  # while the home is unknown or unreachable
-        if record is not None and record.join is not None and not shared.lost(record):
-            address = record.join.client_address
+            home = UNKNOWN_HOME  # the session is about to migrate
+        address = shared.client_address(home) if self._is_running(Peer(CONNECTION_POINT, home)) else ""
         deleted = shared.stored.deleted.get(request.client_id)
         return HomeFound(request.client_id, request.connection, home, address, deleted)

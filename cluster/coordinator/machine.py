@@ -44,7 +44,7 @@ from cluster.coordinator.nodes import Machines
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.partition_homes import PartitionHomes
 from cluster.coordinator.pipeline import PipelineReports
-from cluster.coordinator.placement import Placement
+from cluster.coordinator.placement import Placement, in_flow_order
 from cluster.coordinator.queries import Queries
 from cluster.coordinator.rebalancing import Rebalancing
 from cluster.coordinator.records import State
@@ -185,7 +185,7 @@ class Coordinator:
         self._rebalancing = Rebalancing(shared, config, operations, scaling)
         self.drains = Drains(shared, config, operations, scaling)
         self._measures = ClusterMeasures(shared, operations)
-        self._status = StatusDocument(shared, config.name, roster, operations, recoveries, placement)
+        self._status = StatusDocument(shared, config.name, operations, recoveries, placement)
         self.sinks = SinkReports(shared, config)
         self.reloads = Reloads(shared, config, roster, conditions)
         self.sinks.stored = lambda: self.groups.stored
@@ -329,8 +329,6 @@ class Coordinator:
                     self._steps.flush()
                 self.health.tick()
                 self.has_served = self.has_served or self.calm
-            case _:
-                pass
         if shared.holds_publishers:
             self._gate.advance()
         return self._pop_instructions()
@@ -431,7 +429,7 @@ class Coordinator:
 
     def processes(self) -> list[tuple[Peer, int]]:
         """Return each started broker process with its incarnation (start number), in data-flow order."""
-        return self._roster.processes()
+        return [(peer, self._shared.records[peer].incarnation) for peer in in_flow_order(self._shared.records)]
 
     def process_of(self, peer: Peer) -> str:
         """Return the `Spawn.process` of a slice that `processes` lists."""
@@ -489,7 +487,7 @@ class Coordinator:
 
     def histograms(self) -> dict[str, list[int]]:
         """Return the state of each of the coordinator's histograms, by metric key."""
-        return self._measures.histograms()
+        return {key: histogram.state for key, histogram in self._shared.ledger.histograms.items()}
 
     def endpoints(self) -> dict[Peer, str]:
         """Return the metrics address of each broker process that serves metrics."""

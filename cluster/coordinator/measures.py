@@ -75,10 +75,6 @@ class ClusterMeasures:
             gauges[f"slices_lost_{layer}"] = len([peer for peer in {*lost, *dead} if peer.layer == layer])
         return gauges
 
-    def histograms(self) -> dict[str, list[int]]:
-        """Return the state of each of the coordinator's histograms, by metric key."""
-        return {key: histogram.state for key, histogram in self._shared.ledger.histograms.items()}
-
     def endpoints(self) -> dict[Peer, str]:
         """Return the metrics address of each live broker process that serves metrics."""
         joins = {peer: record.join for peer, record in sorted(self._shared.records.items()) if not record.dead}

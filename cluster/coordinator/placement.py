@@ -31,7 +31,7 @@ class Crowding(NamedTuple):
     slices: int  # slices of any layer
 
 
-def _in_placing_order(peers: Iterable[Peer]) -> list[Peer]:
+def in_flow_order(peers: Iterable[Peer]) -> list[Peer]:
     return sorted(peers, key=lambda peer: (DATA_LAYERS.index(peer.layer), peer.slot))
 
 
@@ -65,7 +65,7 @@ class Placement:
         layout = {peer: node for peer, node in self._layout().items() if peer not in peers}
         partitions = self._partitions()
         nodes = {peer: one.node for peer, one in self._shared.records.items() if one.node and peer not in peers}
-        for peer in _in_placing_order(peers):
+        for peer in in_flow_order(peers):
             if neighbours := nodes.keys() & self._shared.in_process_of(peer):
                 nodes[peer] = nodes[min(neighbours)]  # it shares a process that is already placed
                 continue
@@ -161,7 +161,7 @@ class Placement:
         partitions = self._partitions()
         gains: dict[Peer, tuple[int, ...]] = {}
         # Among equal gains a connection point is moved last, because its clients have to reconnect.
-        for peer in reversed(_in_placing_order(layout)):
+        for peer in reversed(in_flow_order(layout)):
             here = _crowding(peer, layout[peer], layout, partitions)
             best = min(_crowding(peer, node, layout, partitions) for node in targets)
             if best < here and peer not in pinned:

@@ -26,6 +26,7 @@ from cluster.messages import (
     ListClients,
     ListUnreadPayloads,
     ListUsage,
+    Message,
     Peer,
     Send,
     TraceClient,
@@ -138,50 +139,17 @@ class Queries:
             for peer, client in sorted(holders.items())
         ]
 
-    def ask_for_clients(
-        self, operator: Peer, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
-    ) -> list[Instruction]:
-        request = msgspec.json.decode(arguments or b"{}", type=ClientsRequest)
-        query = ListClients(self._last_id + 1, request.prefix, request.order, request.top)
-        return self._ask_all(operator, query, partial(_joined_clients, request), points, now_ms)
-
-    def ask_for_usage(self, operator: Peer, points: Mapping[Peer, str | None], now_ms: int) -> list[Instruction]:
-        return self._ask_all(operator, ListUsage(self._last_id + 1), _joined_usage, points, now_ms)
-
-    def ask_for_payloads(self, operator: Peer, points: Mapping[Peer, str | None], now_ms: int) -> list[Instruction]:
-        return self._ask_all(operator, ListUnreadPayloads(self._last_id + 1), _joined_payloads, points, now_ms)
-
-    def ask_for_trace(
-        self, operator: Peer, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
-    ) -> list[Instruction]:
-        """Start a `trace` query. Raises msgspec.DecodeError."""
-        request = msgspec.json.decode(arguments, type=TraceRequest)
-        query = TraceClient(self._last_id + 1, request.trace, request.client_id)
-        return self._ask_all(operator, query, _joined_traces, points, now_ms)
-
-    def change_sessions(
+    def ask_all(
         self, operator: Peer, command: str, arguments: bytes, points: Mapping[Peer, str | None], now_ms: int
     ) -> list[Instruction]:
-        """Start one of the SESSION_COMMANDS. Raises msgspec.DecodeError."""
-        msgspec.json.decode(arguments, type=SESSION_COMMANDS[command])
-        joins = {"resend": _joined_outcomes, "sink_marks": _joined_marks, "sink_barrier": _joined_barriers}
-        joined = joins.get(command, _joined_ends)
-        return self._ask_all(operator, ChangeSessions(self._last_id + 1, command, arguments), joined, points, now_ms)
-
-    def _ask_all(
-        self,
-        operator: Peer,
-        query: ChangeSessions | ListClients | ListUnreadPayloads | ListUsage | TraceClient,
-        joined: Callable[[list[str], list[Document]], Mapping[str, object]],
-        points: Mapping[Peer, str | None],
-        now_ms: int,
-    ) -> list[Instruction]:
+        """Start any other query than `why`. Raises the same errors as `ask`."""
+        query, joined = _query_for(command, arguments, self._last_id + 1)
         self._check_limit()
         asked = {peer for peer, trouble in points.items() if trouble is None}
         join = partial(joined, [str(peer) for peer in sorted(points.keys() - asked)])
         if not asked:
             return [Send(operator, Answer(msgspec.json.encode(join([])), ""))]
-        self._last_id = query.question
+        self._last_id += 1
         self._pending[self._last_id] = OperatorQuery(operator, asked, now_ms + ANSWER_MS, join)
         return [Send(peer, query) for peer in sorted(asked)]
 
@@ -216,6 +184,23 @@ class Queries:
     def _fail(self, number: int, reason: str) -> Instruction:
         query = self._pending.pop(number)
         return Send(query.operator, Answer(b"", f"{reason} {', '.join(map(str, sorted(query.waits)))}"))
+
+
+def _query_for(command: str, arguments: bytes, number: int) -> tuple[Message, Callable[..., Mapping[str, object]]]:
+    """Return the message for the connection points, and the function that merges their replies."""
+    if command == "usage":
+        return ListUsage(number), _joined_usage
+    if command == "payloads":
+        return ListUnreadPayloads(number), _joined_payloads
+    if command == "trace":
+        trace = msgspec.json.decode(arguments, type=TraceRequest)
+        return TraceClient(number, trace.trace, trace.client_id), _joined_traces
+    if command == "clients":
+        request = msgspec.json.decode(arguments or b"{}", type=ClientsRequest)
+        return ListClients(number, request.prefix, request.order, request.top), partial(_joined_clients, request)
+    msgspec.json.decode(arguments, type=SESSION_COMMANDS[command])
+    joins = {"resend": _joined_outcomes, "sink_marks": _joined_marks, "sink_barrier": _joined_barriers}
+    return ChangeSessions(number, command, arguments), joins.get(command, _joined_ends)
 
 
 def _joined_facts(answers: list[Document]) -> Document:

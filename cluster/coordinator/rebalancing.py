@@ -252,7 +252,10 @@ class Rebalancing:
         shared = self._shared
         if not self._settings.automatic or len(self._slots) < 2 or shared.now_ms < self._no_run_until_ms:
             return False
-        return len(shared.sessions) >= CLIENTS_MIN or max(map(self._utilisation, self._slots)) >= BUSY_MIN
+        return len(shared.sessions) >= CLIENTS_MIN or max(self._utilisations().values()) >= BUSY_MIN
+
+    def _utilisations(self) -> dict[int, float]:
+        return {slot: self._utilisation(slot) for slot in self._slots}
 
     def _utilisation(self, slot: int) -> float:
         """Return the utilisation of a connection point's process, whose slices take turns on one thread."""
@@ -349,7 +352,7 @@ class Rebalancing:
 
     def _plan(self, *, is_confirmed: bool = False) -> None:
         """Act on a measurement: measure again, end the run, or ask the donors to choose clients."""
-        busy = {slot: self._utilisation(slot) for slot in self._slots}
+        busy = self._utilisations()
         if self._replace_overloaded(busy):
             self._abandon_round()
             return
@@ -407,7 +410,7 @@ class Rebalancing:
         if not self._is_running:  # only a plan was requested
             self._abandon_round()
             return
-        busy = {slot: self._utilisation(slot) for slot in self._slots}
+        busy = self._utilisations()
         if self._reconnects and None not in self._requests.values() and not needs_relief(self._measured, busy):
             self._end_run("even")
             return
@@ -452,14 +455,11 @@ class Rebalancing:
             return
         self._schedule(0, self._shed)
         for donor, waiting in donors.items():
-            takers = {slot: self._address_of(slot) for slot in sorted(waiting, key=waiting.__getitem__, reverse=True)}
+            slots = sorted(waiting, key=waiting.__getitem__, reverse=True)
+            takers = {slot: self._shared.client_address(slot) for slot in slots}
             count = min(sum(waiting.values()), BATCH_MAX, max(pace // len(donors), 1))
             self._ask(donor, ShedClients(self._request_id, takers, count))
             self._next_step_ms += 1000 * count // pace
-
-    def _address_of(self, slot: int) -> str:
-        join = self._shared.records[Peer(CONNECTION_POINT, slot)].join
-        return "" if join is None else join.client_address
 
     def _back_off(self, what: str, reason: str) -> int:
         """Count and log a failure, and return when to try again."""

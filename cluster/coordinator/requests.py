@@ -141,20 +141,12 @@ class OperatorRequests:
         shared, arguments = self._shared, request.arguments
         points = {peer: self._unreachable(peer) for peer in shared.records if peer.layer == CONNECTION_POINT}
         try:
-            if request.command == "usage":
-                asked = self._queries.ask_for_usage(operator, points, shared.now_ms)
-            elif request.command == "payloads":
-                asked = self._queries.ask_for_payloads(operator, points, shared.now_ms)
-            elif request.command in SESSION_COMMANDS:
-                asked = self._queries.change_sessions(operator, request.command, arguments, points, shared.now_ms)
-                if request.command == "end_sink_sessions":
-                    self._mutes.prune(msgspec.json.decode(arguments, type=list[str]))
-            elif request.command == "trace":
-                asked = self._queries.ask_for_trace(operator, arguments, points, shared.now_ms)
-            elif request.command == "clients":
-                asked = self._queries.ask_for_clients(operator, arguments, points, shared.now_ms)
-            else:
+            if request.command == "why":
                 asked = self._queries.ask(operator, arguments, shared.sessions, self._unreachable, shared.now_ms)
+            else:
+                asked = self._queries.ask_all(operator, request.command, arguments, points, shared.now_ms)
+            if request.command == "end_sink_sessions":
+                self._mutes.prune(msgspec.json.decode(arguments, type=list[str]))
         except (TargetError, msgspec.DecodeError) as error:
             asked = [Send(operator, Answer(b"", str(error)))]
         shared.out += asked

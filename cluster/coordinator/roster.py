@@ -10,7 +10,6 @@ from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sharing import Sharing
 from cluster.messages import (
     CONNECTION_POINT,
-    DATA_LAYERS,
     Definitions,
     Disconnect,
     Gone,
@@ -143,9 +142,3 @@ class Roster:
         if record.conditions_sent != stored.conditions_version and stored.users is not None:
             record.conditions_sent = stored.conditions_version
             self._shared.out.append(Send(peer, Definitions(record.conditions_sent, list(stored.conditions.values()))))
-
-    def processes(self) -> list[tuple[Peer, int]]:
-        """Return each started broker process with its incarnation (start number), in data-flow order."""
-        order = {layer: place for place, layer in enumerate(DATA_LAYERS)}
-        known = sorted(self._shared.records, key=lambda peer: (order[peer.layer], peer.slot))
-        return [(peer, self._shared.records[peer].incarnation) for peer in known]

@@ -89,6 +89,11 @@ class SharedState:
         """Return the workers that are replaced only as a whole. The shared process of a small cluster is not."""
         return self.workers() if self.stored.workers_by else []
 
+    def client_address(self, slot: int) -> str:
+        """Return the address at which a connection point accepts clients; empty until it has joined."""
+        join = self.records[Peer(CONNECTION_POINT, slot)].join
+        return "" if join is None else join.client_address
+
     def serving_connection_points(self) -> list[Peer]:
         """Return the connection points that have joined and were opened to clients, in slot order."""
         return sorted(peer for peer, record in self.records.items() if record.accepts_clients and record.has_joined)

@@ -7,11 +7,10 @@ from collections.abc import Mapping
 import msgspec
 
 from cluster.coordinator.operations import Operations
-from cluster.coordinator.placement import Placement
+from cluster.coordinator.placement import Placement, in_flow_order
 from cluster.coordinator.records import SliceRecord, State
 from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.recovery import Recovery
-from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
 from cluster.messages import MATCHER, Peer, Report
 from cluster.messages.documents import ClusterStatus, MachineStatus, MemberStatus, RecoveryStatus
@@ -33,14 +32,12 @@ class StatusDocument:
         self,
         shared: SharedState,
         name: str,
-        roster: Roster,
         operations: Operations,
         recoveries: Recoveries,
         placement: Placement,
     ) -> None:
         self._shared = shared
         self._name = name
-        self._roster = roster
         self._operations = operations
         self._recoveries = recoveries
         self._placement = placement
@@ -56,7 +53,7 @@ class StatusDocument:
         measures = of_slices(pairs)
         members, workers = [], shared.workers()
         worker_numbers = {peer: worker[0].slot for worker in workers for peer in worker}
-        for peer, _ in self._roster.processes():
+        for peer in in_flow_order(shared.records):
             row = self._row(peer, shared.records[peer])
             if peer in measures and shared.records[peer].has_joined:
                 row["measures"] = measures[peer]
@@ -91,7 +88,7 @@ class StatusDocument:
     def _machines(self) -> list[MachineStatus]:
         shared, machines = self._shared, self._shared.machines
         wanted = self._placement.spares_wanted()
-        peers = [peer for peer, _ in self._roster.processes()]
+        peers = in_flow_order(shared.records)
         rows: list[MachineStatus] = []
         for machine in sorted(machines.known.values(), key=lambda one: (one.address, one.id)):
             state = "draining" if machines.is_draining(machine) else "up"

@@ -126,7 +126,7 @@ class Steps:
             self.abandon(reason)
             after = View(Epoch(shared.stored.epoch), before.members, before.owners)
         shared.transition = Transition(before, after, peers, park=False, now_ms=shared.now_ms)
-        shared.out += shared.transition.abort(reason, ()) if undecided else shared.transition.commit()
+        shared.out += shared.transition.abort(()) if undecided else shared.transition.commit()
 
     @property
     def undecided(self) -> bool:
@@ -168,8 +168,6 @@ class Steps:
                 shared.out += transition.retire()
             case TransitionPhase.RETIRING | TransitionPhase.ABORTING:
                 self._finish_step(transition)
-            case _:
-                pass
 
     def _decide(self, transition: Transition) -> None:
         """Commit the new cluster view. From this point the change completes despite any failure."""
@@ -228,7 +226,7 @@ class Steps:
         transition = shared.transition
         if transition is not None and transition.can_abort:
             gone = [peer for peer, record in shared.records.items() if shared.lost(record)]
-            shared.out += transition.abort(reason, gone)
+            shared.out += transition.abort(gone)
         self._reset_target()
         if transition is None:
             self.advance()

@@ -76,7 +76,6 @@ class Transition:
     times: PhaseTimes = field(default_factory=PhaseTimes)
     entries: int = 0  # with `bytes`, the amount of copied state that the Ready replies report
     bytes: int = 0
-    reason: str | None = None  # why the change was aborted
     started_ms: int = field(init=False)
 
     def __post_init__(self) -> None:
@@ -123,10 +122,9 @@ class Transition:
         """Start the RETIRING phase, which discards the old view once all messages sent under it are processed."""
         return self._enter(TransitionPhase.RETIRING, self.peers, Retire(self.epoch))
 
-    def abort(self, reason: str, gone: Iterable[Peer]) -> list[Instruction]:
+    def abort(self, gone: Iterable[Peer]) -> list[Instruction]:
         """Start aborting an uncommitted view change, without waiting for replies from the processes in `gone`."""
         assert not self.decided, f"epoch {self.epoch} is decided and cannot be aborted"
-        self.reason = reason
         lost = set(gone)
         reachable = [peer for peer in self.peers if peer not in lost]
         # Lost slices also receive Abort, because they may still be running.

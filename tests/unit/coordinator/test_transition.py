@@ -111,10 +111,10 @@ def test_an_abort_waits_for_those_that_are_left(prepared: bool) -> None:
     if prepared:
         answer(machine, PEERS, Prepared(5))
         machine.copy()
-    peers, message = told(machine.abort("no reason", [MATCHERS[2], EP]))
+    peers, message = told(machine.abort([MATCHERS[2], EP]))
     assert message == Abort(5)
     assert peers == list(PEERS), "who is held for lost may live"
-    assert (machine.phase, machine.reason) == (TransitionPhase.ABORTING, "no reason")
+    assert machine.phase is TransitionPhase.ABORTING
     assert answer(machine, (AP, CP, *MATCHERS[:2]), Settled(5)) is TransitionPhase.ABORTING
     assert (machine.phase, machine.over, machine.decided) == (TransitionPhase.ABORTED, True, False)
 
@@ -122,7 +122,7 @@ def test_an_abort_waits_for_those_that_are_left(prepared: bool) -> None:
 def test_an_abort_does_not_wait_for_those_that_are_lost_in_it() -> None:
     machine = transition()
     machine.start()
-    machine.abort("no reason", [])
+    machine.abort([])
     assert answer(machine, PEERS[:4], Settled(5)) is None
     assert machine.without(MATCHERS[1]) is None
     assert not machine.over
@@ -143,7 +143,7 @@ def test_who_has_left_has_no_part_in_what_follows() -> None:
 def test_an_abort_with_nobody_left_is_over() -> None:
     machine = transition()
     machine.start()
-    machine.abort("all lost", PEERS)
+    machine.abort(PEERS)
     assert machine.phase is TransitionPhase.ABORTED
 
 
@@ -153,10 +153,10 @@ def test_what_is_decided_is_not_aborted() -> None:
     machine.copy()
     machine.commit()
     with pytest.raises(AssertionError, match="epoch 5 is decided"):
-        machine.abort("too late", [])
+        machine.abort([])
     machine.retire()
     with pytest.raises(AssertionError, match="epoch 5 is decided"):
-        machine.abort("too late", [])
+        machine.abort([])
 
 
 def test_a_failure_counts_before_the_decision_and_in_its_epoch() -> None:
@@ -170,7 +170,7 @@ def test_a_failure_counts_before_the_decision_and_in_its_epoch() -> None:
     assert machine.failed(AP, Failed(5, "no room")) is None
     other = transition()
     other.start()
-    other.abort("no room", [])
+    other.abort([])
     assert other.failed(AP, Failed(5, "no room either")) is None
 
 

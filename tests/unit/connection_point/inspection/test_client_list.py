@@ -72,8 +72,8 @@ def test_a_connection_point_that_cannot_be_asked_is_named():
         Peer(CONNECTION_POINT, 1),
     )
     nobody = {"total": 0, "behind": 0, "holding": 0, "clients": []}
-    (at_once,) = questions.ask_for_clients(operator, b"", {lost: "lost"}, 0)
-    (asked,) = questions.ask_for_clients(operator, b"", {lost: "lost", there: None}, 0)
+    (at_once,) = questions.ask_all(operator, "clients", b"", {lost: "lost"}, 0)
+    (asked,) = questions.ask_all(operator, "clients", b"", {lost: "lost", there: None}, 0)
     (later,) = questions.answered(there, Explained(asked.message.question, msgspec.json.encode(nobody)))
     for sent in (at_once, later):
         assert msgspec.json.decode(sent.message.document) == nobody | {"missing": [str(lost)]}
