@@ -7,7 +7,6 @@ key groups that return to this matcher are urgent, because the view change waits
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from itertools import islice
 
 from cluster.view import key_group
 
@@ -55,24 +54,12 @@ class Leftovers:
         del known[subscription]
         self._size -= 1
         if not known:
-            self._empty(group)
+            del self._groups[group]
+            self._urgent.discard(group)
 
-    def take(self, most: int) -> dict[int, list[int]]:
-        """Pop up to `most` subscriptions for removal, urgent ones first, and return them by key group."""
-        taken: dict[int, list[int]] = {}
-        while most > 0 and self._size:
-            group = next(iter(self._urgent or self._groups))
-            known = self._groups[group]
-            some = taken[group] = list(islice(known, most))
-            if len(some) == len(known):
-                self._empty(group)
-            else:
-                for subscription in some:
-                    del known[subscription]
-            self._size -= len(some)
-            most -= len(some)
-        return taken
-
-    def _empty(self, group: int) -> None:
-        del self._groups[group]
-        self._urgent.discard(group)
+    def pop(self) -> tuple[int, int]:
+        """Remove one subscription, an urgent one if there is any, and return its key group and id."""
+        group = next(iter(self._urgent or self._groups))
+        subscription = next(iter(self._groups[group]))
+        self.discard(group, subscription)
+        return group, subscription

@@ -292,8 +292,7 @@ class Matcher:
         entries = 0
         while entries < most and self._leftovers:
             before = self.table.form_bytes
-            for group, (subscription,) in self._leftovers.take(1).items():
-                self._take_out(group, subscription)
+            self._take_out(*self._leftovers.pop())
             entries += 1 + (before - self.table.form_bytes) // SWEEP_BYTES
         return entries
 
@@ -351,7 +350,7 @@ class Matcher:
         self._transfer = None
         self._removed.clear()
         for group in foreign:
-            self._leftovers.add(group, self.table.group(group))
+            self._leftovers.add(group, self.table.rows_of(group))
         self._prioritise_leftovers()
 
     def _recover(self, message: Recover) -> None:
@@ -364,9 +363,9 @@ class Matcher:
         dead = {slot for layer, slot in message.replaced if layer == CONNECTION_POINT}
         for group, is_held in enumerate(view.held_by(self._slot).tolist()):
             if not is_held:
-                self._leftovers.add(group, self.table.group(group))
+                self._leftovers.add(group, self.table.rows_of(group))
             elif dead:
-                held = self.table.group(group)
+                held = self.table.rows_of(group)
                 self._leftovers.add(group, [one for one in held if slot_of(one >> SUBSCRIPTION_BITS) in dead])
         self._prioritise_leftovers()
         if self._slot not in view.matchers:

@@ -42,10 +42,6 @@ class SubscriptionTable:
         self.form_bytes -= row.size
         return True
 
-    def group(self, group: int) -> list[int]:
-        """Return the subscriptions of a key group, oldest first."""
-        return list(self._groups[group])
-
     def rows_of(self, group: int) -> Mapping[int, SubscriptionChange]:
         """Return a live view of a key group's subscriptions, each with its latest change."""
         return self._groups[group]

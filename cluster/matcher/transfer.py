@@ -151,7 +151,6 @@ class GroupTransfer:
         self.sources: dict[int, int] = {}  # incoming key group -> source matcher
         self.lost: list[int] = np.flatnonzero(view.held_by(slot) & ~after.held_by(slot)).tolist()  # key groups given up
         self.entries = self.bytes = 0  # totals received
-        self.sent_on = 0  # changes forwarded after the snapshot began
         for group, source, target in group_moves(view.owners, after.owners):
             if source == slot:
                 self.targets.setdefault(group, []).append(target)
@@ -185,9 +184,7 @@ class GroupTransfer:
         """
         if not self._begun or not self.awaits_mark(access_point):
             return []
-        targets = self.targets.get(group, ())
-        self.sent_on += bool(targets)
-        return [self._send(target, [change]) for target in targets]
+        return [self._send(target, [change]) for target in self.targets.get(group, ())]
 
     def arrived(self, source: int, message: GroupCopy) -> None:
         """Queue subscriptions received from another matcher, for `step` to apply."""

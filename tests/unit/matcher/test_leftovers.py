@@ -18,10 +18,9 @@ def leftovers() -> Leftovers:
 
 def take(made: Leftovers, most: int) -> list[int]:
     """Take up to `most` leftovers, check the key group of each, and return their ids."""
-    taken = made.take(most)
-    assert all(key_group(one) == group for group, some in taken.items() for one in some)
-    assert sum(map(len, taken.values())) <= most
-    return [one for some in taken.values() for one in some]
+    taken = [made.pop() for _ in range(min(most, len(made)))]
+    assert all(key_group(one) == group for group, one in taken)
+    return [one for _, one in taken]
 
 
 def test_each_is_known_until_it_is_taken_or_somebodys_again() -> None:
@@ -36,7 +35,7 @@ def test_each_is_known_until_it_is_taken_or_somebodys_again() -> None:
     made.add(key_group(SOME[1]), [SOME[1]])
     assert len(made) == len(SOME) - 1, "it was known"
     assert sorted([*take(made, 10), *take(made, 1000)]) == SOME[1:]
-    assert (len(made), made.take(1), made.urgent) == (0, {}, False)
+    assert (len(made), made.urgent) == (0, False)
     assert not any(made.of(group) for group in GROUPS)
     made.discard(key_group(SOME[5]), SOME[5])
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from itertools import chain
 from typing import Any
 
 import pytest
@@ -208,7 +207,7 @@ def test_what_is_not_in_force_any_more_is_not_copied_and_holds_the_end_up_while_
     sent = source.all_steps()
     assert sorted(copied(sent)) == sorted({*MOVES[:10]} - {*MOVES[3:5]})
     assert not any(isinstance(message, GroupsEnd | Ready) for _, message in sent)
-    assert sorted(chain(*source.leftovers.take(10).values())) == sorted(MOVES[3:5])
+    assert sorted(source.leftovers.pop()[1] for _ in range(len(source.leftovers))) == sorted(MOVES[3:5])
     end, ready = source.all_steps()
     assert isinstance(end[1], GroupsEnd)
     assert ready == (COORDINATOR_PEER, Ready(2, 0, 0))
