@@ -9,7 +9,7 @@ from typing import Any, Final
 from actors.mosquitto.conf import Listener, number
 from actors.mosquitto.source import Kind, Line, Report, first_word
 from cluster.config import Flow
-from cluster.config.listeners import IN_FLIGHT_MESSAGES_MAX
+from cluster.wire.mqtt_state import RESERVED_IDS_MAX
 
 NUMBERS: Final = {
     "max_queued_messages": ("durable", "queue_messages"),
@@ -73,10 +73,10 @@ def _set_number(sections: Sections, line: Line, report: Report) -> None:
 
 
 def _in_flight(line: Line, report: Report) -> int:
-    if 0 < (value := number(line)) <= IN_FLIGHT_MESSAGES_MAX:  # 0 means unlimited
+    if 0 < (value := number(line)) <= RESERVED_IDS_MAX:  # 0 means unlimited
         return value
-    report.add("changed", line, f"{line.key} {value}: mqtt.in_flight_messages is at most {IN_FLIGHT_MESSAGES_MAX}")
-    return IN_FLIGHT_MESSAGES_MAX
+    report.add("changed", line, f"{line.key} {value}: mqtt.in_flight_messages is at most {RESERVED_IDS_MAX}")
+    return RESERVED_IDS_MAX
 
 
 def _seconds(line: Line) -> int:

@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from cluster.config.base import File, Port, Settings
 from cluster.helpers.loopback import is_loopback
+from cluster.wire.mqtt_state import RESERVED_IDS_MAX
 
 PresetName = Literal[
     "the-things-stack", "chirpstack", "zigbee2mqtt", "tasmota", "shelly", "owntracks", "sensor.community", "fiware",
@@ -167,10 +168,6 @@ class MqttDevices(Settings, frozen=True):
     rows: dict[str, dict[str, bool | int | float | str | None]] = {}
 
 
-IN_FLIGHT_MESSAGES_MAX = 4096
-"""A persistent session reserves only this many packet identifiers to detect redeliveries (`mqtt/exchanges.py`)."""
-
-
 class MqttSettings(Settings, frozen=True):
     """The MQTT port, which also serves WebSocket clients, and how payloads are decoded. `mqtt.port` uses the
     host and TLS settings of `client_port`.
@@ -216,4 +213,4 @@ class MqttSettings(Settings, frozen=True):
     devices: File | MqttDevices | None = None
     will_hold_s: Annotated[int, Meta(ge=0, le=600)] = 30
     topic_aliases: Annotated[int, Meta(ge=0, le=100)] = 0
-    in_flight_messages: Annotated[int, Meta(ge=1, le=IN_FLIGHT_MESSAGES_MAX)] = 1000
+    in_flight_messages: Annotated[int, Meta(ge=1, le=RESERVED_IDS_MAX)] = 1000

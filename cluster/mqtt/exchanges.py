@@ -40,17 +40,11 @@ from cluster.mqtt.packets import PacketType, PlainQos1, PublishPacket, PubrelPac
 from cluster.mqtt.reasons import Reason, ViolationError, protocol_error
 from cluster.mqtt.topic_aliases import TopicAliases
 from cluster.wire.frames import Consumed, KeepIdentifiers, Settle
-from cluster.wire.mqtt_state import SentMessage
+from cluster.wire.mqtt_state import RESERVED_IDS_MAX, SentMessage
 
 WINDOW_FULL_MS, WINDOW_QUIET_MS = 5000, 600_000
 """A subscriber's window is logged once it has been full for WINDOW_FULL_MS, and at most every WINDOW_QUIET_MS."""
 IDENTIFIERS = 65_535
-RESERVED_IDS_MAX = 4096
-"""The number of packet identifiers in use above which a persistent session frees them early.
-
-Normally the identifier of a completed delivery is kept, to detect a redelivery. Above this number, it is freed as soon
-as the delivery completes.
-"""
 CHANGES_PER_FRAME = 64
 
 _COMPLETE = 0  # the `SentMessage.due` of an exchange that expects no further packet

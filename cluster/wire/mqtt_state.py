@@ -4,6 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
+RESERVED_IDS_MAX = 4096
+"""The number of packet identifiers in use above which a persistent session frees them early.
+
+Normally the identifier of a completed delivery is kept, to detect a redelivery. Above this number, it is freed as soon
+as the delivery completes. It is therefore also the limit of `mqtt.in_flight_messages`.
+"""
+
 WILL_BIT = 1 << 63
 """A persistent session's will has the instance of its connection, with this bit inverted."""
 
