@@ -141,8 +141,6 @@ class ConditionRunner:
                 # a crash they may be. Settle also stops a condition that is blocked by a slow subscriber from being
                 # disconnected as slow itself.
                 return [frames.Settle(b"", b"")]
-            case _:
-                pass
         return []
 
     def _queue(self, frame: frames.Notify, now_us: int) -> None:

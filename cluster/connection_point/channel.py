@@ -25,8 +25,7 @@ import msgspec
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
-from cluster.messages import ACCESS_POINT, CONNECTION_POINT, AboutSession, Peer, Relay, Relayed, Send, client_key
-from cluster.view.routing import access_point_of
+from cluster.messages import CONNECTION_POINT, AboutSession, Relay, Relayed, Send, client_key
 
 SEGMENT_BYTES = 32 << 10
 WINDOW_BYTES = 512 << 10
@@ -170,8 +169,7 @@ class PeerChannel:
 
     def _probe(self, stream: _Stream) -> None:
         """Retransmit only the last segment, so that the receiver's acknowledgement reveals any gap."""
-        views = filter(None, (self._membership.view, self._membership.next))
-        if stream.in_flight and any(stream.slot in view.connection_points for view in views):
+        if stream.in_flight and stream.slot in self._membership.known_slots:
             stream.retransmit_ms, stream.resent_below = self._clock.now_ms + RETRANSMIT_MS, 0
             end = stream.acknowledged + len(stream.in_flight)
             self._retransmit(stream, end - 1, end)
@@ -182,10 +180,9 @@ class PeerChannel:
 
     def _transmit(self, stream: _Stream, number: int = 0, segment: Segment = (b"", False)) -> None:
         """Send a segment, or by default just an acknowledgement."""
-        own, view = self._membership.slot, self._membership.view
-        assert view is not None, "a segment before the first view"
+        own = self._membership.slot
         stream.bytes_to_acknowledge = 0
         ends = own, self._incarnation, stream.slot, self._incarnations[stream.slot]
         missing = min(stream.early) - stream.received if stream.early else 0
         relay = Relay(*ends, stream.is_bulk, stream.received, number, *segment, missing)
-        self._out.append(Send(Peer(ACCESS_POINT, access_point_of(view, client_key(own, 0))), relay))
+        self._out.append(Send(self._membership.access_point(client_key(own, 0)), relay))

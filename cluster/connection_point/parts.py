@@ -170,7 +170,6 @@ class Parts:
         )
         interest = self.interest = InterestTracker(
             config=config,
-            ticks=clock,
             membership=membership,
             table=table,
             out=out,
@@ -468,7 +467,6 @@ class Parts:
         self.filter_checker = FilterChecker(clock, table, out)
         self.initial_delivery = InitialDelivery(
             config=config,
-            membership=membership,
             table=table,
             out=out,
             counters=counters,
@@ -491,7 +489,6 @@ class Parts:
             initial_delivery=self.initial_delivery,
         )
         self.notification_intake = NotificationIntake(
-            clock=clock,
             table=table,
             counters=counters,
             watermarks=watermarks,

@@ -419,8 +419,7 @@ class PeerMessages:
             session = None
         if session is not None and session.is_condition:
             session = part_for(request, session, self._table.sessions.values(), self._clock.time_us)
-        number = None if session is None else session.connection
-        connection = None if number is None else self._table.connections.get(number)
+        connection = None if session is None else self._table.connection_of(session)
         publisher = self._table.by_client_id.get(request.publisher)
         pending = self._parts.changes.in_flight.__contains__
         own_form = self._parts.receive_permissions.own_form

@@ -89,7 +89,7 @@ class ViewChanges:
         self._parts.births.view_changed()
         self._parts.notice_board.view_changed()
         self._parts.will_watch.view_changed()
-        self._parts.initial_delivery.update_peers()
+        self._parts.retained.view(self._membership.known_slots)
         self._parts.client_departure.schedule_check()
 
     # Recovery ----------------------------------------------------------------------------------------------------
@@ -110,7 +110,7 @@ class ViewChanges:
         parts.barrier.former = None
         parts.view_barrier.recover()
         parts.handovers.recover()
-        parts.publication_intake.start_recovery()
+        parts.publication_intake.outcomes.abandon_orphans()
         parts.run_tokens.reset()
         parts.replays.recover()
         parts.retained.silence()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 import msgspec
 import numpy as np
@@ -17,6 +17,7 @@ import numpy as np
 from cluster.helpers import fast_paths
 from cluster.messages.ids import SUBSCRIPTION_BITS
 from cluster.messages.matched import Matched, MatchedRun, MatcherHits
+from cluster.messages.publications import Result
 from cluster.wire.columns import U32, UINT32, UINT64, cut, unpack
 from cluster.wire.content import ABOUT_HEADS, CONTENT, CONTINUED, Content, content_attributes, take_content
 from cluster.wire.results import PER_SEPARATOR, SCOPE_ATTRIBUTE
@@ -59,23 +60,8 @@ def stored_attributes(publication: bytes, with_payload: bool = False) -> dict[st
     return attributes
 
 
-class HitColumns(Protocol):
-    """One matcher's matches for a batch, as packed arrays with the same meaning as in the Result message."""
-
-    @property
-    def matched(self) -> bytes: ...
-    @property
-    def notifications(self) -> bytes: ...
-    @property
-    def clients(self) -> bytes: ...
-    @property
-    def matches(self) -> bytes: ...
-    @property
-    def numbers(self) -> bytes: ...
-    @property
-    def lengths(self) -> bytes: ...
-    @property
-    def payload(self) -> bytes: ...
+HitColumns = Result | MatcherHits
+"""One matcher's matches for a batch, as packed arrays: from its message, or from the matched output."""
 
 
 Found = dict[int, tuple[bytes, dict[int, bytes]]]

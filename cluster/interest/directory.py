@@ -159,18 +159,13 @@ class DirectoryCopy:
     def __init__(self, form: NormalForm) -> None:
         self.cards: dict[tuple[str, int], SourceCard] = {}
         self._form = form
-        self._request = ListSources(0, _small_filter(form))
+        self.request = ListSources(0, _small_filter(form))  # the next one to send
         self._by_id: dict[int, SourceCard] = {}
         self._has_changed = False
 
-    @property
-    def request(self) -> ListSources:
-        """The next request to send."""
-        return self._request
-
     def receive(self, reply: SourcesListed) -> list[SourceChange] | None:
         """Apply a reply. Return the changes since the previous complete listing, or None if more replies are needed."""
-        self._request = ListSources(0, self._request.filter, reply.view, reply.versions)
+        self.request = ListSources(0, self.request.filter, reply.view, reply.versions)
         self._has_changed |= bool(reply.restarted or reply.sources or reply.gone)
         if reply.restarted:
             self._by_id.clear()

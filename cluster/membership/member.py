@@ -165,8 +165,6 @@ class SliceMember:
             case Flushed():
                 self._left = True
                 return [*out, Send(COORDINATOR_PEER, Left())]
-            case _:
-                pass
         return out
 
     def gauges(self) -> dict[str, int]:

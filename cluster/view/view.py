@@ -23,10 +23,7 @@ from functools import cached_property, lru_cache
 import numpy as np
 
 from cluster.messages import (
-    ACCESS_POINT,
-    CONNECTION_POINT,
     DATA_LAYERS,
-    EXIT_POINT,
     MATCHER,
     Epoch,
     Install,
@@ -117,13 +114,8 @@ class View:
 
     def slots(self, layer: str) -> tuple[int, ...]:
         """Return the slots of a layer, ascending."""
-        by_layer = {
-            CONNECTION_POINT: self.connection_points,
-            ACCESS_POINT: self.access_points,
-            MATCHER: self.matchers,
-            EXIT_POINT: self.exit_points,
-        }
-        return by_layer[layer]
+        slots: tuple[int, ...] = getattr(self, f"{layer}s")
+        return slots
 
     def install(self) -> Install:
         """Return the message that installs this cluster view in a broker process."""

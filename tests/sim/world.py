@@ -936,7 +936,8 @@ class World:
                 not machine.parts.changes.in_flight,
                 f"{len(machine.parts.changes.in_flight)} changes are left at {peer}",
             )
-            require(not machine.parts.table.touched and not machine.parts.forwarder, f"work is left at {peer}")
+            unsent = machine.parts.forwarder.publications or machine.parts.forwarder.changes
+            require(not machine.parts.table.touched and not unsent, f"work is left at {peer}")
             require(
                 machine.parts.publication_intake.credit.publishers == 0,
                 f"{machine.parts.publication_intake.credit.publishers} publishers are left at {peer}",

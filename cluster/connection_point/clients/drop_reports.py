@@ -21,9 +21,9 @@ class DropReports:
 
     def send(self, session: Session) -> None:
         """Report the drops since the last report, unless the client is offline or its socket buffer is full."""
-        if not session.outbox.drops or session.connection is None:
+        if not session.outbox.drops:
             return
-        connection = self._table.connections.get(session.connection)
+        connection = self._table.connection_of(session)
         if connection is None or connection.full_ms is not None:
             return
         session.drops_reported_ms = self._clock.now_ms

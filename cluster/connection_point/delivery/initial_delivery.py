@@ -26,7 +26,6 @@ from cluster.connection_point.retained.service import RetainedService
 from cluster.connection_point.rules.audience import addressed_retained
 from cluster.connection_point.rules.runner import RuleRunner
 from cluster.connection_point.state.counters import Counters
-from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
@@ -46,7 +45,6 @@ class InitialDelivery:
     def __init__(
         self,
         config: Config,
-        membership: Membership,
         table: ClientTable,
         out: Output,
         counters: Counters,
@@ -56,7 +54,6 @@ class InitialDelivery:
         rule_runner: RuleRunner,
     ) -> None:
         self._limits = config.client_limits
-        self._membership = membership
         self._table = table
         self._out = out
         self._counters = counters
@@ -65,14 +62,6 @@ class InitialDelivery:
         self._journal = journal
         self._retained = retained
         self._rule_runner = rule_runner
-
-    def update_peers(self) -> None:
-        """Set the connection points to search for retained messages: those in the current or next cluster view."""
-        slots: set[int] = set()
-        for view in (self._membership.view, self._membership.next):
-            if view is not None:
-                slots.update(view.connection_points)
-        self._retained.view(slots)
 
     def find(self) -> None:
         """Advance the searches for retained messages, wake sessions with results, and answer unpublish requests."""

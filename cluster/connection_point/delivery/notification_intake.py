@@ -36,7 +36,6 @@ from cluster.connection_point.rules.audience import (
     without_internal,
 )
 from cluster.connection_point.rules.runner import RuleRunner
-from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
@@ -61,7 +60,6 @@ class NotificationIntake:
 
     def __init__(
         self,
-        clock: Clock,
         table: ClientTable,
         counters: Counters,
         watermarks: PointWatermarks,
@@ -73,7 +71,6 @@ class NotificationIntake:
         rule_keys: int,
     ) -> None:
         self.rule_keys = rule_keys  # the most keys in one rule, which bounds a burst of its results
-        self._clock = clock
         self._table = table
         self._counters = counters
         self._watermarks = watermarks

@@ -90,7 +90,7 @@ class SplitMessages:
             original = self._original(session, message, chunk.numbers, run=0, sequence=last)
             return chunk if original is None else _chunk_of(chunk, [original])
         numbers = cut(chunk.numbers, [4 * count for count in unpack(UINT32, chunk.matches)])
-        payloads = cut(chunk.payload, unpack(UINT32, chunk.lengths))
+        payloads = chunk.payloads()
         fields = zip(unpack(UINT32, chunk.run), unpack(UINT64, chunk.sequence), numbers, payloads, strict=True)
         outgoing: list[_Row] = []
         for message, group in groupby(starmap(_Row, fields), lambda one: lookups[one.run].get(one.sequence)):

@@ -363,11 +363,6 @@ class DurableSession(SessionQueue):
     # The connection ----------------------------------------------------------------------------------------------
 
     @property
-    def window(self) -> int:
-        """The client's receive window; 0 without a connection."""
-        return self.progress.window
-
-    @property
     def is_connected(self) -> bool:
         return self.progress.window > 0
 

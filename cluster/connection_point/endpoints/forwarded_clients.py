@@ -117,15 +117,14 @@ class ForwardedClients:
 
     def _check_view(self) -> None:
         """End the forwarded connections whose other connection point has been replaced or removed."""
-        view, planned = self.membership.view, self.membership.next
+        view = self.membership.view
         if view is self._checked or view is None:
             return
         self._checked = view
         for home in list(self.homes.values()):
             if home.is_replaced:
                 home.client.lose_home(HOME_LOST)
-        members = {*view.connection_points, *(planned or view).connection_points}
-        for slot in sorted({slot for slot, _ in self.endpoints} - members):
+        for slot in sorted({slot for slot, _ in self.endpoints} - self.membership.known_slots):
             self._disconnect_all(slot)
 
     def _disconnect_all(self, slot: int) -> None:

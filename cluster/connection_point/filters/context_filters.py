@@ -266,13 +266,8 @@ class ContextFilters:
         runs: dict[tuple[str, int, int], int] = {}
         run_indexes, sequences, payloads, matches, kept = [], [], [], [], []
         first = 0
-        for run_index, sequence, payload, count in zip(
-            columns.unpack(UINT32, chunk.run),
-            columns.unpack(UINT64, chunk.sequence),
-            columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths)),
-            columns.unpack(UINT32, chunk.matches),
-            strict=True,
-        ):
+        counts = columns.unpack(UINT32, chunk.matches)
+        for (run_index, sequence, payload), count in zip(chunk.publications(), counts, strict=True):
             publisher, instance, accepted_us = run = chunk.runs[run_index]
             hits = self._matching(numbers[first : first + count], accepted_us, payload)
             first += count

@@ -64,11 +64,8 @@ def _sent(session: Session) -> int:
 
 def _is_behind(session: Session, table: ClientTable) -> bool:
     """Return whether a connected client has a backlog because it is out of credit or not reading its socket."""
-    queue = session.queue
-    if not queue.queued or session.connection is None:
-        return False
-    connection = table.connections.get(session.connection)
-    return connection is not None and (connection.full_ms is not None or not queue.has_credit())
+    connection = table.connection_of(session) if session.queue.queued else None
+    return connection is not None and (connection.full_ms is not None or not session.queue.has_credit())
 
 
 def _dropped(session: Session) -> int:
@@ -88,7 +85,7 @@ _AMOUNTS: Final[dict[str, Callable[[Session], float]]] = {
 
 
 def _row(session: Session, slot: int, table: ClientTable, *, with_filters: bool) -> dict[str, Any]:
-    connection = None if session.connection is None else table.connections.get(session.connection)
+    connection = table.connection_of(session)
     publications_per_s, notifications_per_s = session.traffic.rates or (None, None)
     row = {
         "client_id": session.client_id,

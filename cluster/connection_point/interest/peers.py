@@ -35,8 +35,7 @@ class Peers:
 
     def update(self) -> tuple[list[int], list[int]]:
         """Follow the cluster view, and return the slots that have joined and those that have left."""
-        views = filter(None, (self._membership.view, self._membership.next))
-        former, self.slots = self.slots, sorted({slot for view in views for slot in view.connection_points})
+        former, self.slots = self.slots, sorted(self._membership.known_slots)
         return [slot for slot in self.slots if slot not in former], [slot for slot in former if slot not in self.slots]
 
     def send(self, slot: int, message: AboutInterest) -> None:

@@ -37,14 +37,12 @@ class InterestTracker:
     def __init__(
         self,
         config: Config,
-        ticks: Clock,
         membership: Membership,
         table: ClientTable,
         out: Output,
         channel: PeerChannel,
         listing: SourceDirectory,
     ) -> None:
-        self._ticks = ticks
         self._table, self._private = table, config.folding.private
         clock = self._clock = Clock(1)
         """Counts from the first Tick, so that a deadline that was set before it does not pass at once."""
@@ -154,8 +152,7 @@ class InterestTracker:
         """Whether work remains of which each tick does a fixed amount."""
         return self.known.has_backlog or self._awake.has_waits
 
-    def tick(self, former_ms: int) -> None:
-        elapsed_ms = self._ticks.now_ms - former_ms if former_ms else 0
+    def tick(self, elapsed_ms: int) -> None:
         is_new_second = self._clock.now_ms % 1000 + elapsed_ms >= 1000
         self._clock.now_ms += elapsed_ms
         if is_new_second:

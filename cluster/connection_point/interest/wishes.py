@@ -11,6 +11,7 @@ from functools import lru_cache
 
 from cluster.conditions.definition import shared_name
 from cluster.conditions.runner import OF_RESULTS
+from cluster.connection_point.state.counters import decrement
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.interest.boxes import Boxes, filter_box
@@ -89,10 +90,9 @@ class Wishes:
         return wish
 
     def _release(self, wish: Wish, client_id: str) -> Wish | None:
-        wish.clients[client_id] -= 1
-        if wish.clients[client_id]:
+        decrement(wish.clients, client_id)
+        if client_id in wish.clients:
             return None
-        del wish.clients[client_id]
         if not wish.clients:
             del self._wishes[wish.form, wish.is_placed]
             for row in wish.rows:

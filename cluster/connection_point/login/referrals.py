@@ -19,6 +19,7 @@ from collections import Counter, deque
 from collections.abc import Collection
 
 from cluster.connection_point.state.clock import Clock
+from cluster.connection_point.state.counters import decrement
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.records import Connection, Refusal
 from cluster.messages import ReferralQuotas, Referred
@@ -98,6 +99,4 @@ class Referrals:
     def left(self, connection: Connection) -> None:
         """Stop counting a closed connection, if it was a ticket."""
         if (url := self._tickets.pop(connection.number, None)) is not None:
-            self._served[url] -= 1
-            if not self._served[url]:
-                del self._served[url]
+            decrement(self._served, url)

@@ -200,7 +200,7 @@ class Takeovers:
         """Return whether a packet that the socket had received by `time_ms` may be unhandled, and ask for it."""
         if session.residence.awaits_socket:
             return True
-        connection = None if session.connection is None else self._table.connections.get(session.connection)
+        connection = self._table.connection_of(session)
         if connection is None or not connection.is_mqtt:
             return False
         if session.arrival is not None:  # its socket has not arrived

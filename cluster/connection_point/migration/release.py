@@ -21,7 +21,7 @@ from cluster.connection_point.publishing.publication_intake import PublicationIn
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters, count_drops
 from cluster.connection_point.state.membership import Membership
-from cluster.connection_point.state.records import Connection, Session
+from cluster.connection_point.state.records import Connection
 from cluster.connection_point.state.table import ClientTable
 from cluster.language.queue_policy import DROP_OLDEST
 from cluster.wire.frames import Bye, Move, Relocate, Subscribe, Suspend, Unsubscribe
@@ -60,7 +60,7 @@ class ConnectionRelease:
     ) -> None:
         self._clock = clock
         self._membership = membership
-        self._table = table
+        self.connection_of = table.connection_of
         self.slot = membership.slot
         self._counters = counters
         self._connections = connections
@@ -71,9 +71,6 @@ class ConnectionRelease:
     @property
     def now_ms(self) -> int:
         return self._clock.now_ms
-
-    def connection_of(self, session: Session) -> Connection | None:
-        return None if session.connection is None else self._table.connections.get(session.connection)
 
     def dismiss(self, connection: Connection, bye: Bye) -> None:
         """Disconnect an SDK client, which needs no suspension because it retransmits."""

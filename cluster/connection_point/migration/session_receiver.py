@@ -49,19 +49,16 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.stored_policy import parse_policy
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
 from cluster.messages import (
-    ACCESS_POINT,
     COORDINATOR_PEER,
     AboutHandover,
     CancelMove,
     DurableMoved,
     HomeFound,
-    Peer,
     Send,
     client_key,
     subscription_id,
 )
 from cluster.messages.handover import DurableCut, DurableOffer, Ending, Word
-from cluster.view.routing import access_point_of
 from cluster.wire.mqtt_state import GuestLogin
 
 NOTIFY_AGAIN_MS = 1_000
@@ -202,7 +199,6 @@ class SessionReceiver:
             self._report_held(copy)
 
     def _open(self, donor: int, handover: int, client_id: str, offer: DurableOffer) -> Copy:
-        assert self._membership.view is not None, "a session before a view"
         number = self._sessions.number()
         durable = self._resident_sessions.arrive(number, client_id)
         durable.context.update(offer.context)
@@ -212,8 +208,7 @@ class SessionReceiver:
         }
         moving.arrive(durable, offer.after, donor, handover, subscriptions)
         key = client_key(self._membership.slot, number)
-        access_point = Peer(ACCESS_POINT, access_point_of(self._membership.view, key))
-        session = self._durable_sessions.detached(durable, access_point)
+        session = self._durable_sessions.detached(durable, self._membership.access_point(key))
         session.guest = None if offer.guest is None else GuestLogin(*offer.guest)
         self._replays.open_held(session)
         self._rule_resumption.open_held(session)

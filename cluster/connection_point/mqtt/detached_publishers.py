@@ -18,9 +18,8 @@ from cluster.connection_point.state.counters import decrement
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.records import ClientPublications, Session
 from cluster.connection_point.state.table import ClientTable
-from cluster.messages import ACCESS_POINT, Peer, client_key
+from cluster.messages import client_key
 from cluster.users.permission import EVERYTHING_ALLOWED, Permission
-from cluster.view.routing import access_point_of
 from cluster.wire import columns
 from cluster.wire.frames import ACKNOWLEDGE_MATCHED, Publish
 from cluster.wire.mqtt_state import DetachedPublication
@@ -121,7 +120,6 @@ class DetachedPublishers:
     ) -> None:
         if routing_key is None:
             routing_key = client_key(self._membership.slot, 0)
-        assert self._membership.view is not None, "a publication before a view"
         number = self._sessions.number()
         key = client_key(self._membership.slot, number)
         session = Session(
@@ -129,7 +127,7 @@ class DetachedPublishers:
             client_id=client_id,
             key=key,
             instance=instance,
-            access_point=Peer(ACCESS_POINT, access_point_of(self._membership.view, routing_key)),
+            access_point=self._membership.access_point(routing_key),
             outbox=self._sessions.outbox(1),
             permission=permission,
             publications=ClientPublications(key, is_mqtt=True, home=home, granted_window=len(frame.lengths) // 4),
@@ -154,13 +152,11 @@ class DetachedPublishers:
 
     def resume(self) -> None:
         """After a recovery, resend the unacknowledged publications and send the waiting ones."""
-        view = self._membership.view
-        assert view is not None, "a recovery without a view"
         in_flight = [session for session, _ in self.in_flight]
         for session in (*in_flight, *(session for session, *_ in self._waiting)):
             # Use the client's own access point, so that its later publications cannot overtake this one.
             client = self._table.by_client_id.get(session.client_id, session)
-            session.access_point = Peer(ACCESS_POINT, access_point_of(view, client.key))
+            session.access_point = self._membership.access_point(client.key)
         self._intake.send_unacknowledged(in_flight)
         self._send_waiting()
 

@@ -256,7 +256,7 @@ class MqttSessions:
     def publish_will_if_due(self, durable: DurableSession) -> None:
         """Publish a session's will if its client has been offline for the will delay."""
         state = durable.mqtt
-        if state is None or state.will is None or durable.window or not self.is_serving:
+        if state is None or state.will is None or durable.is_connected or not self.is_serving:
             return
         if state.will_hold_s and self.is_fleet_returning:
             return

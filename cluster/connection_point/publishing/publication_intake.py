@@ -546,9 +546,8 @@ class PublicationIntake:
         if session.publications.acknowledged > session.publications.reported:
             self._report(session, [], [])
 
-    def tick(self, former_ms: int) -> None:
-        """Send deferred acknowledgements, and new credit for throttled clients. `former_ms` is the previous Tick."""
-        elapsed_ms = self._clock.now_ms - former_ms if former_ms else 0
+    def tick(self, elapsed_ms: int) -> None:
+        """Send deferred acknowledgements, and new credit for throttled clients."""
         for session in [*self._deferred.values(), *self.credit.tick(elapsed_ms)]:
             self._report(session, [], [])
 
@@ -587,10 +586,6 @@ class PublicationIntake:
         publications.granted_window = publications.granted_window_bytes = 0
 
     # Recovery -----------------------------------------------------------------------------------------------------
-
-    def start_recovery(self) -> None:
-        """Abandon the publications that a recovery will not resend."""
-        self.outcomes.abandon_orphans()
 
     def send_again(self) -> None:
         """Resend all unacknowledged publications after a recovery."""

@@ -44,6 +44,14 @@ class Chunk(msgspec.Struct, frozen=True, gc=False):
         """Return each notification's contribution to `size`."""
         return columns.u32(self.lengths).astype(np.int64) + 24 + 4 * columns.u32(self.matches).astype(np.int64)
 
+    def payloads(self) -> list[bytes]:
+        return columns.cut(self.payload, columns.unpack(UINT32, self.lengths))
+
+    def publications(self) -> Iterator[tuple[int, int, bytes]]:
+        """Return each notification's index in `runs`, sequence number and payload."""
+        runs, sequences = columns.unpack(UINT32, self.run), columns.unpack(columns.UINT64, self.sequence)
+        return zip(runs, sequences, self.payloads(), strict=True)
+
     def frame(self) -> Notify:
         return Notify(
             self.runs, self.run, self.sequence, self.lengths, self.matches, self.numbers, self.payload, facts=self.facts

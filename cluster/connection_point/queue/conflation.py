@@ -71,9 +71,6 @@ class KeyAttributes:
         self._of: dict[int, str] = {}  # the attribute, by subscription number
         self._readers: dict[str, Callable[[bytes], Any]] = {}
 
-    def __bool__(self) -> bool:
-        return bool(self._of)
-
     def set(self, number: int, attribute: str | None) -> None:
         """Set the attribute that a subscription conflates by; None if its policy is not latest_per_key."""
         if attribute is None:
@@ -119,9 +116,6 @@ class Newest:
     def __init__(self) -> None:
         self._claims: dict[Key, list[_Claim]] = {}
         self._keys: dict[int, list[Key]] = {}  # item -> the distinct keys on which it still holds claims
-
-    def __len__(self) -> int:
-        return len(self._keys)
 
     def outdate(self, claims: Claims) -> list[int]:
         """Mark the queued notifications with these conflation keys as superseded.

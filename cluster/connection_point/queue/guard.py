@@ -64,7 +64,7 @@ class Guard:
         until_us, runs = self.until_us, chunk.runs
         if min(accepted_us for _, _, accepted_us in runs) > until_us:
             return chunk
-        payloads = columns.cut(chunk.payload, columns.unpack(columns.UINT32, chunk.lengths))
+        payloads = chunk.payloads()
         of_run = columns.unpack(columns.UINT32, chunk.run)
         # The notice that a rule has ended reveals no publication and is sent only once, so it always passes.
         ends = {place for place, one in enumerate(chunk.facts) if one.what == "ended"}

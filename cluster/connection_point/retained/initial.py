@@ -73,7 +73,7 @@ class Initial:
         """Whether the subscription may have missed live publications, so that no result is skipped in their favour."""
         self.parts: dict[int, PartialAnswer] = {}  # by the connection point's slot
         self._is_complete = False  # whether the delivery is complete, so that the search cannot restart
-        self._live_from: dict[Origin, int] = {}  # the first sequence that arrived live
+        self.live_from: dict[Origin, int] = {}  # the first sequence that arrived live; set by `came_live`
         self._given: dict[Origin, set[int]] = {}  # the delivered sequences that may still arrive live
         self._floors: dict[int, int] = {}  # by slot, the version below which all replacements are complete
         self._newest: dict[str, int] = {}  # by replacing key, the highest version delivered
@@ -107,7 +107,7 @@ class Initial:
     def _arrives_live(self, entry_id: EntryId) -> bool:
         """Return whether live delivery from this publisher began at or before this sequence, and has had no gap."""
         publisher, instance, sequence = entry_id
-        return not self.live_has_gaps and self._live_from.get((publisher, instance), sequence + 1) <= sequence
+        return not self.live_has_gaps and self.live_from.get((publisher, instance), sequence + 1) <= sequence
 
     def queries(self) -> list[int]:
         """Return the ids of the pending requests for pages of retained messages."""
@@ -221,11 +221,6 @@ class Initial:
 
     # Restoring after a restart -------------------------------------------------------------------------------------
 
-    @property
-    def live_from(self) -> dict[Origin, int]:
-        """The first sequence received live from each publisher. Restore it with `came_live`."""
-        return self._live_from
-
     def given(self) -> list[tuple[str, int, list[int]]]:
         """Return (publisher, instance, sequences) of the delivered messages that may arrive again live."""
         return [(*origin, sorted(sequences)) for origin, sequences in self._given.items()]
@@ -241,7 +236,7 @@ class Initial:
 
     def came_live(self, origin: Origin, sequence: int) -> None:
         """Record a live notification received before a restart. Call this in each publisher's sequence order."""
-        self._live_from.setdefault(origin, sequence)
+        self.live_from.setdefault(origin, sequence)
 
     def end(self) -> None:
         """Record that the delivery of retained messages finished before a restart."""
@@ -259,7 +254,7 @@ class Initial:
         if given is not None and sequence in given:
             return False
         if not self._is_complete:  # not `is_exhausted`: a view change can restart the search until `prune` is called
-            self._live_from.setdefault(origin, sequence)
+            self.live_from.setdefault(origin, sequence)
         return True
 
     def prune(self, last_live: Callable[[Origin], int]) -> bool:

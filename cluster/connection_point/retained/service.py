@@ -417,8 +417,7 @@ class RetainedService:
         if self._peers.is_silent:
             return
         self.replacing.tick(now_ms)
-        if self.handover.progress is not None:
-            self.handover.tick()
+        self.handover.tick()
 
 
 def _removal_notices(key: str, origin: EntryId, payload: bytes) -> list[bytes]:

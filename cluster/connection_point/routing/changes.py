@@ -277,7 +277,6 @@ class PendingChanges:
         """Send the next removals for ended sessions, within the limit on unconfirmed removals."""
         if not self.ended_sessions or not self._membership.can_route:
             return
-        assert self._membership.view is not None, "a session before a view"
         size = sum(self._removals.values())
         while self.ended_sessions and len(self._removals) < REMOVALS_IN_FLIGHT and size < REMOVAL_BYTES_IN_FLIGHT:
             key, subscriptions = self.ended_sessions[0]
@@ -289,7 +288,7 @@ class PendingChanges:
             )
             self._removals[change.change] = held.size
             size += held.size
-            self.send(Peer(ACCESS_POINT, access_point_of(self._membership.view, key)), [change])
+            self.send(self._membership.access_point(key), [change])
 
     def send(self, access_point: Peer, changes: list[SubscriptionChange]) -> None:
         """Send changes to the matchers, ordered after earlier publications.
@@ -311,9 +310,8 @@ class PendingChanges:
     def _release(self, pending: PendingChange) -> None:
         if pending.message.change in self._gated:  # else a recovery has sent it
             self._gated_bytes -= self._gated.pop(pending.message.change)
-            assert self._membership.view is not None, "a session before a view"
-            slot = access_point_of(self._membership.view, client_key(self._membership.slot, pending.session))
-            self.send(Peer(ACCESS_POINT, slot), [pending.message])
+            key = client_key(self._membership.slot, pending.session)
+            self.send(self._membership.access_point(key), [pending.message])
 
     # Recovery -----------------------------------------------------------------------------------------------------
 

@@ -32,9 +32,6 @@ class Forwarder:
         self.changes: dict[Peer, list[SubscriptionChange]] = {}
         self._change_rounds = 0
 
-    def __bool__(self) -> bool:
-        return bool(self.publications or self.changes)
-
     def publish(self, access_point: Peer, taken: Taken) -> None:
         if self.changes:
             self._send_changes(access_point)

@@ -63,12 +63,7 @@ class SummaryAudience:
     def addressed(self, session: Session, chunk: Chunk) -> Chunk:
         """Unpack this session's summaries in a batch of notifications, and remove all other summaries."""
         own_report, pieces = self._report_of(session), []
-        for run, sequence, payload in zip(
-            columns.unpack(UINT32, chunk.run),
-            columns.unpack(columns.UINT64, chunk.sequence),
-            columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths)),
-            strict=True,
-        ):
+        for run, sequence, payload in chunk.publications():
             if (*chunk.runs[run][:2], sequence) not in self._summaries:
                 pieces.append(payload)
             else:
@@ -105,8 +100,7 @@ def without_internal(session: Session, chunk: Chunk) -> Chunk:
     """Remove the NGSI server's records and internal attributes from a batch, unless the session is that server's."""
     if _is_ngsi_server(session) or all(run[0] != SERVER_CLIENT_ID for run in chunk.runs):
         return chunk
-    runs, pieces = columns.unpack(UINT32, chunk.run), columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths))
-    pieces = [_public_part(chunk.runs[run][0], piece) for run, piece in zip(runs, pieces, strict=True)]
+    pieces = [_public_part(chunk.runs[run][0], payload) for run, _, payload in chunk.publications()]
     return _with_payloads(chunk, pieces)
 
 
@@ -123,12 +117,7 @@ def addressed(session: Session, chunk: Chunk) -> Chunk:
     numbers = iter(columns.unpack(UINT32, chunk.numbers))
     kept = [
         _is_for(session, next(numbers), chunk.runs[run][0], payload, is_live=True)
-        for run, payload, matches in zip(
-            columns.unpack(UINT32, chunk.run),
-            columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths)),
-            columns.unpack(UINT32, chunk.matches),
-            strict=True,
-        )
+        for (run, _, payload), matches in zip(chunk.publications(), columns.unpack(UINT32, chunk.matches), strict=True)
         for _ in range(matches)
     ]
     return chunk if all(kept) else chunk.with_hits(np.array(kept))

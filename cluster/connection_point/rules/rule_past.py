@@ -8,20 +8,13 @@ from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.replay import Replay
 from cluster.connection_point.state.rule_subscription import RuleSubscription
 from cluster.rules.rows import RuleInput, RuleResult, decode_attributes
-from cluster.wire import columns
-from cluster.wire.columns import UINT32, UINT64
 
 
 def take_past(rule_runner: RuleRunner, session: Session, replay: Replay, chunk: Chunk) -> None:
     """Feed notifications to the rule of a subscription with `since`. The rule's clock follows their times."""
     subscription = session.rule_subscriptions[replay.number]
     results: list[RuleResult] = []
-    for run, sequence, payload in zip(
-        columns.unpack(UINT32, chunk.run),
-        columns.unpack(UINT64, chunk.sequence),
-        columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths)),
-        strict=True,
-    ):
+    for run, sequence, payload in chunk.publications():
         publisher, instance, time_us = chunk.runs[run]
         if replay.outages:
             results += _pass_outages(rule_runner, subscription, replay, time_us)

@@ -427,7 +427,7 @@ class RuleRunner:
         return rule.allows_quiet(len(chunk.payload))
 
     def _apply_batch(self, subscription: RuleSubscription[Session], chunk: Chunk) -> list[RuleResult]:
-        runs, payloads = chunk.runs, columns.cut(chunk.payload, columns.unpack(UINT32, chunk.lengths))
+        runs, payloads = chunk.runs, chunk.payloads()
         arrivals = [
             RuleInput(runs[run][0], runs[run][1], sequence, runs[run][2], payload)
             for run, sequence, payload in zip(

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from cluster.messages import CONNECTION_POINT, Peer
+from cluster.messages import ACCESS_POINT, CONNECTION_POINT, Peer
 from cluster.view import View
+from cluster.view.routing import access_point_of
 
 
 @dataclass(slots=True)
@@ -33,6 +34,16 @@ class Membership:
     def others(self) -> list[int]:
         """The slots of the other connection points."""
         return [] if self.view is None else [slot for slot in self.view.connection_points if slot != self.slot]
+
+    @property
+    def known_slots(self) -> set[int]:
+        """The slots of the connection points in the current or the next view."""
+        return {slot for view in (self.view, self.next) if view is not None for slot in view.connection_points}
+
+    def access_point(self, client: int) -> Peer:
+        """Return the access point that serves a client key in the current view."""
+        assert self.view is not None, "a client before the first view"
+        return Peer(ACCESS_POINT, access_point_of(self.view, client))
 
     def is_beside(self, slot: int) -> bool:
         """Return whether the connection point in `slot` runs on this machine."""

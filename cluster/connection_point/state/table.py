@@ -35,6 +35,9 @@ class ClientTable:
     def __post_init__(self) -> None:
         self.shared_rules = SharedRules(self.sessions)
 
+    def connection_of(self, session: Session) -> Connection | None:
+        return None if session.connection is None else self.connections.get(session.connection)
+
     def moves_itself(self, session: Session) -> bool:
         """Return whether this is an ordinary SDK session, whose client opens the copy at the receiver."""
         return session.durable is None and session.connection is not None and not self.is_mqtt(session)

@@ -128,7 +128,7 @@ def check_memory_queue(queue: MemoryQueue) -> None:
     assert queue._beyond_bytes == sum(entry.chunk.size for entry in queue._beyond)
     assert not (queue._over() and queue._droppable), "over the limit with something that may go"
     check_newest(queue._newest)
-    assert len(queue._newest) == sum(entry.strictness == _LATEST for entry in entries)
+    assert len(queue._newest._keys) == sum(entry.strictness == _LATEST for entry in entries)
 
 
 def check_newest(newest: Newest) -> None:

@@ -155,7 +155,7 @@ def test_claims_by_attribute_with_few_and_with_many() -> None:
     few.keep(lambda number: number == 1)
     assert few.claims(pack(UINT32, [0, 1, 2]), publication) == [(("b", same_value(msgspec.UNSET)), pack(UINT32, [1]))]
     few.keep(lambda number: False)
-    assert not few
+    assert not few._of
 
 
 def test_an_item_without_claims_left_is_outdated() -> None:
@@ -173,7 +173,7 @@ def test_an_item_without_claims_left_is_outdated() -> None:
     check_newest(newest)
     assert newest.outdate([(a, both)]) == [11, 12]
     check_newest(newest)
-    assert len(newest) == 0
+    assert not newest._keys
 
 
 def test_an_item_with_two_attributes_and_one_that_leaves() -> None:
@@ -187,4 +187,4 @@ def test_an_item_with_two_attributes_and_one_that_leaves() -> None:
     check_newest(newest)
     assert newest.outdate([(("b", 1), two)]) == []
     assert newest.outdate([(("a", 1), one)]) == [6]
-    assert len(newest) == 0
+    assert not newest._keys
