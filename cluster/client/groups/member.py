@@ -93,6 +93,7 @@ class Member:
         self._is_answered = True
         self._began_s = self._read_s = self._loop.time()
         self._active_s = self._read_s  # the application's latest read or acknowledgement
+        self._is_waiting = False  # whether its latest read has found nothing, and so may still be going on
         self._has_progressed = False  # whether it has received or finished anything since the last heartbeat
         self._sent_s = self._due_s = self._lease_s = self._opening_s = self._standby_s = 0.0
         self._lapsed_s = 0.0  # when the lease was last renewed after a gap
@@ -109,6 +110,7 @@ class Member:
         if self._state == "pause":
             self._resume(now_s)
         self._step_within(STEP_S)
+        self._is_waiting = True
         taken: list[Notification] = []
         if not self._has_lease(now_s) or now_s < self._opening_s:
             return taken
@@ -144,6 +146,7 @@ class Member:
                 reader.channel.report_consumed()
             if queue:
                 turns[reader] = None
+        self._is_waiting = not taken
         if not taken and self._state == "busy":
             self._resume(now_s)
         return taken
@@ -325,7 +328,7 @@ class Member:
             self.joined.set()
         if self._channel.stopped or self._turns:
             self._wake()
-        if now_s - self._active_s > self._options.handling_s and self._turns:
+        if now_s - self._active_s > self._options.handling_s and (self._turns or self._is_in_handler()):
             self._pause()
         elif self._state == "work" and now_s - self._read_s > BUSY_S and self._makes_others_wait(waiting):
             self._state = "busy"
@@ -339,6 +342,9 @@ class Member:
             self._sent_s, self._due_s = now_s, now_s + REPLY_S
             self._send(*beat)
             self._report_progress()
+
+    def _is_in_handler(self) -> bool:
+        return not self._is_waiting and any(map(self._is_handling, self.readers.values()))
 
     def _makes_others_wait(self, waiting: list[PartitionReader]) -> bool:
         # Without an unfinished notification, the member was only idle, and is about to read what has arrived.

@@ -190,6 +190,28 @@ async def test_handlers_that_outlast_the_time_limit_still_make_progress():
         for n in range(3):
             assert numbers(await stream.take(1)) == [n]
             await asyncio.sleep(4)
+        assert await drain(stream, 3) == []
+
+
+@simulated
+async def test_the_only_notification_of_a_hung_member_goes_to_another():
+    async with LocalCluster() as local:
+        _, hung = await join(local, partitions=1, handling_time=2)
+        _, standby = await join(local, partitions=1)
+        await publish(local, [0])
+        notification = await anext(hung)
+        assert numbers(await drain(standby, 10)) == [0]
+        assert notification.revoked
+
+
+@simulated
+async def test_a_member_that_waits_in_a_read_is_not_hung():
+    async with LocalCluster() as local:
+        _, first = await join(local, partitions=1, manual_ack=True, handling_time=2)
+        _, standby = await join(local, partitions=1)
+        await publish(local, [0])
+        shares = await asyncio.gather(drain(first, 10), drain(standby, 10))
+        assert list(map(numbers, shares)) == [[0], []]
 
 
 @simulated
