@@ -5,7 +5,6 @@ A subcommand's module is imported only when it runs, so that `--help` and the sm
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from keyword import iskeyword
 from typing import Any, NamedTuple
 
@@ -87,6 +86,7 @@ GROUPS: dict[str, tuple[CommandEntry, ...]] = {
     "Set up the shell": (CommandEntry("completion", "completion", "Print a shell's completion script."),),
 }
 """All subcommands by help section, in the order in which a new user needs them."""
+ENTRIES = {entry.name: entry for entries in GROUPS.values() for entry in entries}
 
 ALSO_CALLED = {
     "start": "up",
@@ -113,17 +113,16 @@ class Commands(click.Group):
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the command names in the order of the help text."""
         del ctx
-        return [entry.name for entry in _entries()]
+        return list(ENTRIES)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         del ctx
-        for entry in _entries():
-            if entry.name == cmd_name:
-                module = import_own(f"actors.commands.{entry.module}")
-                command = getattr(module, f"{cmd_name}_" if iskeyword(cmd_name) else cmd_name.replace("-", "_"))
-                assert isinstance(command, click.Command), cmd_name
-                return command
-        return None
+        if cmd_name not in ENTRIES:
+            return None
+        module = import_own(f"actors.commands.{ENTRIES[cmd_name].module}")
+        command = getattr(module, f"{cmd_name}_" if iskeyword(cmd_name) else cmd_name.replace("-", "_"))
+        assert isinstance(command, click.Command), cmd_name
+        return command
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -142,12 +141,12 @@ class Commands(click.Group):
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Return the commands and options with this prefix, without importing any command."""
-        found = [CompletionItem(one.name, help=one.help) for one in _entries() if one.name.startswith(incomplete)]
+        found = [CompletionItem(name, help=one.help) for name, one in ENTRIES.items() if name.startswith(incomplete)]
         return [*found, *click.Command.shell_complete(self, ctx, incomplete)]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the grouped command list of the help text, without importing any command."""
-        width = max(len(entry.name) for entry in _entries())
+        width = max(map(len, ENTRIES))
         for title, entries in GROUPS.items():
             with formatter.section(title):
                 formatter.write_dl([(entry.name.ljust(width), entry.help) for entry in entries])
@@ -162,11 +161,6 @@ class Commands(click.Group):
 
         with friendly(ctx):
             return super().invoke(ctx)
-
-
-def _entries() -> Iterator[CommandEntry]:
-    for entries in GROUPS.values():
-        yield from entries
 
 
 @click.group(cls=Commands, epilog=EPILOG, context_settings={"help_option_names": ["-h", "--help"]})

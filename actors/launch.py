@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from actors.clients.admin_client import admin_of, read_status
+from actors.clients.admin_client import admin_of
 from actors.process.release import RELEASE
 from actors.startup import interrupting
 from actors.startup.addresses import client_addresses, member_addresses
@@ -59,18 +59,6 @@ from cluster.readings.devices import with_devices
 if TYPE_CHECKING:
     from actors.startup.replacement import Replacement
 
-__all__ = [
-    "Broker",
-    "broker_of",
-    "follow",
-    "init_ray",
-    "join_output",
-    "launch",
-    "prepare_environment",
-    "read_status",
-    "start_cluster",
-    "with_policy",
-]
 
 log = logging.getLogger("kittiwake")
 RAY_ANSWERS_S = 5.0
@@ -468,7 +456,7 @@ async def _end_unless_ray_has_ended(actors: list[Any], local_ray: LocalRay) -> N
 async def _end(actors: list[Any]) -> None:
     """Ask the coordinator to stop the cluster, and wait a limited time for that."""
     coordinators = await in_own_thread(_coordinators, actors)
-    ending = [asyncio.ensure_future(_wait(one.end.remote())) for one in coordinators]
+    ending = [asyncio.ensure_future(one.end.remote()) for one in coordinators]
     for one in ending:
         one.add_done_callback(lambda done: done.cancelled() or done.exception())
     deadline = time.monotonic() + 3 * STOP_S
@@ -491,7 +479,3 @@ def _coordinators(actors: list[Any]) -> list[Any]:
 def _ended(ending: asyncio.Future[Any]) -> bool:
     """Return whether a coordinator's `end` call has stopped the cluster. On a standby, the call returns False."""
     return ending.done() and not ending.cancelled() and ending.exception() is None and ending.result() is True
-
-
-async def _wait(reference: Any) -> Any:
-    return await reference

@@ -20,6 +20,8 @@ from itertools import islice
 import pyarrow.compute as pc
 
 from actors.web.history import History
+from actors.web.portal.quantities import Quantities
+from actors.web.users import KnownUsers, Visitor
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.printing import show
@@ -30,7 +32,7 @@ from cluster.output.reader import open_log
 from cluster.output.rows import Row, table_of
 from cluster.output.slot_log import SlotLog
 from cluster.readings import CityGenerator
-from cluster.readings.limits import load_limits
+from cluster.readings.limits import Limits, load_limits
 
 STATION, QUANTITY = "Airport", "no2"
 ACCEPTED_US = 4_000_000_000_000_000
@@ -101,7 +103,9 @@ def main(arguments: list[str] | None = None) -> int:
     with tempfile.TemporaryDirectory() as folder:
         config = config_from({"data_directory": folder, "output": {"path": "output"}})
         write_output(config, options.readings, options.seed)
-        with contextlib.closing(History(config, [limit.quantity for limit in load_limits().limits])) as history:
+        quantities = Quantities(limit.quantity for limit in load_limits().limits)
+        visitor = Visitor(KnownUsers(config), config.web.user)
+        with contextlib.closing(History(config, quantities, visitor, Limits())) as history:
             results = asyncio.run(measure(config, history, options.repeats))
     show({**{name: round(value, 2) for name, value in results.items()}, **environment()}, as_json=options.json)
     return 0

@@ -21,6 +21,7 @@ from actors.runtime.transport import Identity, LaneProtocol
 from actors.startup.run_files import RunFile, is_process, read_run_file
 from actors.startup.run_record import locate
 from actors.storage.database import StoreError
+from actors.storage.lease import ClusterEnded, find_coordinator
 from cluster.admin import Admin, Question
 from cluster.config import STOP_SWAP_STOPS, Config, LaneSettings
 from cluster.errors import KittiwakeError
@@ -79,8 +80,6 @@ def admin_of(run: RunFile, *, warns: bool = True, config: Config | None = None) 
 
 def _relocate(config: Config, run: RunFile) -> RunFile:
     """Return the run file with the coordinator's current address. Blocking."""
-    from actors.storage.lease import ClusterEnded, find_coordinator
-
     if not run.pid:
         return locate(config)
     with contextlib.suppress(ClusterEnded):
@@ -131,15 +130,13 @@ async def _ask(run: RunFile, request: Question, reach_s: float | None = None) ->
     lane = Lane()
     sent: asyncio.Future[None] = loop.create_future()
 
-    def up(protocol: LaneProtocol, other: Identity, received: int) -> None:
-        del other
+    def up(protocol: LaneProtocol, _: Identity, received: int) -> None:
         lane.connect(received)
         lane.send(encode_message(request))
         protocol.write(lane.poll())
         sent.set_result(None)
 
-    def frames(protocol: LaneProtocol, bodies: list[bytes]) -> None:
-        del protocol
+    def frames(_: LaneProtocol, bodies: list[bytes]) -> None:
         for body in bodies:
             message = lane.receive(body)
             if message is not None and not answer.done():
@@ -147,8 +144,7 @@ async def _ask(run: RunFile, request: Question, reach_s: float | None = None) ->
                 assert isinstance(decoded, Answer | Status), f"{type(decoded).__name__} to an operator"
                 answer.set_result(decoded)
 
-    def down(protocol: LaneProtocol, reason: str) -> None:
-        del protocol
+    def down(_: LaneProtocol, reason: str) -> None:
         if not answer.done():
             answer.set_exception(ConnectionError(reason))
 
@@ -157,7 +153,7 @@ async def _ask(run: RunFile, request: Question, reach_s: float | None = None) ->
 
     def make_protocol() -> LaneProtocol:
         secret, target = bytes.fromhex(run.secret), Identity(*COORDINATOR_PEER, 0)
-        return LaneProtocol(identity, secret, target=target, received=lambda _: 0, up=up, frames=frames, down=down)
+        return LaneProtocol(identity, secret, target=target, up=up, frames=frames, down=down)
 
     with contextlib.ExitStack() as cleanup:
         try:

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
-from typing import TYPE_CHECKING
-
-from cluster.client import Acknowledge
-from cluster.errors import RejectedError
-from cluster.readings.source import Publication
-
-if TYPE_CHECKING:
-    from cluster.client import Client
 import asyncio
 import time
-from collections.abc import Awaitable
+from collections.abc import AsyncIterator, Callable, Iterator
+
+from cluster.client import Acknowledge, Client
+from cluster.errors import RejectedError
+from cluster.readings.source import Publication
 
 Refused = Callable[[RejectedError], None]
 
@@ -46,12 +41,7 @@ async def publish_all(
 
 
 async def paced(
-    publications: Iterator[Publication],
-    factor: float,
-    time_of: Callable[[Publication], float | None],
-    *,
-    clock: Callable[[], float] = time.monotonic,
-    sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
+    publications: Iterator[Publication], factor: float, time_of: Callable[[Publication], float | None]
 ) -> AsyncIterator[Publication]:
     """Yield publications paced by their timestamps, at `factor` times real time. Late ones are not skipped.
 
@@ -64,8 +54,8 @@ async def paced(
         at = time_of(publication)
         if at is not None:
             if began is None:
-                began, first = clock(), at
-            wait = began + (at - first) / factor - clock()
+                began, first = time.monotonic(), at
+            wait = began + (at - first) / factor - time.monotonic()
             if wait > 0:
-                await sleep(wait)
+                await asyncio.sleep(wait)
         yield publication

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import getpass
 import json
@@ -195,7 +196,6 @@ def _with_values(rows: list[dict[str, Any]], values: dict[str, Any], *, exact: b
 
 def _request(config_path: str | None, name: str, **body: object) -> dict[str, Any]:
     """Answer one of the console's requests in this process, so that the command needs no web server."""
-    import asyncio
 
     from actors.clients.service_login import internal_client
     from actors.web.console.access import Caller

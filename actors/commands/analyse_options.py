@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
-from typing import IO, TYPE_CHECKING, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any
 
 import click
 
 from actors.commands.failures import CommandFailure
 from actors.commands.filter_argument import expand_area_files
-from actors.commands.options import cluster_option
+from actors.commands.options import cluster_option, options
 from actors.monitoring.status_text import change_of
 from cluster.messages.documents import OperationStatus
 
@@ -18,7 +17,6 @@ if TYPE_CHECKING:
     from cluster.spark.jobs.readings import ReadingColumns
     from cluster.spark.jobs.running import Input
 
-Command = TypeVar("Command", bound=Callable[..., Any])
 
 UNITS_S = {"s": 1, "min": 60, "h": 3_600, "d": 86_400}
 
@@ -37,16 +35,6 @@ class Duration(click.ParamType):  # type: ignore[type-arg]
         if unit is None or not (digits.isascii() and digits.isdigit()) or not int(digits):
             self.fail(f"{text!r} is not a positive duration such as 30s, 15min, 1h or 2d", param, ctx)
         return int(digits) * unit
-
-
-def options(*decorators: Callable[[Command], Command]) -> Callable[[Command], Command]:
-
-    def add(command: Command) -> Command:
-        for decorator in reversed(decorators):
-            command = decorator(command)
-        return command
-
-    return add
 
 
 input_options = options(

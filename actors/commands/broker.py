@@ -30,6 +30,7 @@ from actors.startup.lean_ray import keep_ray_lean
 from actors.startup.run_files import ConfigFile, running
 from actors.startup.run_record import NotRunning
 from actors.startup.services import notify_ready
+from actors.startup.starting import listed_as_starting
 from actors.storage.stored_users import local_users_warning, users_reader
 from cluster.client.address import join_url, parse_url
 from cluster.config import Config, kept_directory, load_config, read_yaml
@@ -174,7 +175,6 @@ def started_file(site: LocalUplink, path: str | None) -> ConfigFile:
 
 def list_as_starting(config: Config) -> None:
     """Let other commands find this command's cluster before it serves."""
-    from actors.startup.starting import listed_as_starting
 
     if not config.is_detached:  # its launcher is not the process that serves
         click.get_current_context().with_resource(listed_as_starting(config.name, configured_url(config)))

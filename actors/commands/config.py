@@ -14,6 +14,7 @@ from actors.commands.choosing import given_config
 from actors.commands.failures import CommandFailure
 from actors.commands.options import completing
 from actors.monitoring.text_table import table
+from cluster.config import load_config, read_yaml
 from cluster.helpers.installation import CONFIGS
 
 KINDS = (".yaml", ".yml", ".json", ".cfg", ".env")
@@ -91,7 +92,6 @@ def check(file: str | None, reads_store: bool) -> None:
     from actors.lifecycle.reloading import check_files
     from actors.pipeline.checking import check_derived
     from actors.storage.users_file import UsersFile, users_warnings
-    from cluster.config import load_config, read_yaml
     from cluster.readings.devices import describe_devices, with_devices
 
     path = given_config(file)

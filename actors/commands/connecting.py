@@ -6,18 +6,16 @@ import contextlib
 import getpass
 import os
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from actors.commands.failures import CommandFailure
 from actors.commands.options import ClientOptions
 from actors.startup.progress import StepProgress
+from cluster.client import Client
 from cluster.client.address import whole_url
 from cluster.errors import ConnectionLostError
-
-if TYPE_CHECKING:
-    from cluster.client import Client
 
 PASSWORD_VARIABLE = "KITTIWAKE_PASSWORD"
 

@@ -28,8 +28,6 @@ class Interrupted(Exception):
 class CommandFailure(click.ClickException):
     """Prints `Error: ...` and exits with code 1."""
 
-    exit_code = 1
-
 
 @contextlib.contextmanager
 def friendly(ctx: click.Context) -> Iterator[None]:
@@ -41,8 +39,6 @@ def friendly(ctx: click.Context) -> Iterator[None]:
             hint = f"To name the configuration, write `{error.ctx.command_path} --config FILE`."
             raise click.UsageError(f"{error.message.rstrip('.')}. {hint}", error.ctx) from error
         raise
-    except FilterError as error:
-        raise CommandFailure(str(error)) from error
     except ConnectionLostError as error:
         hint = _unreachable_hint() if error.code in ("connection", "unreachable") else ""
         raise CommandFailure(f"{error}{hint}") from error

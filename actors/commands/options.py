@@ -14,6 +14,16 @@ DEFAULT_URL = "kittiwake://127.0.0.1:7400"
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
+def options(*decorators: Callable[[Command], Command]) -> Callable[[Command], Command]:
+
+    def add(command: Command) -> Command:
+        for decorator in reversed(decorators):
+            command = decorator(command)
+        return command
+
+    return add
+
+
 def _found_url(ctx: click.Context, param: click.Parameter, url: str) -> str:
     """Return the --url value if one was given, otherwise the URL of the cluster on this machine."""
     if ctx.get_parameter_source(str(param.name)) != ParameterSource.DEFAULT:
@@ -78,37 +88,33 @@ def client_options(command: Callable[..., Any]) -> Callable[..., Any]:
     )(called)
 
 
-def acknowledge_option(command: Command) -> Command:
-    return click.option(
-        "--ack",
-        type=click.Choice(["none", "matched", "stored"]),
-        default="matched",
-        show_default=True,
-        help="Acknowledgement to wait for: none, matched (and handed over for delivery), or stored as well.",
-    )(command)
+acknowledge_option = click.option(
+    "--ack",
+    type=click.Choice(["none", "matched", "stored"]),
+    default="matched",
+    show_default=True,
+    help="Acknowledgement to wait for: none, matched (and handed over for delivery), or stored as well.",
+)
 
 
-def config_option(command: Command) -> Command:
-    return click.option(
-        "--config",
-        "config_path",
-        type=click.Path(dir_okay=False),
-        metavar="FILE",
-        help="The cluster's YAML file. Default: one slice per layer on this machine.",
-    )(command)
+config_option = click.option(
+    "--config",
+    "config_path",
+    type=click.Path(dir_okay=False),
+    metavar="FILE",
+    help="The cluster's YAML file. Default: one slice per layer on this machine.",
+)
 
 
-def cluster_option(command: Command) -> Command:
-    """Add the --config option to a command that addresses an existing cluster. See `choosing.chosen_config`."""
-    return click.option(
-        "--config",
-        "config_path",
-        type=click.Path(),
-        metavar="FILE|NAME",
-        help="The cluster's YAML file, name or data directory. Default: KITTIWAKE_CONFIG, "
-        "or the cluster that runs on this machine.",
-    )(command)
+cluster_option = click.option(
+    "--config",
+    "config_path",
+    type=click.Path(),
+    metavar="FILE|NAME",
+    help="The cluster's YAML file, name or data directory. Default: KITTIWAKE_CONFIG, "
+    "or the cluster that runs on this machine.",
+)
+"""For a command that addresses an existing cluster. See `choosing.chosen_config`."""
 
 
-def json_option(command: Command) -> Command:
-    return click.option("--json", "as_json", is_flag=True, help="Print the full result as JSON.")(command)
+json_option = click.option("--json", "as_json", is_flag=True, help="Print the full result as JSON.")

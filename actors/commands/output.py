@@ -8,10 +8,12 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
+import msgspec
 from click.core import ParameterSource
+from msgspec.structs import replace
 
 from actors.commands.choosing import chosen_config
 from actors.commands.duration import DurationType
@@ -23,6 +25,9 @@ from actors.storage.database import StoreUnavailable
 from cluster.config import Config, StoreSettings
 from cluster.errors import ConfigError, FilterError
 from cluster.helpers.quantities import plural, size_text
+from cluster.language import parse
+from cluster.language.replay_clauses import past_of, time_us
+from cluster.wire.content import payload_fields
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -40,8 +45,6 @@ def config_for(place: str | None, config_path: str | None) -> Config:
 
 def _with_output(config: Config, place: str | None) -> Config:
     """The cluster's store applies only to its own output, and its S3 settings only to its own bucket."""
-    from msgspec.structs import replace
-
     from actors.storage.output_storage import output_location
 
     configured = config.output.path
@@ -90,8 +93,7 @@ def report_sealed(done: Adopted) -> None:
         click.echo(f"kittiwake: slot {slot}: rows that wait to be sealed are not read: {reason}", err=True)
 
 
-def place_argument(command: Any) -> Any:
-    return click.argument("place", required=False, metavar="[FOLDER|URI]")(command)
+place_argument = click.argument("place", required=False, metavar="[FOLDER|URI]")
 
 
 @click.group(short_help="List, verify and compact the matched output.")
@@ -115,8 +117,6 @@ def output() -> None:
 @click.option("--paths", is_flag=True, help="Print only each segment's full path or URI, for other Parquet readers.")
 def list_segments(place: str | None, config_path: str | None, as_json: bool, paths: bool) -> None:
     """List the committed segments, by slot and offset."""
-    import msgspec
-
     from actors.storage.output_storage import output_location
     from cluster.output.reader import log_on
 
@@ -207,8 +207,6 @@ def tail(
     place: str | None, config_path: str | None, count: int | None, follow: bool, text: str | None, since: str | None
 ) -> None:
     """Print the last rows of each slot as JSON lines. Rows that a stopped cluster left unsealed are sealed first."""
-    from cluster.language import parse
-    from cluster.language.replay_clauses import past_of, time_us
     from cluster.output.reader import log_on
     from cluster.output.subscribed import Selection
 
@@ -240,7 +238,6 @@ def tail(
 def _lines(batches: Iterator[pa.RecordBatch]) -> Iterator[str]:
     from cluster.output.payloads import original_payload
     from cluster.output.rows import attributes_of
-    from cluster.wire.content import payload_fields
 
     for rows in batches:
         for row in rows.to_pylist():

@@ -16,6 +16,7 @@ from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
 from actors.monitoring.text_table import table
+from actors.process.streams import guard_streams
 from cluster.config import Config
 from cluster.config.pipeline import REJECTED_SUFFIX
 from cluster.errors import KittiwakeError
@@ -62,7 +63,6 @@ def run_pipeline(config_path: str | None) -> None:
     from actors.pipeline.places import settings_of
     from actors.pipeline.supervisor import pipeline_process, run_until_cancelled
     from actors.process.logs import Info, logging_to_stderr, report
-    from actors.process.streams import guard_streams
 
     guard_streams()
     config = chosen_config(config_path)

@@ -132,7 +132,7 @@ def replay(
                 return outcome.handed / total if total else readings.fraction
 
             ordered = dated if times is None or times.ascending else by_time(dated, times.at)
-            shown = _shown(_counted(ordered, outcome), done, limit, lambda steps: bar.update(steps))
+            shown = _shown(ordered, outcome, done, limit, bar.update)
             source = shown if speed is None else paced(shown, speed, (dated.times or Times(timing.attribute)).at)
             async with connected(client) as connection:
                 try:
@@ -199,18 +199,17 @@ def describe_pace(times: Times, speed: float) -> str:
     return f"{text}; {duration_text(span)} of readings in {duration_text(span / speed)}, from {times.span}"
 
 
-def _counted(publications: Iterable[Publication], outcome: ReplayOutcome) -> Iterator[Publication]:
-    for publication in publications:
-        outcome.handed += 1
-        yield publication
-
-
 def _shown(
-    publications: Iterator[Publication], done: Callable[[], float], limit: int | None, advance: Callable[[int], None]
+    publications: Iterable[Publication],
+    outcome: ReplayOutcome,
+    done: Callable[[], float],
+    limit: int | None,
+    advance: Callable[[int], None],
 ) -> Iterator[Publication]:
-    """Yield at most `limit` readings and advance the progress bar. `done` returns the fraction of the input read."""
+    """Yield and count at most `limit` readings, and advance the progress bar. `done` returns the fraction read."""
     steps = 0
     for count, publication in enumerate(itertools.islice(publications, limit)):
+        outcome.handed += 1
         yield publication
         if count % 256 == 0:
             now = int(BAR_STEPS * (done() if limit is None else max(done(), count / limit)))

@@ -13,7 +13,7 @@ import click
 from actors.commands.choosing import chosen_config
 from actors.commands.failures import Interrupted
 from actors.commands.operations import describe_history, describe_operation, describe_plan
-from actors.commands.options import cluster_option, completing, json_option
+from actors.commands.options import cluster_option, completing, json_option, options
 from actors.commands.running import run
 from actors.monitoring.status_text import changes
 from cluster.config import OFFERED_STRATEGIES, STOP_SWAP_STOPS, STRATEGIES
@@ -72,21 +72,18 @@ def slice_of(ctx: click.Context, text: str) -> tuple[str, int]:
     return layer.removesuffix("s"), int(rest)
 
 
-def change_options(command: Any) -> Any:
-    for option in (
-        json_option,
-        click.option("--no-wait", is_flag=True, help="Return without waiting for the operation to finish."),
-        click.option("--plan", is_flag=True, help="Show the plan without executing it."),
-        click.option(
-            "--strategy",
-            type=click.Choice(STRATEGIES),
-            metavar=f"[{'|'.join(OFFERED_STRATEGIES)}]",
-            help="Move subscriptions in steps or all at once. Default: as in the configuration.",
-        ),
-        cluster_option,
-    ):
-        command = option(command)
-    return command
+change_options = options(
+    cluster_option,
+    click.option(
+        "--strategy",
+        type=click.Choice(STRATEGIES),
+        metavar=f"[{'|'.join(OFFERED_STRATEGIES)}]",
+        help="Move subscriptions in steps or all at once. Default: as in the configuration.",
+    ),
+    click.option("--plan", is_flag=True, help="Show the plan without executing it."),
+    click.option("--no-wait", is_flag=True, help="Return without waiting for the operation to finish."),
+    json_option,
+)
 
 
 @click.command(short_help="Change the number of slices in a layer.", context_settings={"ignore_unknown_options": True})

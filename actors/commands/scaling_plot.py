@@ -21,7 +21,7 @@ UNITS = (  # for the time axis: the shortest span that uses a unit, the unit's s
 LEAST_MS = 0.5
 
 
-def draw(runs: Sequence[ReplayResult], path: Path | str, *, target_ms: float | None = None, title: str = "") -> None:
+def draw(runs: Sequence[ReplayResult], path: Path | str, *, target_ms: float | None = None) -> None:
     """Write the plot to `path`, in the format given by its extension.
 
     Args:
@@ -74,7 +74,7 @@ def draw(runs: Sequence[ReplayResult], path: Path | str, *, target_ms: float | N
         axes[1][0].legend(loc="upper left", fontsize=8)
         axes[2][0].legend(loc="upper left", fontsize=8)
         shaded = "shaded: predicted" if any(point.predicted for run in runs for point in run.points) else ""
-        figure.suptitle("; ".join(filter(None, (title, shaded))), fontsize=10)
+        figure.suptitle(shaded, fontsize=10)
         figure.tight_layout()
         figure.savefig(path, dpi=110)
     finally:

@@ -15,6 +15,7 @@ from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
 from actors.monitoring.text_table import table
 from actors.sinks.example import EXAMPLE, send_example
+from cluster.client.core.attributes import AttributePacker
 from cluster.config import Config
 from cluster.helpers.quantities import duration_text, plural
 
@@ -99,7 +100,6 @@ def test(name: str, reading: str, config_path: str | None) -> None:
     kittiwake sink test chat '{"truck": "T7", "temp": 9.5}' --config cluster.yaml
     """
     from actors.sinks.supervisor import sinks_in_use
-    from cluster.client.core.attributes import AttributePacker
 
     config = chosen_config(config_path)
     sinks = config.sinks if given_file(config_path) else sinks_in_use(config)

@@ -6,7 +6,6 @@ A *card* is a source's entry in the cluster's list: its publisher, its announcem
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING
 
 import click
 import msgspec
@@ -18,11 +17,9 @@ from actors.commands.options import ClientOptions, client_options, json_option
 from actors.commands.running import run
 from cluster.errors import FilterError
 from cluster.helpers.quantities import plural
+from cluster.interest.cards import SourceCard
 from cluster.interest.gaps import LEVELS_MAX, Box, find_gaps, region_of
 from cluster.language import parse
-
-if TYPE_CHECKING:
-    from cluster.interest.cards import SourceCard
 
 
 def _read_area(ctx: click.Context, parameter: click.Parameter, text: str | None) -> Box | None:

@@ -8,7 +8,9 @@ import shlex
 import sys
 import time
 from collections import deque
-from typing import IO, TYPE_CHECKING, Any, Literal
+from collections.abc import Callable, Sequence
+from collections.abc import Set as AbstractSet
+from typing import IO, Any, Literal
 
 import click
 import msgspec
@@ -21,18 +23,13 @@ from actors.commands.filter_argument import expand_area_files
 from actors.commands.options import ClientOptions, client_options
 from actors.commands.output_pace import PAGE_BYTES, OutputPace
 from actors.commands.running import run
+from cluster.client import Client, Notification, Policy, Stream
 from cluster.client.filters import filter_text, has_past, without_start
 from cluster.errors import FilterError, KittiwakeError, PolicyError
 from cluster.language.context import Context, names_in
 from cluster.language.queue_policy import policy_of
 from cluster.rules.subscription import read_subscription
 from cluster.wire.frames import PASSIVE
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from collections.abc import Set as AbstractSet
-
-    from cluster.client import Client, Notification, Policy, Stream
 
 BATCH = 1024
 WRITE_S = 0.1  # see `_write`

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, cast
 
 import click
 
+from actors.commands.options import Command, options
 from cluster.readings import Readings, TableOptions
-
-Command = TypeVar("Command", bound=Callable[..., Any])
 
 NAMED = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";", "space": " ", "bar": "|"}
 
@@ -41,7 +39,7 @@ def table_options(command: Command) -> Command:
         table = TableOptions(separator, decimal, names_in_line, text, encoding, keep_totals)
         return command(*args, table=table, **others)
 
-    options = (
+    add_options = options(
         click.option("--separator", callback=_separator, metavar="CHAR", help="CSV: the field separator."),
         click.option("--decimal", type=click.Choice([".", ","]), help="CSV: the decimal separator."),
         click.option(
@@ -51,10 +49,7 @@ def table_options(command: Command) -> Command:
         click.option("--encoding", metavar="NAME", help="CSV: the character encoding, such as cp1250."),
         click.option("--keep-totals", is_flag=True, help="CSV: read rows such as a final Total as readings."),
     )
-    found: Any = with_table
-    for option in reversed(options):
-        found = option(found)
-    return found  # type: ignore[no-any-return]
+    return cast("Command", add_options(with_table))
 
 
 def show_form(readings: Readings) -> None:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import functools
 import itertools
 import time
+import zoneinfo
 from collections.abc import Iterable, Iterator
 from datetime import tzinfo
 from typing import Any, NamedTuple, cast
 
 import click
 
-from actors.commands.table_options import Command
+from actors.commands.options import Command
 from cluster.helpers.timestamps import ORDERS, Order
 from cluster.readings import CsvFile, JsonLinesFile, Readings
 from cluster.readings.source import Publication
@@ -50,8 +51,6 @@ def _announced(readings: Iterable[Publication]) -> Iterator[Publication]:
 
 
 def _zone(ctx: click.Context, param: click.Parameter, name: str | None) -> tzinfo | None:
-    import zoneinfo  # slow to import
-
     try:
         return None if name is None else zoneinfo.ZoneInfo(name)
     except (KeyError, ValueError, OSError):

@@ -13,6 +13,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TextIO
 
@@ -150,9 +151,7 @@ class Live:
         try:
             self._show(await snapshot(self._admin))
         except KittiwakeError as error:
-            last = self._view
-            trouble = f"as of {last.at:%H:%M:%S}: {error}"
-            self._show(TopView(last.at, last.status, last.operations, last.decisions, trouble))
+            self._show(replace(self._view, trouble=f"as of {self._view.at:%H:%M:%S}: {error}"))
 
     def _show(self, view: TopView) -> None:
         self._view = view

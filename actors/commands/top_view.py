@@ -262,9 +262,8 @@ def _fitting(groups: list[list[_Row]], space: int) -> list[_Row]:
     return rows[:space] if space > 0 else []
 
 
-def _bar(share: float | None, width: int = 10) -> str:
-    filled = round(min(max(share or 0.0, 0.0), 1.0) * width)
-    return "█" * filled + "░" * (width - filled)
+def _bar(use: float) -> str:
+    return ("█" * round(10 * min(max(use, 0.0), 1.0))).ljust(10, "░")
 
 
 def _use_style(use: float) -> Style:
@@ -305,7 +304,7 @@ COLUMNS = (
     _Column("SLICE", 9, lambda row: (row.name, "bold") if row.is_layer else (f" {row.name}", ""), True),
     _Column("STATE", 6, _state, True),
     _Column("IN USE", 8, _share),
-    _Column("", 3, lambda row: (_bar(row.metrics.get("useful_share")), _use_style(row.use)), True),
+    _Column("", 3, lambda row: (_bar(row.use), _use_style(row.use)), True),
     _Column("PUBL/S", 7, _counted("publications_per_s")),
     _Column("NOTIF/S", 4, _counted("notifications_per_s")),
     _Column("BACKLOG", 6, _counted("backlog_messages")),

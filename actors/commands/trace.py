@@ -10,10 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from actors.commands.choosing import chosen_config
 from actors.commands.duration import DurationType
 from actors.commands.options import cluster_option
-from actors.commands.running import run
+from actors.commands.scale import ask
 from actors.process.logs import timestamp
 from cluster.errors import KittiwakeError
 
@@ -40,12 +39,10 @@ def trace(client_id: str, seconds: float | None, as_json: bool, config_path: str
     kittiwake trace truck-7
     kittiwake trace acme/dashboard --for 5m --json
     """
-    from actors.clients.admin_client import open_admin
 
     if not 1 <= len(client_id.encode(errors="replace")) <= 1000 or not client_id.isprintable():
         raise click.BadParameter("expected 1 to 1,000 bytes of printable text", param_hint="CLIENT_ID")
-    config = chosen_config(config_path)
-    run(lambda _: follow(open_admin(config), client_id, seconds, as_json))
+    ask(config_path, lambda admin: follow(admin, client_id, seconds, as_json))
 
 
 async def follow(admin: Admin, client_id: str, seconds: float | None, as_json: bool) -> None:

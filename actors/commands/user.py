@@ -288,8 +288,7 @@ def rotate(name: str, keep_s: float, asks: bool, weak: bool, config_path: str | 
     stored, shown = _new_secret(asks, weak)
     now_ms = time.time_ns() // 1_000_000
 
-    def rotated(one: User, roles: Collection[str]) -> User:
-        del roles
+    def rotated(one: User, _roles: Collection[str]) -> User:
         kept = []
         for former in map(parse_secret, one.secrets) if keep_s else ():
             until_ms = min(now_ms + int(min(keep_s, FOREVER_S) * 1000), former.until_ms or sys.maxsize)
@@ -305,8 +304,7 @@ def rotate(name: str, keep_s: float, asks: bool, weak: bool, config_path: str | 
 @cluster_option
 def disable(name: str, config_path: str | None) -> None:
     """Disable a user and close its connections. Its durable sessions keep queueing notifications."""
-    config = _config(config_path)
-    _change(config, _edit_of(name, lambda one, _: replace(one, disabled=True)))
+    _change(_config(config_path), _edit_of(name, lambda one, _: replace(one, disabled=True)))
 
 
 @user.command(short_help="Enable a disabled user.")
@@ -314,8 +312,7 @@ def disable(name: str, config_path: str | None) -> None:
 @cluster_option
 def enable(name: str, config_path: str | None) -> None:
     """Enable a disabled user. Its existing secrets work again."""
-    config = _config(config_path)
-    _change(config, _edit_of(name, lambda one, _: replace(one, disabled=False)))
+    _change(_config(config_path), _edit_of(name, lambda one, _: replace(one, disabled=False)))
 
 
 @user.command(short_help="Remove a user.")

@@ -15,7 +15,7 @@ from cluster.client.core.attributes import AttributePacker, Limits
 from cluster.config import Config
 from cluster.connection_point.mqtt.payload_rules import topic_reader
 from cluster.errors import FilterError, NotPermittedError, RejectedError
-from cluster.language import FilterLimits, tree_of_normal
+from cluster.language import tree_of_normal
 from cluster.language.counterexample import counterexample
 from cluster.language.inputs import conjunctions_naming
 from cluster.language.limits import WIDEST_LIMITS
@@ -81,7 +81,7 @@ def _publishes(permission: Permission, payload: bytes, config: Config) -> Permis
 
 
 def _subscribes(permission: Permission, text: str, config: Config) -> PermissionCheck:
-    limits = FilterLimits(**msgspec.structs.asdict(config.filters), name_bytes=config.client_limits.name_bytes)
+    limits = config.filter_limits
     try:
         requested = filter_in_any_context(read_subscription(text, limits)[0], limits)
     except FilterError as error:

@@ -9,20 +9,19 @@ import asyncio
 import itertools
 import os
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from actors.clients.publishing import DEMO_SPEED, paced, publish_all
-from cluster.client import Client, connect
+from cluster.client import connect
 from cluster.config import Config, OutputSettings
 from cluster.errors import KittiwakeError
 from cluster.helpers.quantities import plural
 from cluster.readings import CityGenerator, Readings, open_readings
 from cluster.readings.generator import READINGS_AN_HOUR
 from cluster.readings.reading import MADRID_COLUMNS
-from cluster.readings.source import Publication
 from cluster.readings.times import Times
 
 if TYPE_CHECKING:
@@ -84,31 +83,25 @@ async def go_on(
     show(f"the cluster behind it: {page.url}cluster#{new_key(config)}\nCtrl-C ends it")
     growing = asyncio.create_task(_grow(broker.admin, config.layers.matchers + 1, page, show)) if grows else None
     try:
-        await replay_for_ever(lambda: connect(broker.endpoints[0], client_id="demo-city"), readings, skip)
+        await replay_for_ever(broker.endpoints[0], readings, skip)
     finally:
         if growing is not None:
             growing.cancel()
 
 
-async def replay_for_ever(
-    new_client: Callable[[], Client], readings: Readings, skip: int, speed: float = DEMO_SPEED
-) -> None:
+async def replay_for_ever(url: str, readings: Readings, skip: int) -> None:
     """Publish the readings after the first `skip`, then repeat all of them forever.
 
     Each round uses a new client, which signals to the map that the time has restarted.
     """
     rest = iter(readings)
-    await asyncio.to_thread(_skip, rest, skip)
+    await asyncio.to_thread(next, itertools.islice(rest, skip, skip), None)  # consumes `skip` readings
     while True:
-        async with new_client() as client:
+        async with connect(url, client_id="demo-city") as client:
             # Ignore rejections, which the first part has already reported.
-            await publish_all(client, paced(rest, speed, Times("time").at), "matched", lambda _: None, VALID_S)
-        await asyncio.sleep(3600 / speed)
+            await publish_all(client, paced(rest, DEMO_SPEED, Times("time").at), "matched", lambda _: None, VALID_S)
+        await asyncio.sleep(3600 / DEMO_SPEED)
         rest = iter(readings)
-
-
-def _skip(readings: Iterator[Publication], count: int) -> None:
-    next(itertools.islice(readings, count, count), None)
 
 
 async def _grow(admin: Admin, matchers: int, page: WebChild, show: Callable[[str], None]) -> None:

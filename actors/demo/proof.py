@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -43,10 +43,7 @@ from cluster.messages.documents import OperationStatus
 from cluster.output.disk import LocalDisk
 from cluster.output.running_lock import wait_for_lock
 from cluster.readings import Readings, ReadingsReport
-from cluster.readings.source import describe_report
-
-if TYPE_CHECKING:
-    from cluster.readings.source import Publication
+from cluster.readings.source import Publication, describe_report
 
 PUBLISHER = "demo-publisher"
 OUTPUT = "output"
@@ -389,18 +386,18 @@ def _show_result(
     show: Show,
 ) -> bool:
     """Compare the actual deliveries with the expected ones, show the comparison, and return whether they agree."""
-    comparisons, verdict = verify(tally, bits, [interest.name for interest in interests], refusals)
+    comparisons, faults = verify(tally, bits, [interest.name for interest in interests], refusals)
     show("")
     for line in table(interests, tally, comparisons):
         show(line)
     show("")
     for line in speed:
         show(line)
-    for fault in verdict.faults:
+    for fault in faults:
         show(f"WRONG: {fault}")
-    if not verdict.faults:
+    if not faults:
         show("Each subscriber got exactly the publications that the oracle expected, once each, in order.")
-    return not verdict.faults
+    return not faults
 
 
 def _feed(readings: Readings, limit: int | None, tally: DeliveryTally) -> Iterator[Publication]:

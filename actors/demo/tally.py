@@ -9,12 +9,13 @@ from __future__ import annotations
 import time
 from array import array
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from cluster.readings.source import Publication
 
 SUBSCRIBERS_MAX = 8  # bits in a byte
 DELAYS_KEPT = 1 << 21
+SAMPLE_EVERY = 997  # the content of one in so many publications is compared
 
 
 @dataclass(slots=True)
@@ -44,7 +45,7 @@ class DeliveryTally:
     Every `sample`-th publication is kept, so that the delivered attributes can be checked too.
     """
 
-    def __init__(self, publisher: str, subscribers: int, *, sample: int = 997) -> None:
+    def __init__(self, publisher: str, subscribers: int) -> None:
         assert subscribers <= SUBSCRIBERS_MAX, f"{subscribers} subscribers, the limit is {SUBSCRIBERS_MAX}"
         self.publisher = publisher
         self.received = [SubscriberCounts() for _ in range(subscribers)]
@@ -52,7 +53,6 @@ class DeliveryTally:
         """One byte per publication, with a bit for each subscriber that received it."""
         self.delays_s = array("d")
         self._sent_at = array("d")
-        self._sample = sample
         self._kept: dict[int, Publication] = {}  # the sampled publications, by sequence - 1
 
     @property
@@ -70,7 +70,7 @@ class DeliveryTally:
         return sum(one.delivered for one in self.received)
 
     def sent(self, attributes: Publication) -> None:
-        if len(self._sent_at) % self._sample == 0:
+        if len(self._sent_at) % SAMPLE_EVERY == 0:
             self._kept[len(self._sent_at)] = dict(attributes)
         self._sent_at.append(time.perf_counter())
         self.bits.append(0)
@@ -97,7 +97,7 @@ class DeliveryTally:
             one.last_sequence = sequence
         if len(self.delays_s) < DELAYS_KEPT:
             self.delays_s.append(time.perf_counter() - self._sent_at[index])
-        return index % self._sample == 0
+        return index % SAMPLE_EVERY == 0
 
     def content(self, subscriber: int, sequence: int, attributes: Publication) -> None:
         """Compare a sampled notification's attributes with the published ones."""
@@ -136,23 +136,16 @@ def _pairs(expected: bytes, delivered: bytearray) -> dict[tuple[int, int], int]:
     return Counter(zip(expected.ljust(length, b"\0"), delivered.ljust(length, b"\0"), strict=True))
 
 
-@dataclass(slots=True)
-class DemoVerdict:
-    """The faults that the demo found, one sentence each. Empty if all deliveries were correct."""
-
-    faults: list[str] = field(default_factory=list)
-
-
 def verify(
     tally: DeliveryTally, expected: bytes, names: list[str], refused: int
-) -> tuple[list[DeliveryComparison], DemoVerdict]:
-    """Compare the actual deliveries with the expected ones, and describe each fault."""
-    verdict = DemoVerdict()
+) -> tuple[list[DeliveryComparison], list[str]]:
+    """Compare the actual deliveries with the expected ones, and describe each fault in one sentence."""
+    faults = []
     comparisons = tally.compare(expected)
     if refused:
-        verdict.faults.append(f"{refused:,} publications were refused")
+        faults.append(f"{refused:,} publications were refused")
     if len(expected) != tally.published:
-        verdict.faults.append(f"{tally.published:,} were published, the oracle read {len(expected):,}")
+        faults.append(f"{tally.published:,} were published, the oracle read {len(expected):,}")
     for name, one, comparison in zip(names, tally.received, comparisons, strict=True):
         for count, what in (
             (comparison.missing, "did not arrive"),
@@ -163,5 +156,5 @@ def verify(
             (one.altered, "arrived with other attributes"),
         ):
             if count:
-                verdict.faults.append(f"{name}: {count:,} {what}")
-    return comparisons, verdict
+                faults.append(f"{name}: {count:,} {what}")
+    return comparisons, faults

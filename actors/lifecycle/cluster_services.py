@@ -18,6 +18,7 @@ import msgspec
 
 from actors.clients.admin_client import admin_of
 from actors.lifecycle.service_files import ServiceFiles
+from actors.sinks.supervisor import RELOADED, supervise_sinks
 from actors.startup.ray_facts import RayFacts, kill_actors, kill_self
 from actors.startup.run_files import RunFile, write_run_file
 from actors.startup.run_record import RUN, delete_record, is_stop_requested, wait_for_successor
@@ -49,8 +50,8 @@ service_files = ServiceFiles()  # also for a cluster whose services run with `ki
 
 def preload(config: Config) -> None:
     """Do the costly first steps of the tasks in advance, so that clients do not wait for them at a switch. Blocking."""
-    for module in ("sinks.supervisor", *(["web.child"] if config.web.enabled else [])):
-        import_own(f"actors.{module}")
+    if config.web.enabled:
+        import_own("actors.web.child")
     ray_facts.read()  # the first call starts processes
 
 
@@ -201,8 +202,6 @@ class ClusterServices:
             self._environment["ray"] = {"error": str(error).partition("\n")[0] or "no response"}
 
     async def _run_sinks(self) -> None:
-        from actors.sinks.supervisor import RELOADED, supervise_sinks
-
         # The sinks find the coordinator by its record. Without a connection point, they would fail and back off.
         if self._is_recorded and any(one.get("client_address") for one in (await self._admin.status())["members"]):
             await supervise_sinks(

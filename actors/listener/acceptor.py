@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any
 
+from actors.process.tasks import Tasks
 from cluster.config import ALL_INTERFACES
 
 BACKLOG = 4096
@@ -73,21 +74,11 @@ def naming_port(host: str, port: int, undo: Callable[[], None]) -> Iterator[None
 
 
 class Acceptor:
-    """Accepts connections on one port, on all addresses of a host.
+    """Accepts connections on one port, on all addresses of a host. `connect` takes over each accepted socket."""
 
-    Args:
-        make: Creates the protocol for each connection.
-        connect: Attaches an accepted socket to the event loop. The default attaches it to `make()` without TLS.
-    """
-
-    def __init__(
-        self,
-        make: Callable[[], asyncio.BaseProtocol],
-        *,
-        connect: Callable[[socket.socket], Awaitable[object]] | None = None,
-    ) -> None:
+    def __init__(self, connect: Callable[[socket.socket], Awaitable[object]]) -> None:
         self._loop = asyncio.get_running_loop()
-        self._connect = connect or (lambda accepted: self._loop.connect_accepted_socket(make, accepted))
+        self._connect = connect
         self._sockets: list[socket.socket] = []
         self.is_open = False
         self.capacity: Callable[[], int] = lambda: PER_TURN
@@ -96,7 +87,7 @@ class Acceptor:
         """Returns how long further connections should collect in the kernel, once its queue is empty."""
         self.rests_until = self._flooded_until = 0.0  # times of the event loop
         self._waiting: asyncio.TimerHandle | None = None  # the timer that ends the current pause
-        self.connecting: set[asyncio.Task[object]] = set()
+        self.connecting = Tasks()
 
     async def bind(self, host: str, port: int, *, listen: bool = False) -> tuple[str, int]:
         """Bind the port (0 for any free port) on all addresses of the host, and return the first address.
@@ -193,8 +184,7 @@ class Acceptor:
 
     def start(self, connect: Callable[[], Awaitable[object]]) -> None:
         """Run a step of setting up a connection in the background."""
-        self.connecting.add(task := self._loop.create_task(self._serve(connect)))
-        task.add_done_callback(self.connecting.discard)
+        self.connecting.start(self._serve(connect))
 
     async def _serve(self, connect: Callable[[], Awaitable[object]]) -> None:
         try:

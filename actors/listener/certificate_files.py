@@ -175,11 +175,11 @@ def read_certificate(
 
 
 def load_certificate(context: ssl.SSLContext, certificate: str, key: str, setting: str) -> float:
-    """Load a certificate and its key into a context, and return the result of `expiry_of`. Raises ConfigError."""
+    """Load a certificate and its key, and return the chain's earliest expiry in Unix seconds. Raises ConfigError."""
     try:
         # Without a password callback, OpenSSL would prompt on the terminal for an encrypted key.
         context.load_cert_chain(certificate, key, password=lambda: "")
-        return expiry_of(certificate)
+        return _validity_of(certificate)[1]
     except (OSError, ValueError) as error:  # SSLError is an OSError
         reason = _why(error, "expected a certificate and its own unencrypted key in PEM form")
         raise ConfigError(f"{setting}: certificate {certificate}, key {key}: {reason}") from error
@@ -191,11 +191,6 @@ def load_authorities(context: ssl.SSLContext, path: str, setting: str) -> None:
         context.load_verify_locations(path)
     except OSError as error:
         raise ConfigError(f"{setting} {path}: {_why(error, 'no certificates in PEM form')}") from error
-
-
-def expiry_of(path: str) -> float:
-    """Return the earliest expiry time of the certificates in a file that OpenSSL has accepted, in Unix seconds."""
-    return _validity_of(path)[1]
 
 
 def check_dates(path: str, setting: str) -> None:

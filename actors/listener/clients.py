@@ -193,7 +193,7 @@ class Clients:
                 else:
                     lobby.add(accepted, PassedSocket(port, header, is_pinned=siblings is None))
 
-        acceptor = Acceptor(make, connect=enter) if siblings is None else SharedAcceptor(enter, siblings, name)
+        acceptor = Acceptor(enter) if siblings is None else SharedAcceptor(enter, siblings, name)
         lobby = Lobby(acceptor, handshakes, self._admit, self._drop, self.waiting_fill, self._free_descriptors)
         self._acceptors.append(acceptor)
         if handshakes is not None and not handshakes.files.is_loaded:

@@ -28,7 +28,7 @@ class SharedAcceptor(Acceptor):
     def __init__(
         self, connect: Callable[[socket.socket], Awaitable[object]], siblings: Siblings, name: str = ""
     ) -> None:
-        super().__init__(asyncio.Protocol, connect=connect)
+        super().__init__(connect)
         self._siblings = siblings
         self._name = name
         self._addresses: list[tuple[Any, ...]] = []

@@ -45,7 +45,6 @@ class TargetsFile:
         self._written: bytes | None = None
         self._troubled = False
         self._loop = asyncio.get_running_loop()
-        self._next: asyncio.TimerHandle | None = None
         self._poll()
 
     def _poll(self) -> None:
@@ -54,8 +53,7 @@ class TargetsFile:
 
     def close(self) -> None:
         """Stop updating the file, and write an empty target list because the cluster is stopping."""
-        if self._next is not None:
-            self._next.cancel()
+        self._next.cancel()
         self._document = lambda: b"[]\n"
         self._try()
 
@@ -65,13 +63,10 @@ class TargetsFile:
         if document is None or document == self._written:
             return
         try:
-            self._write(document)
+            self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            replace_file(self._path, document, mode=0o666, durable=False)  # each coordinator writes it again
+            self._written = document
         except OSError as error:
             if not self._troubled:
                 log.warning("metrics: %s cannot be written: %s", self._path, error.strerror)
         self._troubled = self._written != document
-
-    def _write(self, document: bytes) -> None:
-        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        replace_file(self._path, document, mode=0o666, durable=False)  # each coordinator writes it again
-        self._written = document

@@ -23,6 +23,8 @@ import stat
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
+from itertools import groupby
+from math import inf
 from pathlib import Path
 from socketserver import TCPServer, ThreadingMixIn
 from typing import Any, TypeVar
@@ -33,8 +35,10 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 
+from cluster.client.address import join_address
 from cluster.config import Metrics
 from cluster.errors import ConfigError
+from cluster.helpers.loopback import EVERYWHERE
 from cluster.metrics.catalogue import Kind
 from cluster.metrics.series import Series
 
@@ -44,6 +48,11 @@ ANSWER_S = 5.0
 AT_ONCE = 4
 """Maximum concurrent scrapes. Further requests get status 503."""
 _UNAVAILABLE = "503 Service Unavailable"
+_FAMILIES: dict[Kind, Any] = {
+    Kind.COUNTER: CounterMetricFamily,
+    Kind.GAUGE: GaugeMetricFamily,
+    Kind.HISTOGRAM: HistogramMetricFamily,
+}
 
 Answer = TypeVar("Answer")
 
@@ -67,7 +76,7 @@ def read_token(settings: Metrics) -> bytes | None:
     return token
 
 
-class Exporter:
+class Exporter(Collector):
     """An HTTP server for metrics. Both callbacks run on the event loop that creates the exporter.
 
     Args:
@@ -101,7 +110,7 @@ class Exporter:
         self._targets = targets
         self._places = threading.BoundedSemaphore(AT_ONCE)  # one for each concurrent scrape
         registry = CollectorRegistry(auto_describe=False)
-        registry.register(_Families(self._read_series))
+        registry.register(self)
         self._metrics_app = make_wsgi_app(registry)
         try:
             self._server = _Server((settings.host, port), _Handler)
@@ -111,10 +120,8 @@ class Exporter:
             log.warning("metrics: %s:%d: %s; using a free port instead", settings.host, port, error.strerror)
             self._server = _Server((settings.host, 0), _Handler)
         self._server.set_app(self._app)
-        bound = self._server.server_address[1]
-        everywhere = settings.host in ("0.0.0.0", "::", "")
-        named = host if everywhere else settings.host
-        self.address = f"[{named}]:{bound}" if ":" in named else f"{named}:{bound}"
+        named = host if settings.host in EVERYWHERE else settings.host
+        self.address = join_address(named, self._server.server_address[1])
         """The advertised `host:port`."""
         self._open, closing = socket.socketpair()  # closing `_open` wakes the server's thread, which then ends
         self._thread = threading.Thread(target=self._serve, args=(closing,), name="metrics", daemon=True)
@@ -172,8 +179,17 @@ class Exporter:
         scheme, _, presented = authorization.partition(" ")
         return hmac.compare_digest(presented.strip().encode(), expected) and scheme.lower() == "bearer"
 
-    def _read_series(self) -> list[Series]:
-        return self._on_loop(lambda: list(self._series()))
+    def collect(self) -> Iterator[Family]:
+        """Yield the metrics for the Prometheus registry. The series of one metric are consecutive."""
+        for metric, all_series in groupby(self._on_loop(lambda: list(self._series())), lambda one: one.metric):
+            family = _FAMILIES[metric.kind](metric.name, metric.help, labels=metric.labels)
+            for series in all_series:
+                if series.buckets:
+                    buckets = [("+Inf" if bound == inf else repr(bound), count) for bound, count in series.buckets]
+                    family.add_metric(series.labels, buckets, series.value)
+                else:
+                    family.add_metric(series.labels, series.value)
+            yield family
 
     def _on_loop(self, function: Callable[[], Answer]) -> Answer:
         answer: concurrent.futures.Future[Answer] = concurrent.futures.Future()
@@ -186,47 +202,6 @@ class Exporter:
 
         self._loop.call_soon_threadsafe(run)
         return answer.result(ANSWER_S)
-
-
-class _Families(Collector):
-    def __init__(self, read_series: Callable[[], list[Series]]) -> None:
-        self._read_series = read_series
-
-    def describe(self) -> Iterable[Family]:
-        """Declare no metrics to the Prometheus registry in advance, because they depend on the kind of process."""
-        return []
-
-    def collect(self) -> Iterator[Family]:
-        family: Family | None = None
-        present = None
-        for series in self._read_series():
-            if series.metric is not present:  # the series of one metric are consecutive
-                if family is not None:
-                    yield family
-                present = series.metric
-                family = _family(series)
-            _add(family, series)
-        if family is not None:
-            yield family
-
-
-def _family(series: Series) -> Family:
-    metric = series.metric
-    match metric.kind:
-        case Kind.COUNTER:
-            return CounterMetricFamily(metric.name, metric.help, labels=metric.labels)
-        case Kind.GAUGE:
-            return GaugeMetricFamily(metric.name, metric.help, labels=metric.labels)
-        case Kind.HISTOGRAM:
-            return HistogramMetricFamily(metric.name, metric.help, labels=metric.labels)
-
-
-def _add(family: Any, series: Series) -> None:
-    if series.buckets:
-        buckets = [("+Inf" if bound == float("inf") else repr(bound), count) for bound, count in series.buckets]
-        family.add_metric(series.labels, buckets, series.value)
-    else:
-        family.add_metric(series.labels, series.value)
 
 
 def _respond(

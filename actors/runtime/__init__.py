@@ -15,7 +15,7 @@ confirming      requests the confirmations for a connection point's fence
 probes          checks whether another machine is reachable
 lane_sockets    listening and connecting for lanes, with TLS between machines
 transport       the TCP protocol of a lane, with its handshake
-performers      interfaces of the components that execute non-socket instructions
+performers      interfaces of a shell's supervisor and of its other resources
 authenticating  password hashing and directory lookups
 filter_worker   the subprocess that parses expensive filters
 past_worker     the subprocess that reads the matched output for subscriptions with `since`

@@ -20,7 +20,6 @@ from typing import Any
 
 from actors.process.priority import give_way
 from cluster.helpers.installation import installed_name
-from cluster.messages import FilterParsed
 
 NICENESS = 10
 COMMAND = (sys.executable, "-P", "-m", installed_name("actors.runtime.filter_worker"))
@@ -70,17 +69,6 @@ class Worker:
         if process is not None:
             with contextlib.suppress(OSError), process:
                 process.kill()
-
-
-class FilterWorker(Worker):
-    """Parses expensive filters, and passes each result to `emit` from a thread."""
-
-    def __init__(self, emit: Callable[[FilterParsed], None]) -> None:
-        super().__init__("parsing filters")
-        self._emit = emit
-
-    def parse(self, user: str, task: Any) -> None:
-        self.submit(task, lambda result: self._emit(FilterParsed(user, result)))
 
 
 def serve() -> None:

@@ -61,7 +61,7 @@ class LaneSockets:
         """
         if self._settings.tls is not None:
             lane_context(self._settings.tls, server=True)  # unusable files must fail now, not at the first connection
-        self._acceptor = Acceptor(make, connect=lambda accepted: self._accept(make, accepted))
+        self._acceptor = Acceptor(lambda accepted: self._accept(make, accepted))
         candidates = [port] if port else sorted(self._settings.port_numbers, reverse=from_end)
         for candidate in candidates:
             try:

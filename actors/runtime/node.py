@@ -49,9 +49,8 @@ def busy_cores(path: Path = STAT) -> tuple[int, float] | None:
                 total += sum(ticks)
     except (OSError, ValueError, IndexError):
         return None
-    if (
-        listed != len(allowed_cores) or not total
-    ):  # in a container, the file may be empty or number the cores differently
+    # In a container, the file may be empty or number the cores differently.
+    if listed != len(allowed_cores) or not total:
         return None
     return busy * 1_000_000 // os.sysconf("SC_CLK_TCK"), cores
 

@@ -1,11 +1,11 @@
-"""Interfaces for the side effects that state machines request: process control, file writes and login checks."""
+"""Interfaces of the components that a shell uses, and of which there are several kinds."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Protocol
+from typing import Protocol
 
-from cluster.messages import Instruction, NotStored, Peer, Store
+from cluster.messages import Peer
 
 
 class Supervisor(Protocol):
@@ -33,37 +33,5 @@ class Supervisor(Protocol):
         ...
 
 
-class SessionWriter(Protocol):
-    """Writes a connection point's durable sessions and retained messages to disk."""
-
-    def write(self, batch: Store) -> None:
-        """Queue a write batch behind all earlier ones, and call `Shell.stored` once it is durable."""
-        ...
-
-    def close(self) -> None: ...
-
-
-class LoginChecker(Protocol):
-    """Runs a connection point's slow login checks in the background."""
-
-    def check(self, connection: int, check: Any) -> None:
-        """Start checking a client's login, and report the result as an Authenticated event."""
-        ...
-
-    def close(self) -> None: ...
-
-
 class Closing(Protocol):
-    def close(self) -> None: ...
-
-
-class OutputSink(Protocol):
-    def perform(self, instruction: Instruction) -> None:
-        """Execute an instruction for the log of matched publications, or buffer it until `flush`. Errors are fatal."""
-        ...
-
-    def flush(self) -> list[NotStored]:
-        """Execute the buffered instructions before any message that depends on them is sent. Return the failures."""
-        ...
-
     def close(self) -> None: ...

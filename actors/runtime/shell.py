@@ -23,13 +23,13 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from time import perf_counter_ns
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from actors.listener.certificate_files import CertificateFiles
 from actors.listener.clients import Clients
 from actors.listener.gathering import Pace
 from actors.runtime.busy_time import busy_time
-from actors.runtime.filter_worker import FilterWorker
+from actors.runtime.filter_worker import Worker
 from actors.runtime.garbage import collect_while_idle
 from actors.runtime.idling import IDLE_AFTER_NS, TICKS_PER_ACK, Idling, is_routine
 from actors.runtime.lanes import TURN_NS, Lanes
@@ -37,7 +37,7 @@ from actors.runtime.local_lanes import LocalLanes
 from actors.runtime.main_thread import AWAKE_S, main_thread
 from actors.runtime.node import busy_cores, resident_bytes, waited_for_core_ns
 from actors.runtime.pacing import Pacing, Totals
-from actors.runtime.performers import Closing, LoginChecker, OutputSink, SessionWriter, Supervisor
+from actors.runtime.performers import Closing, Supervisor
 from actors.runtime.transport import Identity
 from actors.storage.database import Fenced
 from actors.storage.waiting import RETRY_S, StoreWait, must_wait
@@ -61,6 +61,7 @@ from cluster.messages import (
     DivertClients,
     Event,
     Explain,
+    FilterParsed,
     Flush,
     Instruction,
     Kill,
@@ -94,6 +95,11 @@ from cluster.messages import (
 )
 from cluster.metrics.measures import Measures
 from cluster.output.errors import FencedError
+
+if TYPE_CHECKING:
+    from actors.runtime.authenticating import Authenticator
+    from actors.storage.output_writer import OutputWriter
+    from actors.storage.session_writer import Writer
 
 TICK_S = 0.05
 TICK_OVERDUE_NS = 200_000_000
@@ -147,8 +153,6 @@ class Shell:
         handler: The state machine. It may be set later, once the ports are known; earlier events are dropped.
         failed: Called with the exception if the state machine raises.
         certificate_files: The client port's TLS certificate, or None for plaintext.
-        supervisor: For the coordinator only.
-        session_writer: For connection points only. It reports progress through `stored`.
         turn_ns: Time budget for lane messages per turn. The coordinator passes None, because it must process all
             heartbeats before a Tick makes it check for timeouts.
         handover: The slices that share this event loop, if there are any.
@@ -163,8 +167,6 @@ class Shell:
         failed: Callable[[BaseException], None],
         client_address: tuple[str, int] | None = None,
         certificate_files: CertificateFiles | None = None,
-        supervisor: Supervisor | None = None,
-        session_writer: SessionWriter | None = None,
         measures: Measures | None = None,
         turn_ns: int | None = TURN_NS,
         handover: LocalLanes | None = None,
@@ -172,22 +174,22 @@ class Shell:
         self._own = own
         self.handler = handler
         self._failed = failed
-        self.supervisor = supervisor
-        self.session_writer = session_writer
+        self.supervisor: Supervisor | None = None
+        self.session_writer: Writer | None = None  # reports its progress through `stored`
         self.measures = measures
         self._waits = None if measures is None else measures.waits
         self.companions: list[Closing] = []
         """Resources to close last when the shell stops."""
-        self.output: OutputSink | None = None
+        self.output: OutputWriter | None = None
         self.read_past: Callable[[ReadPast], None] | None = None
-        self.login_checker: LoginChecker | None = None
+        self.login_checker: Authenticator | None = None
         self.directory: Path | None = None
         """The coordinator's data directory, used to distinguish a full disk from other write errors."""
         self.persists_to_disk = False
         """Whether the coordinator's writes block until a local disk has synced them."""
         self.store_wait = StoreWait(str(own.peer), lambda cause: self.post(WritesWait(cause)))
         self._postponed: list[Instruction] = []  # an unfinished Persist, then the instructions that wait for it
-        self._filter_worker = FilterWorker(self.post)
+        self._filter_worker = Worker("parsing filters")
         self._loop = asyncio.get_running_loop()
         ack_every_ms = 0 if measures is None else min(ACK_EVERY_MS, measures.interval_ms // ACKS_PER_REPORT)
         self._handover = handover or LocalLanes()
@@ -480,7 +482,7 @@ class Shell:
                 assert self.login_checker is not None, "only connection points log clients in"
                 self.login_checker.check(connection, check)
             case ParseFilter(user, task):
-                self._filter_worker.parse(user, task)
+                self._filter_worker.submit(task, lambda result: self.post(FilterParsed(user, result)))
             case ReadPast():
                 assert self.read_past is not None, "only connection points read the output"
                 self.read_past(instruction)

@@ -123,9 +123,9 @@ class LaneProtocol(Pausable, asyncio.Protocol):
         secret: bytes,
         *,
         target: Identity | None,
-        received: Callable[[Identity], int | None],
-        up: Callable[[LaneProtocol, Identity, int], None],
-        frames: Callable[[LaneProtocol, list[bytes]], None],
+        received: Callable[[Identity], int | None] = lambda _: 0,
+        up: Callable[[LaneProtocol, Identity, int], None] = lambda *_: None,
+        frames: Callable[[LaneProtocol, list[bytes]], None] = lambda *_: None,
         down: Callable[[LaneProtocol, str], None],
         listens_at: tuple[str, int] | None = None,
     ) -> None:

@@ -58,8 +58,7 @@ def call(work: Callable[[], T]) -> T:
         return work()
     got: list[int] = []
 
-    def handle(number: int, frame: FrameType | None) -> None:
-        del frame
+    def handle(number: int, _: FrameType | None) -> None:
         got.append(number)
         if not _HELD[0]:
             raise _Signal

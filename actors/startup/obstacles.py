@@ -27,6 +27,7 @@ from actors.storage.locks import UNSUPPORTED
 from actors.supervision.lock_succession import LOCK_FILE
 from cluster.config import Config, TlsFiles
 from cluster.errors import ConfigError, KittiwakeError
+from cluster.helpers.loopback import EVERYWHERE
 
 DYING_S, ENDING_S = 15.0, 2.0
 """How long to wait for the previous cluster's processes to exit: after it was killed, and after a normal stop."""
@@ -35,7 +36,6 @@ WORKER, RAYLET = "ray::", "raylet"
 UNKNOWN_S = 0.3
 """How long to wait for a port that is in use by an unknown process, which may be one that is exiting."""
 POLL_S = 0.05
-ANY_HOST = {"0.0.0.0", "::", ""}
 SHOWN = 60  # characters of a command line shown in errors
 
 
@@ -120,7 +120,7 @@ def _check_ports(config: Config) -> None:
     _check_mqtt_port(config)
     clients, metrics = config.client_port, config.metrics
     slot = metrics.port - clients.port
-    hosts_overlap = clients.host == metrics.host or not ANY_HOST.isdisjoint((clients.host, metrics.host))
+    hosts_overlap = clients.host == metrics.host or clients.host in EVERYWHERE or metrics.host in EVERYWHERE
     has_fixed_ports = metrics.enabled and metrics.port and clients.port
     if has_fixed_ports and hosts_overlap and 0 <= slot < _ports_each(config) and config.ray.address is None:
         raise ConfigError(
@@ -247,9 +247,9 @@ def _named(pid: int | None) -> str:
     return f"process {pid}" + (f" ({command[:SHOWN]})" if command else "")
 
 
-def _is_left_over(pid: int | None) -> bool:
+def _is_left_over(pid: int) -> bool:
     """Return whether a process is an orphaned Ray worker, left over from a dead cluster."""
-    if pid is None or not command_of(pid).startswith(WORKER):
+    if not command_of(pid).startswith(WORKER):
         return False
     return Path(command_of(parents().get(pid, 0)).partition(" --")[0]).name != RAYLET
 

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 import ray
 
 from actors.process.release import RELEASE
+from actors.process.tasks import Tasks
 from actors.runtime.file_watch import NeededFiles
 from actors.runtime.following import announce
 from actors.runtime.shell import Shell
@@ -92,7 +93,7 @@ class ActiveCoordinator:
         self._make_standby = make_standby
         self.process = process
         self._services: ClusterServices | None = None
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks = Tasks()
         self._growth: Growth | None = None
 
     async def begin(
@@ -162,17 +163,18 @@ class ActiveCoordinator:
         )
         if not self._own:
             self._nodes.begin(self._shell.dispatch, self._machine.spares_wanted)
-            self._run(follow_drains(self._machine.drains, count_actors, self.hand_over, always=settings.ray.grow))
+            drains, hand_over = self._machine.drains, self._succession.hand_over
+            self._tasks.start(follow_drains(drains, count_actors, hand_over, always=settings.ray.grow))
         if autoscaling is not None:
             autoscaling.begin(self._shell)
         if running_on:
-            self._run(announce(self._shell, members, address))
+            self._tasks.start(announce(self._shell, members, address))
             for peer, number in self._machine.processes():
                 self._supervisor.watch(peer, number, self._machine.process_of(peer))
-            self._run(self._take_over_actors())
+            self._tasks.start(self._take_over_actors())
         else:
             self._spares.begin()
-        self._run(self._succession.keep_standby(self._standby_actors()))
+        self._tasks.start(self._succession.keep_standby(self._standby_actors()))
         if settings.store.url is not None:
             from actors.lifecycle.cluster_services import ClusterServices
 
@@ -187,9 +189,6 @@ class ActiveCoordinator:
                 lambda: self._machine.reloads.config,
             )
         return address
-
-    def _run(self, work: Coroutine[Any, Any, None]) -> None:
-        self._tasks.append(asyncio.create_task(work))
 
     async def _take_over_actors(self) -> None:
         self._spares.begin(await self._supervisor.spares(self._machine.processes()))
@@ -267,13 +266,6 @@ class ActiveCoordinator:
             known |= {"standby_pid": first.pid, "standby_host": first.host, "standby_hosts": hosts}
         self._machine.process = known
 
-    def hand_over(self) -> bool:
-        """Let the standby on another machine take over at once, and end this process.
-
-        Returns False, and changes nothing, until such a standby is ready and all state is stored.
-        """
-        return self._succession.hand_over()
-
     def _free_slices(self) -> int | None:
         """Return how many more slices fit on the machines in service, or None if Kittiwake started Ray itself."""
         return None if self._own else sum(max(one.free, 0) for one in self._machine.machines.eligible())
@@ -297,8 +289,7 @@ class ActiveCoordinator:
 
     async def end(self) -> None:
         """Let the connection points notify their clients of the shutdown, then stop all broker and spare processes."""
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
         self._nodes.close()
         if self._services is not None:
             await self._services.close()

@@ -74,7 +74,6 @@ class Autoscaling:
         *,
         placeable: Callable[[], int | None] = lambda: None,
         cores: Callable[[], Mapping[str, float] | None] = lambda: None,
-        record: bool = True,
         store: AutoscalerStore | None = None,
         growth: Growth | None = None,
     ) -> None:
@@ -84,7 +83,6 @@ class Autoscaling:
         self._signals_path = directory / SIGNALS
         self._placeable = placeable
         self._count_cores = cores
-        self._record = record
         self._growth = growth
         self._observer = Observer(round(policy.metrics_interval_s * 1000))
         self._memory = read_memory(self._store)  # the controller's state as last saved
@@ -169,8 +167,7 @@ class Autoscaling:
         growth = self._growth
         placeable = self._placeable() if growth is None else growth.planner.placeable(growth.fleet())
         signals = self._observer.signals(self._machine.observed(), placeable=placeable, cores=self._count_cores())
-        if self._record:
-            self._files.submit(self._recorded, now_s, signals)
+        self._files.submit(self._recorded, now_s, signals)
         self._follow()
         before, burst_reason = self._controller.last, self._controller.bursting.reason
         for resizing in self._controller.tick(now_s, signals):

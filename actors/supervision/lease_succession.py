@@ -158,9 +158,6 @@ class LeaseSuccession:
             Identity(OPERATOR, secrets.randbelow(1 << 31), 1),
             self._secret,
             target=Identity(*COORDINATOR_PEER, lease.term),
-            received=lambda _: 0,
-            up=lambda *_: None,
-            frames=lambda *_: None,
             down=lambda *_: closed.set(),
         )
         has_connected = False

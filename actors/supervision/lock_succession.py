@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 from actors.storage.lease import ALIVE_FILE, Candidate, CoordinatorAddress, read_alive_file, run_id, write_alive_file
 from actors.storage.locks import UNSUPPORTED
 from actors.storage.waiting import StoreWait, wait_for_space
-from actors.supervision.standby import NAMES, Standby, other_name
+from actors.supervision.standby import NAMES, keep_local_standby
 from actors.supervision.succession import StandbyActors, wait_for_port
 from cluster.config import Config
 from cluster.errors import KittiwakeError
@@ -119,12 +119,7 @@ class LockSuccession:
             return
         while not actors.may_create():
             await asyncio.sleep(SERVING_S)
-        own, name = self._own, other_name(self._own.actor)
-
-        def on_change(pid: int | None) -> None:
-            actors.on_change([] if pid is None else [own._replace(actor=name, pid=pid)])
-
-        await Standby(name, actors.find, lambda _: actors.make(name, own.node, True), actors.kill, on_change).run()
+        await keep_local_standby(self._own, actors)
 
     def hand_over(self) -> bool:
         return False  # the standby is on the same machine

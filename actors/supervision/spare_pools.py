@@ -56,9 +56,6 @@ class SparePools:
         self._closing = Tasks()
         self._is_open = False
 
-    def __len__(self) -> int:
-        return len(self._anywhere) + sum(map(len, self._pools.values()))
-
     def on(self, node: str) -> int:
         """Return the number of fully loaded spares on a node."""
         return self._pools[node].warm if node in self._pools else 0

@@ -80,9 +80,6 @@ class Spares:
         self._timers: set[asyncio.TimerHandle] = set()
         self._closed = False
 
-    def __len__(self) -> int:
-        return len(self._spares)
-
     @property
     def warm(self) -> int:
         """The number of spare processes that have finished loading."""
@@ -125,10 +122,8 @@ class Spares:
         self._closed = True
         for timer in self._timers:
             timer.cancel()
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        self._tasks.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         actors = [*(actor for _, actor in self._first), *(spare.actor for spare in self._spares.values())]
         self._first, self._spares = [], {}
         await asyncio.gather(*map(self._end, [*actors, *self._unreported.values()]))

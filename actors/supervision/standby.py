@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
-from typing import Any
 
+from actors.storage.lease import Candidate
 from actors.supervision.spares import call
+from actors.supervision.succession import StandbyActors
 from cluster.messages import COORDINATOR
 
 NAMES = (COORDINATOR, f"{COORDINATOR}-2")
@@ -23,55 +23,31 @@ PAUSE_S = 1.0
 log = logging.getLogger("kittiwake")
 
 
-def other_name(name: str) -> str:
-    return NAMES[1 - NAMES.index(name)]
-
-
-class Standby:
-    """Maintains the standby coordinator while `run` is running. The `find`, `make` and `kill` callbacks block.
-
-    Args:
-        find: Returns the actor with the given name, or raises ValueError.
-        on_change: Called with the standby's pid when it is ready, and with None when it is gone.
-    """
-
-    def __init__(
-        self,
-        name: str,
-        find: Callable[[str], Any],
-        make: Callable[[str], Any],
-        kill: Callable[[Any], None],
-        on_change: Callable[[int | None], None],
-    ) -> None:
-        self._name = name
-        self._find = find
-        self._make = make
-        self._kill = kill
-        self._on_change = on_change
-
-    async def run(self) -> None:
-        """Create the standby if it is missing, and replace one that cannot take over. Runs until cancelled."""
-        while True:
-            await asyncio.sleep(PAUSE_S)
-            try:
-                await self._one()
-            except Exception as error:
-                # Either Ray restarts the process, or the next iteration creates a new one.
-                log.debug("no coordinator stands by: %s", error)
-
-    async def _one(self) -> None:
-        """Find or create a standby coordinator, and wait until it ends. One that cannot take over is killed."""
+async def keep_local_standby(own: Candidate, actors: StandbyActors) -> None:
+    """Create the standby if it is missing, and replace one that cannot take over. Runs until cancelled."""
+    standby = own._replace(actor=NAMES[1 - NAMES.index(own.actor)])
+    while True:
+        await asyncio.sleep(PAUSE_S)
         try:
-            actor = await asyncio.to_thread(self._find, self._name)
-        except ValueError:  # the actor does not exist, or Ray no longer restarts it
-            actor = await asyncio.to_thread(self._make, self._name)
-        pid = await call(actor.stands_by)
-        if not pid:
-            with contextlib.suppress(Exception):
-                await asyncio.to_thread(self._kill, actor)
-            return
-        self._on_change(pid)
-        try:
-            await call(actor.last)
-        finally:
-            self._on_change(None)
+            await _keep_one(standby, actors)
+        except Exception as error:
+            # Either Ray restarts the process, or the next iteration creates a new one.
+            log.debug("no coordinator stands by: %s", error)
+
+
+async def _keep_one(standby: Candidate, actors: StandbyActors) -> None:
+    """Find or create a standby coordinator, and wait until it ends. One that cannot take over is killed."""
+    try:
+        actor = await asyncio.to_thread(actors.find, standby.actor)
+    except ValueError:  # the actor does not exist, or Ray no longer restarts it
+        actor = await asyncio.to_thread(actors.make, standby.actor, standby.node, True)
+    pid = await call(actor.stands_by)
+    if not pid:
+        with contextlib.suppress(Exception):
+            await asyncio.to_thread(actors.kill, actor)
+        return
+    actors.on_change([standby._replace(pid=pid)])
+    try:
+        await call(actor.last)
+    finally:
+        actors.on_change([])

@@ -129,7 +129,8 @@ def material(options: argparse.Namespace) -> tuple[list[dict[str, Any]], list[st
 
 
 async def measure(options: argparse.Namespace, directory: str) -> dict[str, Any]:
-    from actors.launch import launch, read_status
+    from actors.clients.admin_client import read_status
+    from actors.launch import launch
     from cluster.config import ClientLimits, ClientPort, Config, Layers, RaySettings
 
     durable = is_durable(options)

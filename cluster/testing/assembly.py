@@ -241,27 +241,6 @@ class Assembly:
         for lane in [lane for lane in self.lanes if peer in lane]:
             del self.lanes[lane]
 
-    def restart_coordinator(self, *, cold: bool = False) -> None:
-        """Restart the coordinator from its saved state, discarding the messages in flight to and from it.
-
-        With `cold`, all other processes restart too.
-        """
-        for peer in list(self.roles) if cold else ():
-            self.stop(peer, self.incarnations[peer])
-        for lane in [lane for lane in self.lanes if COORDINATOR_PEER in lane]:
-            del self.lanes[lane]
-        self._answers.clear()
-        self.touched.discard(COORDINATOR_PEER)
-        self._linked |= {(COORDINATOR_PEER, peer): incarnation for peer, incarnation in self.incarnations.items()}
-        for peer in list(self.roles):
-            self.feed(peer, LaneDown(COORDINATOR_PEER))
-        self.coordinator = Coordinator(self._config, *self.disk.read(), cold=cold, can_share=self._can_share)
-        self._perform_all(COORDINATOR_PEER, self.coordinator.start())
-        for peer in () if cold else list(self.roles):
-            self.feed(COORDINATOR_PEER, LaneUp(peer))
-            self.feed(peer, LaneUp(COORDINATOR_PEER))
-            self.see_flushed(peer)
-
     def _perform_all(self, peer: Peer, instructions: list[Instruction]) -> None:
         for instruction in self.instruct(peer, instructions):
             self.perform(peer, instruction)
@@ -361,20 +340,6 @@ class Assembly:
             if known != self.incarnations.get(receiver):
                 return  # the receiver has died and the sender does not know yet
         self.lanes.setdefault((sender, receiver), deque()).append(message)
-
-    def crash(self, peer: Peer, kept: Callable[[int], int] = lambda count: 0) -> None:
-        """Crash a simulated broker process: its link to the coordinator goes down, and messages to it are lost.
-
-        Args:
-            kept: Given the number of messages that the slice has on a lane, returns how many still arrive.
-        """
-        in_flight = {lane: list(messages) for lane, messages in self.lanes.items() if lane[0] == peer}
-        self.stop(peer, self.incarnations[peer])
-        for lane, messages in in_flight.items():
-            arriving = messages[: kept(len(messages))]
-            if arriving and lane[1] != COORDINATOR_PEER:
-                self.lanes[lane] = deque(arriving)
-        self.feed(COORDINATOR_PEER, LaneDown(peer))
 
     def _disconnect(self, peer: Peer, other: Peer, incarnation: int) -> None:
         self._gone.add((peer, other))

@@ -11,7 +11,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from actors.launch import Broker, launch, read_status
+from actors.clients.admin_client import read_status
+from actors.launch import Broker, launch
 from bench.common.process import free_ports
 from cluster import connect
 from cluster.config import ClientPort, Config, MqttSettings, Timing

@@ -58,6 +58,7 @@ from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
 from tests.sim.client import require
 from tests.sim.exhaustive_machines import Pool, SmallTable
 from tests.support.cluster.contents import table_rows
+from tests.support.cluster.crashes import crash_peer, restart_coordinator_of
 from tests.support.cluster.views import exit_point_of
 
 CP = Peer(CONNECTION_POINT, 0)
@@ -495,14 +496,14 @@ class Graph:
                 self._cut = None
                 self._crashed = True
                 self._tell(f"{COORDINATOR_PEER} dies after {kept} instructions")
-                self._assembly.restart_coordinator()
+                restart_coordinator_of(self._assembly)
             case Move("crash", _, Peer() as peer):
                 self._crashed = True
                 self._tell(f"{peer} dies")
                 if peer == COORDINATOR_PEER:
-                    self._assembly.restart_coordinator()
+                    restart_coordinator_of(self._assembly)
                 else:
-                    self._assembly.crash(peer)
+                    crash_peer(self._assembly, peer)
             case _:
                 raise AssertionError(f"no such move: {move}")
         self._hurry()

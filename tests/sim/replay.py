@@ -54,6 +54,7 @@ from cluster.messages import (
 from cluster.testing.assembly import Assembly
 from cluster.wire.codec import decode_message, encode_message
 from tests.support.clients.inboxes import consume
+from tests.support.cluster.crashes import crash_peer
 
 START_US = 1_750_000_000_000_000
 LAYERS = ("connection_point", "access_point", "matcher", "exit_point")
@@ -286,7 +287,7 @@ class World:
                     log.keep(record)
                     self.records[peer.slot].append(record)
             log.stamps = stamps
-        self.assembly.crash(peer, lambda count: self.rng.randint(0, count))
+        crash_peer(self.assembly, peer, lambda count: self.rng.randint(0, count))
         for wire in [wire for wire in self.wires.values() if wire.peer == peer]:
             wire.client.lose(wire)
         self.assembly.feed(COORDINATOR_PEER, Died(peer, incarnation, "by the test"))

@@ -44,6 +44,7 @@ from cluster.view import View, key_group
 from cluster.wire.columns import u16
 from tests.sim.client import require
 from tests.support.cluster.contents import table_rows
+from tests.support.cluster.crashes import crash_peer, restart_coordinator_of
 from tests.support.cluster.views import fewest_moves, group_holders
 
 if TYPE_CHECKING:
@@ -187,7 +188,7 @@ class Scaling:
         self._world.note("the coordinator is started anew")
         self.starting = []
         self._is_coordinator_dead = False
-        self._world.assembly.restart_coordinator()
+        restart_coordinator_of(self._world.assembly)
 
     def _instruct(self, peer: Peer, instructions: list[Instruction]) -> list[Instruction]:
         """Truncate a role's list of instructions if a crash is due partway through it."""
@@ -234,7 +235,7 @@ class Scaling:
 
     def _crash(self, peer: Peer, kept: Callable[[int], int]) -> None:
         self._count(peer)
-        self._world.assembly.crash(peer, kept)
+        crash_peer(self._world.assembly, peer, kept)
         self._world.role_stopped(peer)
 
     def crash_newcomer(self) -> None:

@@ -125,6 +125,7 @@ from cluster.wire.codec import (
     encode_message,
 )
 from tests.support.cluster.contents import unsynced_writes
+from tests.support.cluster.crashes import crash_peer
 
 FOLDER = Path(__file__).parent
 LAYERS = {"cp": "connection_points", "ap": "access_points", "m": "matchers", "ep": "exit_points"}
@@ -281,7 +282,7 @@ class Player:
         (peer,) = [peer for peer in self.assembly.roles if short(peer) == words[0]]
         incarnation = self.assembly.incarnations[peer]
         self._held = {lane for lane in self._held if words[0] not in lane}
-        self.assembly.crash(peer)
+        crash_peer(self.assembly, peer)
         self.assembly.feed(COORDINATOR_PEER, Died(peer, incarnation, "killed"))
 
     def _operate(self, command: str, arguments: dict[str, Any]) -> None:

@@ -12,7 +12,7 @@ import pytest
 import yaml
 from playwright.async_api import expect
 
-from actors.web.history import History, index
+from actors.web.history import index
 from actors.web.history.devices import crossings_of
 from actors.web.history.timelines import Timeline
 from actors.web.portal.series import Bounds, Measurement, StationSeries
@@ -21,7 +21,7 @@ from cluster.readings.limits import limits_from
 from tests.support.manual import blocks
 from tests.support.manual import page as manual_page
 from tests.support.web.browser import accessibility_findings, opened
-from tests.support.web.history import config_of, reading, write
+from tests.support.web.history import config_of, public_history, reading, write
 from tests.web import trucks
 from tests.web.city_support import FITS, city
 from tests.web.fleet_site import fleet_of, json_when, truck
@@ -157,11 +157,11 @@ def test_repeated_states_and_positions_expire_and_a_roles_past_hides_earlier_one
 
 async def test_a_history_of_the_previous_format_is_readable_and_gains_tracks(tmp_path):
     write(tmp_path, [reading(1, 7), reading(2, 8, lat=41)])
-    with contextlib.closing(History(config_of(tmp_path), ["no2"])) as history:
+    with contextlib.closing(public_history(config_of(tmp_path), ["no2"])) as history:
         await history.catch_up()
     with contextlib.closing(sqlite3.connect(next(tmp_path.glob("history/*.sqlite")))) as database:
         database.executescript("drop table timeline; drop table report; pragma user_version = 1")
-    with contextlib.closing(History(config_of(tmp_path), ["no2"])) as history:
+    with contextlib.closing(public_history(config_of(tmp_path), ["no2"])) as history:
         assert [one.value for one in (await history.past("no2", 60))["Retiro"].measurements] == [7, 8]
         await history.catch_up()
         assert [place for _, place in (await history.track("Retiro", 1)).positions] == [[40.4, -3.7], [41, -3.7]]

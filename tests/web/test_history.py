@@ -22,7 +22,7 @@ import msgspec
 import pytest
 
 from actors.storage.users_file import write_users
-from actors.web.history import History, follower, index, routes
+from actors.web.history import follower, index, routes
 from actors.web.output import attributes_in
 from actors.web.site import Site
 from cluster.output.rows import Row, table_of
@@ -30,14 +30,14 @@ from cluster.readings.reading import Reading
 from cluster.testing import LocalCluster
 from cluster.wire.content import About, Content, content_attributes
 from tests.support.web.browser import served
-from tests.support.web.history import ACCEPTED_US, START, config_of, reading, values, write
+from tests.support.web.history import ACCEPTED_US, START, config_of, public_history, reading, recent, values, write
 
 HOUR, DAY = 3_600, 86_400
 
 
 @pytest.fixture
 def history(tmp_path):
-    with contextlib.closing(History(config_of(tmp_path), ["no2"])) as history:
+    with contextlib.closing(public_history(config_of(tmp_path), ["no2"])) as history:
         yield history
 
 
@@ -91,10 +91,10 @@ async def test_the_publishers_clock_dates_a_reading_without_a_time_only_on_reque
     write(tmp_path, [reading(5, 1), untimed], published_us=START * 10**6)
     write(tmp_path, [untimed | {"station": "no clock"}])
     web = msgspec.convert({"readings": {"time_published": True}}, type(history.config.web))
-    with contextlib.closing(History(msgspec.structs.replace(history.config, web=web), ["no2"])) as asked:
+    with contextlib.closing(public_history(msgspec.structs.replace(history.config, web=web), ["no2"])) as asked:
         for one, buffered_s in ((history, ACCEPTED_US / 1e6), (asked, START)):
             await one.catch_up()
-            times = {found.station: found.time_s for found in await one.recent("no2", 0)}
+            times = {found.station: found.time_s for found in await recent(one, "no2", 0)}
             assert times == {"Retiro": START + 5, "buffered": buffered_s, "no clock": ACCEPTED_US / 1e6}
 
 
@@ -120,11 +120,11 @@ async def test_the_last_readings_of_each_station_are_bounded(tmp_path, history):
     write(tmp_path, [reading(hour * HOUR, hour) for hour in range(30)])
     write(tmp_path, [reading(minute * 60, 5, "Fast") for minute in range(1, 1_000)])
     await history.catch_up()
-    assert sorted(await history.recent("no2", 0)) == [
+    assert sorted(await recent(history, "no2", 0)) == [
         Reading("Fast", "no2", 5, START + 999 * 60, 40.4, -3.7),
         Reading("Retiro", "no2", 29, START + 29 * HOUR, 40.4, -3.7),
     ]
-    assert [one.value for one in await history.recent("no2", DAY)] == [*[5] * 17, *range(6, 30)]
+    assert [one.value for one in await recent(history, "no2", DAY)] == [*[5] * 17, *range(6, 30)]
 
 
 async def test_what_is_no_reading_or_beyond_a_limit_is_left_out(tmp_path, history, monkeypatch, caplog):
@@ -133,17 +133,17 @@ async def test_what_is_no_reading_or_beyond_a_limit_is_left_out(tmp_path, histor
     write(tmp_path, [*odd, reading(3, 7, secret=1), reading(3, 8, "Second")])
     write(tmp_path, [reading(4, 9)], publisher="condition/smog")
     assert await values(history) == [7]
-    assert len(await history.recent("no2", 0)) == 1
-    assert await history.recent("secret", 0) == []
+    assert len(await recent(history, "no2", 0)) == 1
+    assert await recent(history, "secret", 0) == []
     assert "as many stations" in caplog.text
 
 
 async def test_a_device_key_changes_neither_names_nor_the_index_and_a_will_is_no_reading(tmp_path, history):
     will = content_attributes(Content(about=About("will")), 4096)
     write(tmp_path, [reading(1, 4, customer="a"), reading(2, -20, customer="b"), reading(3, 0, customer="a") | will])
-    keyed = History(msgspec.structs.replace(history.config, device_key=("customer", "station")), ["no2"])
+    keyed = public_history(msgspec.structs.replace(history.config, device_key=("customer", "station")), ["no2"])
     await history.catch_up()
-    assert {one.station: one.value for one in await keyed.recent("no2", 0)} == {"Retiro": -20}
+    assert {one.station: one.value for one in await recent(keyed, "no2", 0)} == {"Retiro": -20}
     keyed.close()
 
 
@@ -157,7 +157,7 @@ async def test_visitors_see_only_what_the_pages_user_may_receive_now(tmp_path, h
     permit("(((")
     assert await values(history) == []
     permit("public == true")
-    assert await history.recent("no2", 0) == []
+    assert await recent(history, "no2", 0) == []
     assert await values(history) == [1]
     permit("all", user="somebody-else")
     assert await values(history) == []
@@ -169,21 +169,22 @@ async def test_visitors_see_only_what_the_pages_user_may_receive_now(tmp_path, h
 async def test_a_new_quantity_a_new_output_and_a_damaged_file_are_read_from_the_beginning(tmp_path, history):
     write(tmp_path, [reading(1, 1, o3=50)])
     assert await values(history) == [1]
-    with contextlib.closing(History(config_of(tmp_path), ["no2", "o3"])) as wider:
+    with contextlib.closing(public_history(config_of(tmp_path), ["no2", "o3"])) as wider:
         assert await values(wider, quantity="o3") == [50]
     shutil.rmtree(tmp_path / "output")
     write(tmp_path, [reading(2, 2), reading(3, 3)], accepted_us=ACCEPTED_US + 1)
     assert await values(history) == [1, 2, 3]
     (file,) = (tmp_path / "history").glob("*.sqlite")
     file.write_bytes(b"damaged" * 1_000)
-    assert await history.recent("no2", 0) == []
+    assert await history.past("no2", DAY) == {}
     assert await values(history) == [2, 3]
 
 
 KILLED_WHILE_FILLING = """
 import asyncio, itertools, os, signal, sqlite3, sys
-from actors.web.history import History, follower
+from actors.web.history import follower
 from cluster.config import config_from
+from tests.support.web.history import public_history
 
 folder, fatal, after = sys.argv[1:]
 count, connect = itertools.count(), sqlite3.connect
@@ -198,7 +199,7 @@ def traced(*arguments, **options):
     return database
 
 sqlite3.connect, follower.STEP_ROWS = traced, 70
-asyncio.run(History(config_from({"data_directory": folder, "output": {"path": "output"}}), ["no2"]).catch_up())
+asyncio.run(public_history(config_from({"data_directory": folder, "output": {"path": "output"}}), ["no2"]).catch_up())
 """
 
 
@@ -208,7 +209,7 @@ async def test_sigkill_while_it_fills_loses_and_duplicates_nothing(tmp_path, his
     for statement, after, saved in (("into reading", 100, 70), ("into hour", 30, 210), ("into upto", 1, 280)):
         command = [sys.executable, "-c", KILLED_WHILE_FILLING, tmp_path, statement, str(after)]
         assert subprocess.run(command).returncode == -signal.SIGKILL
-        assert (await history.recent("no2", 0))[0].value == saved
+        assert (await recent(history, "no2", 0))[0].value == saved
     assert await values(history) == list(range(1, 601))
     with index.transaction(next((tmp_path / "history").glob("*.sqlite"))) as opened:
         assert [hour.value for hour in opened.hours(1, 0, 2**60)] == [6 * n + 3.5 for n in range(100)]

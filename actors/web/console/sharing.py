@@ -7,8 +7,9 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Collection, Hashable
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, TypeVar
 
+from actors.web.conditions import ConditionAlarms
 from actors.web.console.access import Caller, Unavailable
 
 IDLE_S = 60.0
@@ -19,13 +20,7 @@ VIEWS_MAX = 200
 log = logging.getLogger("kittiwake.web")
 
 
-class ConsoleView(Protocol):
-    async def run(self) -> None:
-        """Keep the view up to date until cancelled."""
-
-
 T = TypeVar("T")
-V = TypeVar("V", bound=ConsoleView)
 
 
 class SharedAnswers:
@@ -66,24 +61,24 @@ class SharedAnswers:
 
 
 @dataclass(slots=True)
-class _OpenView(Generic[V]):
-    view: V
+class _OpenView:
+    view: ConditionAlarms
     caller: Caller
     task: asyncio.Task[None]
     used_s: float = 0.0
 
 
-class UserViews(Generic[V]):
+class UserViews:
     """Runs one view for each user who is looking, so that no data structure holds the readings of two users.
 
     A user whose permission changes gets a new view.
     """
 
-    def __init__(self, open_view: Callable[[Caller], V]) -> None:
+    def __init__(self, open_view: Callable[[Caller], ConditionAlarms]) -> None:
         self._open_view = open_view
-        self._views: dict[Hashable, _OpenView[V]] = {}
+        self._views: dict[Hashable, _OpenView] = {}
 
-    def of(self, caller: Caller) -> V:
+    def of(self, caller: Caller) -> ConditionAlarms:
         """Return the caller's view, and open it if necessary. Raises Unavailable at the limit."""
         entry = self._views.get(caller.scope)
         if entry is not None and entry.task.done():

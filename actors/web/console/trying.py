@@ -19,7 +19,6 @@ from cluster.errors import FilterError
 from cluster.helpers.turns import in_turns
 from cluster.language import Filter, parse
 from cluster.language.fitting import Seen, fit_of
-from cluster.language.limits import FilterLimits
 from cluster.messages.documents import Document
 from cluster.rules.parsed import ParsedRule
 from cluster.rules.subscription import read_subscription
@@ -36,7 +35,7 @@ LIVE_FRAME_S: Final = 0.25
 
 def read_text(text: str, config: Config) -> tuple[Filter, ParsedRule | None]:
     """Parse a subscription's text or JSON into its filter and rule, under the cluster's limits. Raises FilterError."""
-    limits = FilterLimits(**msgspec.structs.asdict(config.filters), name_bytes=config.client_limits.name_bytes)
+    limits = config.filter_limits
     spelling, rule = read_subscription(text, limits)
     if not spelling.startswith("{"):
         return parse(spelling, limits), rule

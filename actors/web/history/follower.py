@@ -14,7 +14,7 @@ import sqlite3
 import time
 import weakref
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -30,14 +30,14 @@ from actors.web.output import ATTRIBUTE_COLUMNS, attributes_in, microseconds_in,
 from actors.web.portal.extraction import Extractor
 from actors.web.portal.quantities import Quantities
 from actors.web.portal.series import Bounds, Crossing
-from actors.web.users import KnownUsers, Visitor
+from actors.web.users import Visitor
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.helpers.files import stamp_of
 from cluster.helpers.turns import in_turns
 from cluster.payloads.reading_time import EDGE_TIME
 from cluster.readings.limits import Limits
-from cluster.readings.reading import Reading, ReadingColumns
+from cluster.readings.reading import ReadingColumns
 from cluster.users.permission import Permission
 from cluster.wire.results import PUBLISHER_PREFIX
 
@@ -70,16 +70,10 @@ _writing: weakref.WeakValueDictionary[Path, asyncio.Lock] = weakref.WeakValueDic
 
 
 class History:
-    """The past readings that a visitor may see. The default visitor is `web.user`."""
+    """The past readings that a visitor may see."""
 
-    def __init__(
-        self,
-        config: Config,
-        quantities: Collection[str] | Quantities,
-        visitor: Visitor | None = None,
-        limits: Limits | None = None,
-    ) -> None:
-        self.quantities = quantities if isinstance(quantities, Quantities) else Quantities(quantities)
+    def __init__(self, config: Config, quantities: Quantities, visitor: Visitor, limits: Limits) -> None:
+        self.quantities = quantities
         self.zone = ZoneInfo(config.web.readings.timezone)
         self.filling = True
         """Whether the index of past readings is still catching up with the cluster's output log."""
@@ -87,10 +81,10 @@ class History:
         """Called when the index has caught up after it was filling, or has a new quantity."""
         self.config = config
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
-        self.extractor = Extractor(self._columns, self.quantities, limits or Limits())
+        self.extractor = Extractor(self._columns, self.quantities, limits)
         self._needed = frozenset([self._columns.station]) if self.quantities.finds else self.quantities.configured
         """A row without any of these attributes has nothing to index."""
-        self.visitor = visitor or Visitor(KnownUsers(config), config.web.user)
+        self.visitor = visitor
         self._prepared: Path | None = None
         self._positions: tuple[object, dict[int, OutputPosition]] = None, {}
         """The state of the index file when its positions were last read, and those positions."""
@@ -108,14 +102,6 @@ class History:
         """Return a chart of a station's readings over `days` days; see `chart_of`. Raises sqlite3.Error."""
         chart = await self._read(lambda index: chart_of(index, station, quantity, days, until_ms, self.zone))
         return chart or Chart(0, [])
-
-    async def recent(self, quantity: str, seconds: float) -> list[Reading]:
-        """Return each station's recent readings (see `HistoryIndex.recent`), or none if the index is unreadable."""
-        try:
-            return await self._read(lambda index: index.recent(quantity, round(seconds * 1000) or 1, RECENT_MAX)) or []
-        except sqlite3.Error as error:
-            self._warn(f"cannot be read: {error}")
-            return []
 
     async def past(self, quantity: str, seconds: int) -> dict[str, StationPast]:
         """Return what the live map needs of each station's last `seconds`, or nothing if the index is unreadable."""

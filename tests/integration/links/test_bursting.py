@@ -98,7 +98,7 @@ async def test_new_subscribers_go_to_the_cheapest_partner_that_works_and_are_met
         closed = stack.enter_context(socket.socket())
         closed.bind(("127.0.0.1", 0))
         policy = policy_of(overloaded_policy((f"kittiwake://127.0.0.1:{closed.getsockname()[1]}", 5), (partner.url, 2)))
-        autoscaling = Autoscaling(home.coordinator, policy, tmp_path, record=False)
+        autoscaling = Autoscaling(home.coordinator, policy, tmp_path)
         autoscaling.begin(home._shell)
 
         def burst():

@@ -15,6 +15,7 @@ from cluster.connection_point import journal
 from cluster.membership.member import DOWNSTREAM
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, EXIT_POINT, MATCHER, ClientClosed, Died
 from tests.sim.client import require
+from tests.support.cluster.crashes import restart_coordinator_of
 
 TYPICAL_WRITES = {
     **dict.fromkeys(("expiry", "remove-user"), (journal.EndSession,)),
@@ -120,7 +121,7 @@ class Faults:
 
     def restart_coordinator(self):
         self.run.has_outages = True
-        self.assembly.restart_coordinator()
+        restart_coordinator_of(self.assembly)
         self.network.wake()
 
     async def _cut(self):

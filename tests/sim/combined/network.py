@@ -12,6 +12,7 @@ from cluster import messages as m
 from cluster.client import Client
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, DISK_FULL, EXIT_POINT, Peer
 from tests.sim.references import CheckedAssembly
+from tests.support.cluster.crashes import crash_peer
 from tests.support.conversation import SimulatedLoop
 from tests.support.users.tokens import NOW_S
 
@@ -247,7 +248,7 @@ class Network:
         self.wake()
 
     def crash(self, peer):
-        self.assembly.crash(peer, lambda count: 0 if self.crashes_lose_all else self.rng.randint(0, count))
+        crash_peer(self.assembly, peer, lambda count: 0 if self.crashes_lose_all else self.rng.randint(0, count))
         self._cut_all(peer)
         self.wake()
 

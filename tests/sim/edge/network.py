@@ -19,6 +19,7 @@ from cluster.testing.assembly import Assembly
 from cluster.uplink.dating import Now
 from cluster.uplink.machine import Uplink
 from cluster.uplink.store import DiskError
+from tests.support.cluster.crashes import crash_peer
 
 START_US = 1_800_000_000_000_000
 STEP_MS = 100
@@ -74,7 +75,7 @@ class Broker:
         for peer in [peer for peer in self.assembly.roles if peer.layer == layer]:
             for key in [key for key in self.lines if key[0] == peer]:
                 self.lines.pop(key).arrive(None)
-            self.assembly.crash(peer)
+            crash_peer(self.assembly, peer)
 
     def step(self):
         """Let time pass, and run the cluster until it is idle."""

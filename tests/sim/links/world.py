@@ -37,6 +37,7 @@ from cluster.uplink.source import SubscribingSource
 from cluster.wire.retention import REMOVED, WITHDRAWALS_FILTER
 from tests.sim.client import Violation
 from tests.sim.edge.network import MemoryStore
+from tests.support.cluster.crashes import crash_peer
 
 STEP_MS = 100
 EPOCH_US = 1_800_000_000_000_000
@@ -227,7 +228,7 @@ class City:
         if cluster.coordinator.calm and world.happens("slice crashes", 0.008):
             peer = chance.choice(sorted(cluster.roles))
             incarnation = cluster.incarnations[peer]
-            cluster.crash(peer)
+            crash_peer(cluster, peer)
             cluster.feed(COORDINATOR_PEER, Died(peer, incarnation, "crashed"))
         elif cluster.coordinator.calm and world.happens("scalings", 0.008):
             layer = chance.choice(("connection_points", "access_points", "matchers", "exit_points"))

@@ -6,6 +6,7 @@ import contextlib
 from cluster.client import Client
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, Died, Peer
 from cluster.testing import LocalCluster
+from tests.support.cluster.crashes import crash_peer, restart_coordinator_of
 
 OUTAGE_S = 0.1
 """How long after a crash the coordinator learns of it. Clients fail to reconnect several times meanwhile."""
@@ -30,7 +31,7 @@ def crash(local: LocalCluster, peer: Peer) -> None:
     asyncio.get_running_loop().call_later(OUTAGE_S, report)
     for key in [key for key in local._sockets if key[0] == peer]:
         local._sockets[key].cut()
-    local._assembly.crash(peer)
+    crash_peer(local._assembly, peer)
     local._schedule()
 
 
@@ -41,11 +42,11 @@ def gauge(local: LocalCluster, name: str) -> int:
 
 def crash_slice(local, peer):
     """Kill a slice that has no clients."""
-    local._assembly.crash(peer)
+    crash_peer(local._assembly, peer)
 
 
 def restart_coordinator(local):
-    local._assembly.restart_coordinator()
+    restart_coordinator_of(local._assembly)
 
 
 @contextlib.contextmanager

@@ -15,6 +15,7 @@ from cluster.mqtt import packets
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.reader import PacketReader
 from cluster.testing.assembly import Assembly
+from tests.support.cluster.crashes import crash_peer, restart_coordinator_of
 
 
 class KeptClient:
@@ -171,7 +172,7 @@ class MqttWorld:
         for client in self.clients:
             if client.socket and client.socket[0] == peer:
                 client.lose()
-        assembly.crash(peer, lambda count: self.rng.randint(0, count))
+        crash_peer(assembly, peer, lambda count: self.rng.randint(0, count))
 
     def restart(self, *, is_clean=True, connection_points=2):
         """Stop or kill the whole cluster, and start it again. The bytes on their way to the clients are lost."""
@@ -189,7 +190,7 @@ class MqttWorld:
             client.lose()
         layers = replace(assembly._config.layers, connection_points=connection_points)
         assembly._config = replace(assembly._config, layers=layers)
-        assembly.restart_coordinator(cold=True)
+        restart_coordinator_of(assembly, cold=True)
         while len(assembly.serving) < connection_points:
             self.step()
 

@@ -1,8 +1,12 @@
 """Stores readings for the map's history, and reads its charts."""
 
+from actors.web.history.follower import RECENT_MAX, History
+from actors.web.portal.quantities import Quantities
+from actors.web.users import KnownUsers, Visitor
 from cluster.config import config_from
 from cluster.output.disk import LocalDisk
 from cluster.output.rows import Row
+from cluster.readings.limits import Limits
 from tests.support.output.written_rows import write_rows
 
 START = 1_483_228_800
@@ -27,3 +31,13 @@ def write(folder, readings, slot=0, accepted_us=ACCEPTED_US, publisher="city", p
 async def values(history, days=7, quantity="no2"):
     await history.catch_up()
     return [point.value for point in (await history.chart("Retiro", quantity, days)).points]
+
+
+def public_history(config, quantities):
+    """Return the history that `web.user` sees."""
+    return History(config, Quantities(quantities), Visitor(KnownUsers(config), config.web.user), Limits())
+
+
+async def recent(history, quantity, seconds):
+    """Return each station's readings in the `seconds` before its newest one."""
+    return await history._read(lambda index: index.recent(quantity, seconds * 1000 or 1, RECENT_MAX)) or []

@@ -13,6 +13,7 @@ import tomllib
 from collections.abc import Callable, Iterator
 from importlib import import_module
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import ANY
 
@@ -587,7 +588,7 @@ def test_replay_counts_refusals(broker: FakeBroker, tmp_path: Path) -> None:
     assert "2 readings refused" in result.stderr
 
 
-def test_pace() -> None:
+def test_pace(monkeypatch: pytest.MonkeyPatch) -> None:
     class Loop:
         """A loop whose clock moves only by sleeping."""
 
@@ -603,13 +604,13 @@ def test_pace() -> None:
         slept.append(seconds)
         loop.now += seconds
 
+    monkeypatch.setattr("actors.clients.publishing.time", SimpleNamespace(monotonic=loop.time))
+    monkeypatch.setattr("actors.clients.publishing.asyncio", SimpleNamespace(sleep=sleep))
+
     async def collect() -> list[tuple[object, float]]:
         times = [50, "no", None, 60, 60.5, True, 55, 80]
         publications = iter([{"at": at} for at in times])
-        return [
-            (one["at"], loop.now)
-            async for one in paced(publications, 10.0, Times("at").at, clock=loop.time, sleep=sleep)
-        ]
+        return [(one["at"], loop.now) async for one in paced(publications, 10.0, Times("at").at)]
 
     assert asyncio.run(collect()) == [
         (50, 100.0),

@@ -36,6 +36,7 @@ from cluster.mqtt.packets import (
     UnsubscribePacket,
     Will,
 )
+from tests.support.cluster.crashes import crash_peer
 from tests.support.mqtt.many_devices import Fleet
 
 
@@ -76,7 +77,7 @@ class Broker(Fleet):
 
     def crash(self, peer):
         died = Died(peer, self.assembly.incarnations[peer], "killed by the test")
-        self.assembly.crash(peer)
+        crash_peer(self.assembly, peer)
         self.assembly.feed(COORDINATOR_PEER, died)
         self.wait(200)
 

@@ -28,6 +28,7 @@ from cluster.errors import KittiwakeError
 from cluster.messages import COORDINATOR_PEER, Node, Nodes, OperatorRequest, Persist, Send, Spawn, Tick, Witnesses
 from cluster.testing import LocalCluster
 from tests.support.autoscaling import policy, seen
+from tests.support.cluster.crashes import crash_peer, restart_coordinator_of
 from tests.support.conversation import conversation
 from tests.support.selection import slow
 from tests.support.waiting import deadline
@@ -112,14 +113,14 @@ class Site(LocalCluster):
 
     def move_coordinator(self, name):
         self.local = name
-        self._assembly.restart_coordinator()
+        restart_coordinator_of(self._assembly)
 
     def kill(self, name):
         """End a machine's processes. Ray notices ten seconds later."""
         self.dead.add(name)
         for peer in self.on(name):
             incarnation = self._assembly.incarnations[peer]
-            self._assembly.crash(peer)
+            crash_peer(self._assembly, peer)
             self._stop(peer, incarnation)
         if name == self.local:
             self.move_coordinator(min(self.capacity.keys() - self.dead))

@@ -26,6 +26,7 @@ from cluster.mqtt.packets import ConnectPacket, PacketType, Properties, PublishP
 from cluster.mqtt.plain_reading import puback_ids
 from cluster.mqtt.reader import PacketReader
 from cluster.wire.mqtt_state import SentMessage
+from tests.support.cluster.crashes import crash_peer
 from tests.support.mqtt.many_devices import Fleet
 from tests.support.mqtt.steps import acknowledge, publish, tick_all, with_persistent_subscriber
 
@@ -194,7 +195,7 @@ def test_after_a_crash_a_message_keeps_its_packet_identifier_unless_its_segment_
         fleet.wait(100)
     fleet.written.clear()
     incarnation = fleet.assembly.incarnations[fleet.peer]
-    fleet.assembly.crash(fleet.peer)
+    crash_peer(fleet.assembly, fleet.peer)
     fleet.assembly.feed(COORDINATOR_PEER, Died(fleet.peer, incarnation, "test"))
     fleet.settle()
     fleet.assembly.feed(fleet.peer, ClientConnected(0, protocol="mqtt"))

@@ -11,6 +11,7 @@ from cluster.mqtt.packets import ConnackPacket, DisconnectPacket, PublishPacket,
 from cluster.users import document
 from cluster.users.document import User, UsersDocument
 from cluster.users.secrets import stored_secret
+from tests.support.cluster.crashes import restart_coordinator_of
 from tests.support.mqtt.site import PERSISTENT, ROLES, SECRETS, Firmware, Site
 
 SESSIONS = pytest.mark.parametrize("session", [{}, PERSISTENT], ids=["clean", "persistent"])
@@ -60,7 +61,7 @@ class Street(Site):
     def suspend_coordinator(self):
         """Return the function that kills and replaces it."""
         release = self.delay(lambda _, one: one.peer == COORDINATOR_PEER)
-        return lambda: (release(are_lost=True), self.assembly.restart_coordinator(), self.wait(3))
+        return lambda: (release(are_lost=True), restart_coordinator_of(self.assembly), self.wait(3))
 
     def expel(self, device):
         peer, number = device.socket

@@ -30,6 +30,7 @@ from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.reader import PacketReader
 from cluster.mqtt.reasons import Reason
 from cluster.mqtt.topic_aliases import TopicAliases
+from tests.support.cluster.crashes import crash_peer
 from tests.support.mqtt.many_devices import Fleet
 
 
@@ -96,7 +97,7 @@ def test_a_device_with_little_credit_loses_nothing_and_keeps_its_order_while_a_m
         if number == 75:
             matcher = Peer(MATCHER, 0)
             died = Died(matcher, fleet.assembly.incarnations[matcher], "killed")
-            fleet.assembly.crash(matcher)
+            crash_peer(fleet.assembly, matcher)
             fleet.assembly.feed(COORDINATOR_PEER, died)
         for _ in range(rng.randrange(12)):
             fleet.step()

@@ -19,6 +19,7 @@ from cluster.mqtt.reader import KnownTopics, PacketReader
 from cluster.wire.columns import UINT32, UINT64, pack
 from cluster.wire.content import payload_attributes
 from cluster.wire.frames import Acknowledged, Notify, Publish, Unpublish
+from tests.support.cluster.crashes import crash_peer
 from tests.support.mqtt.many_devices import Fleet
 from tests.support.mqtt.steps import connected, tick_all, welcome
 
@@ -150,7 +151,7 @@ def test_batches_of_devices_arrive_once_and_in_order_while_the_cluster_changes(c
             assembly.request(OperatorRequest("scale", msgspec.json.encode({change: 2 if turn == 25 else 1})))
         elif turn in (25, 60):
             died = Died(change, assembly.incarnations[change], "killed")
-            assembly.crash(change)
+            crash_peer(assembly, change)
             assembly.feed(COORDINATOR_PEER, died)
         if rng.random() < 0.6:
             tick_all(fleet)

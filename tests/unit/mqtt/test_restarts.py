@@ -15,6 +15,7 @@ from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, Will
 from cluster.mqtt.publishing import digest_of_will
 from cluster.wire.content import Content, content_attributes
+from tests.support.cluster.crashes import restart_coordinator_of
 from tests.support.mqtt.scripted import WILL, Scripted
 from tests.support.mqtt.world import KeptClient, MqttWorld
 from tests.support.users.tokens import token
@@ -45,7 +46,7 @@ INTERRUPTIONS = {
     "restart": lambda world: world.restart(),
     "crash of all": lambda world: world.restart(is_clean=False),
     "crash of the connection point": lambda world: world.crash(world.assembly.connection_points()[1]),
-    "crash of the coordinator": lambda world: world.assembly.restart_coordinator(),
+    "crash of the coordinator": lambda world: restart_coordinator_of(world.assembly),
     "removal": lambda world: world.scale(connection_points=1),
 }
 

@@ -31,6 +31,7 @@ from cluster.wire import frames
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
 from cluster.wire.columns import UINT32, UINT64, unpack
 from cluster.wire.rounds import unpacked
+from tests.support.cluster.crashes import crash_peer
 from tests.support.mqtt.many_devices import Fleet
 from tests.support.mqtt.steps import tick_all
 from tests.unit.mqtt.slowed_support import expected, limited, readings
@@ -189,7 +190,7 @@ def scale(fleet, **layers):
 def crash(fleet, layer):
     peer = min(peer for peer in fleet.assembly.roles if peer.layer == layer)
     died = Died(peer, fleet.assembly.incarnations[peer], "killed")
-    fleet.assembly.crash(peer)
+    crash_peer(fleet.assembly, peer)
     fleet.assembly.feed(COORDINATOR_PEER, died)
 
 

@@ -24,13 +24,17 @@ class Greeting(asyncio.Protocol):
         transport.write(b"hello")
 
 
+def acceptor_of(protocol: type[asyncio.Protocol]) -> Acceptor:
+    return Acceptor(lambda accepted: asyncio.get_running_loop().connect_accepted_socket(protocol, accepted))
+
+
 def run(work: Coroutine[Any, Any, None]) -> None:
     asyncio.run(work)
 
 
 @asynccontextmanager
 async def acceptor() -> AsyncIterator[tuple[Acceptor, int]]:
-    one = Acceptor(Greeting)
+    one = acceptor_of(Greeting)
     try:
         _, port = await one.bind(LOOPBACK, 0)
         yield one, port
@@ -59,7 +63,7 @@ def test_the_port_is_taken_and_refuses_until_it_is_opened() -> None:
             one.open()
             assert await greeted(port)
             with pytest.raises(OSError, match=f"{LOOPBACK} port {port}: Address already in use"):
-                await Acceptor(Greeting).bind(LOOPBACK, port)
+                await acceptor_of(Greeting).bind(LOOPBACK, port)
 
     run(work())
 
@@ -120,7 +124,7 @@ def test_others_have_a_turn_between_a_few_connections(monkeypatch: pytest.Monkey
                 del transport
                 made.append(turns)
 
-        one = Acceptor(Counting)
+        one = acceptor_of(Counting)
         _, port = await one.bind(LOOPBACK, 0)
         one.open()
         plain = [socket.create_connection((LOOPBACK, port)) for _ in range(10)]
@@ -166,7 +170,7 @@ def test_the_port_is_free_after_close() -> None:
             one.close()
             with pytest.raises(ConnectionRefusedError):
                 await greeted(port)
-            again = Acceptor(Greeting)
+            again = acceptor_of(Greeting)
             assert await again.bind(LOOPBACK, port) == (LOOPBACK, port)
             again.close()
 
@@ -182,7 +186,7 @@ def test_nagle_is_off() -> None:
                 plain = transport.get_extra_info("socket")
                 seen.append(plain.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY))
 
-        one = Acceptor(Looking)
+        one = acceptor_of(Looking)
         _, port = await one.bind(LOOPBACK, 0)
         one.open()
         _, writer = await asyncio.open_connection(LOOPBACK, port)

@@ -7,11 +7,12 @@ from types import SimpleNamespace
 
 from actors.storage import output_writer
 from actors.storage.output_writer import OutputWriter
-from actors.web.history import History, follower
+from actors.web.history import follower
 from cluster.messages import AppendOutput
 from cluster.output import listing
 from cluster.output.manifest import Claim
 from tests.support.output.writer_process import matched
+from tests.support.web.history import public_history
 
 START_S = 1_500_000_000
 
@@ -45,7 +46,7 @@ def run_quietly(config, monkeypatch, seconds, has_reading, each_second=lambda no
     monkeypatch.setattr(OutputWriter, "_guarded", lambda *_: None)  # the clock does the threads' work
     with contextlib.ExitStack() as stack:
         writers = [OutputWriter(config, slot, Claim("run", 1), emit=lambda _: None, failed=print) for slot in (0, 1)]
-        history = History(config, ["n"])
+        history = public_history(config, ["n"])
         for one in (*writers, history):
             stack.callback(one.close)
         with contextlib.suppress(_Over):

@@ -13,7 +13,6 @@ from actors.cli import main
 from actors.commands.output import config_for
 from actors.storage import store_output
 from actors.storage.output_storage import open_storage, output_location
-from actors.web.history import History
 from cluster.config import config_from, load_config
 from cluster.errors import ConfigError
 from cluster.output import s3 as s3_module
@@ -24,7 +23,7 @@ from tests.support.output.records import Story
 from tests.support.output.s3 import config_file, no_ambient_credentials
 from tests.support.output.store import append, seal, take_over
 from tests.support.output.written_rows import write_rows
-from tests.support.web.history import ACCEPTED_US, reading, values
+from tests.support.web.history import ACCEPTED_US, public_history, reading, values
 
 __all__ = ["no_ambient_credentials"]
 
@@ -118,7 +117,7 @@ def test_the_history_is_read_from_s3(s3, tmp_path):
     config = load_config(config_file(tmp_path, s3.endpoint, s3.access_key, s3.secret_key))
     rows = [Row(0, 1, "city", 1, n, None, ACCEPTED_US, ACCEPTED_US, reading(3600 * n, n), [], []) for n in (1, 2)]
     write_rows(open_disk(output_location(config)), 0, rows)
-    with contextlib.closing(History(config, ["no2"])) as history:
+    with contextlib.closing(public_history(config, ["no2"])) as history:
         assert asyncio.run(values(history)) == [1, 2]
 
 

@@ -23,12 +23,12 @@ async def test_one_that_is_taken_is_made_up_for() -> None:
     spares = ray.spares(2)
     assert spares.take() is None
     spares.begin()
-    await _until(lambda: len(spares) == 2)
+    await _until(lambda: len(spares._spares) == 2)
     taken = spares.take()
     assert taken is not None
     assert taken == (taken[0], ray.actors[taken[0]])
-    assert len(spares) == 1
-    await _until(lambda: len(spares) == 2)
+    assert len(spares._spares) == 1
+    await _until(lambda: len(spares._spares) == 2)
     assert sorted(ray.made) == ["spare-1-1", "spare-1-2", "spare-1-3"]
     await spares.close()
     assert len(ray.killed) == 2, "the one that was taken is a slice"
@@ -39,18 +39,18 @@ async def test_one_is_made_up_for_when_what_it_was_taken_for_is_over() -> None:
     ray = Ray()
     spares = ray.spares(1)
     spares.begin()
-    await _until(lambda: len(spares) == 1)
+    await _until(lambda: len(spares._spares) == 1)
     ray.calm = False
     spares.take()
     for _ in range(50):
         await asyncio.sleep(0)
     assert ray.made == ["spare-1-1"]
     ray.calm = True
-    await _until(lambda: len(spares) == 1)
+    await _until(lambda: len(spares._spares) == 1)
     ray.calm = False
     with patch.object(module, "CALM_S", 0.0):
         spares.take()
-    await _until(lambda: len(spares) == 1)
+    await _until(lambda: len(spares._spares) == 1)
     await spares.close()
 
 
@@ -62,11 +62,11 @@ async def test_the_next_incarnation_adopts_warm_spares_and_stops_the_rest() -> N
     found = [("spare-4-1", warm), ("spare-4-2", dead), ("spare-4-3", used), ("spare-4-7", another), ("9", superfluous)]
     spares = ray.spares(4, life=5)
     spares.begin(found)
-    await _until(lambda: len(ray.killed) == 3 and len(spares) == 4)
+    await _until(lambda: len(ray.killed) == 3 and len(spares._spares) == 4)
     assert {id(actor) for actor in ray.killed} == {id(superfluous), id(dead), id(used)}
     assert sorted(ray.made) == ["spare-5-1", "spare-5-2"]
     assert [spares.take(), spares.take()] == [("spare-4-1", warm), ("spare-4-7", another)]
-    await _until(lambda: len(spares) == 4)
+    await _until(lambda: len(spares._spares) == 4)
     assert sorted(ray.made) == ["spare-5-1", "spare-5-2", "spare-5-3", "spare-5-4"]
     await spares.close()
 
@@ -78,7 +78,7 @@ async def test_inherited_spares_are_stopped_if_none_are_configured() -> None:
     former = Actor()
     spares.begin([("spare-4-1", former)])
     await _until(lambda: bool(ray.killed))
-    assert (ray.killed, ray.made, len(spares)) == ([former], [], 0)
+    assert (ray.killed, ray.made, len(spares._spares)) == ([former], [], 0)
     await spares.close()
 
 
@@ -88,7 +88,7 @@ async def test_an_inherited_warm_spare_is_available_without_waiting_for_those_th
     loading, warm = Actor(cold=True), Actor()
     spares = ray.spares(2, life=5)
     spares.begin([("spare-4-1", loading), ("spare-4-2", warm)])
-    await _until(lambda: len(spares) == 2)
+    await _until(lambda: len(spares._spares) == 2)
     await asyncio.sleep(0)
     assert spares.take() == ("spare-4-2", warm), "the warm one first"
     assert spares.take() == ("spare-4-1", loading), "then one that is under way"
@@ -102,10 +102,10 @@ async def test_so_many_are_started_at_once_and_no_more() -> None:
     ray.cold = True
     spares = ray.spares(5)
     spares.begin()
-    await _until(lambda: len(spares) == module.AT_ONCE)
+    await _until(lambda: len(spares._spares) == module.AT_ONCE)
     for count in range(3, 6):
         ray.actors[f"spare-1-{count - 2}"].warm.answer.set_result(True)
-        await _until(lambda: len(spares) == count)  # noqa: B023
+        await _until(lambda: len(spares._spares) == count)  # noqa: B023
         await asyncio.sleep(0)
         assert len(ray.made) == count
     await spares.close()
@@ -116,13 +116,13 @@ async def test_one_that_dies_while_it_waits_is_made_up_for() -> None:
     ray = Ray()
     spares = ray.spares(1)
     spares.begin()
-    await _until(lambda: len(spares) == 1)
+    await _until(lambda: len(spares._spares) == 1)
     ray.actors["spare-1-1"].last.answer.set_exception(RuntimeError("killed"))
-    await _until(lambda: ray.made == ["spare-1-1", "spare-1-2"] and len(spares) == 1)
+    await _until(lambda: ray.made == ["spare-1-1", "spare-1-2"] and len(spares._spares) == 1)
     taken = spares.take()
     assert taken == ("spare-1-2", ray.actors["spare-1-2"])
     ray.actors["spare-1-2"].last.answer.set_exception(RuntimeError("it is a slice that dies: others see to that"))
-    await _until(lambda: len(spares) == 1)
+    await _until(lambda: len(spares._spares) == 1)
     await asyncio.sleep(0)
     assert ray.made == ["spare-1-1", "spare-1-2", "spare-1-3"]
     await spares.close()
@@ -134,7 +134,7 @@ async def test_one_that_does_not_start_is_tried_again_later() -> None:
     ray.reason = "it cannot be warmed"
     spares = ray.spares(1)
     spares.begin()
-    await _until(lambda: bool(ray.actors) and not len(spares) and bool(spares._timers))
+    await _until(lambda: bool(ray.actors) and not len(spares._spares) and bool(spares._timers))
     assert ray.made == ["spare-1-1"], "not at once"
     await spares.close()
 
@@ -159,7 +159,7 @@ async def test_one_too_many_for_the_first_slices_is_a_spare_where_some_are_wante
     spares = ray.spares(1, first=made)
     assert spares.take() == made[0]
     spares.begin()
-    await _until(lambda: len(spares) == 1)
+    await _until(lambda: len(spares._spares) == 1)
     assert spares.take() == made[1]
     await spares.close()
 
@@ -169,10 +169,10 @@ async def test_one_that_cannot_be_reached_is_ended_as_another_takes_its_place() 
     ray = Ray()
     spares = ray.spares(1)
     spares.begin()
-    await _until(lambda: len(spares) == 1)
+    await _until(lambda: len(spares._spares) == 1)
     away = ray.actors["spare-1-1"]
     away.last.answer.set_exception(RuntimeError("The actor is temporarily unavailable"))
-    await _until(lambda: ray.made == ["spare-1-1", "spare-1-2"] and len(spares) == 1 and bool(ray.killed))
+    await _until(lambda: ray.made == ["spare-1-1", "spare-1-2"] and len(spares._spares) == 1 and bool(ray.killed))
     assert ray.killed == [away]
     await spares.close()
 

@@ -6,8 +6,10 @@ import asyncio
 
 import pytest
 
+from actors.storage.lease import Candidate
 from actors.supervision import standby as module
-from actors.supervision.standby import NAMES, Standby, other_name
+from actors.supervision.standby import NAMES, keep_local_standby
+from actors.supervision.succession import StandbyActors
 from tests.support.conversation import conversation
 from tests.unit.actors.supervision.spares_support import _until
 
@@ -54,7 +56,8 @@ class Ray:
             raise ValueError(f"no actor {name}")
         return self.known[name]
 
-    def make(self, name: str) -> Actor:
+    def make(self, name: str, node: str, reserves_cpu: bool) -> Actor:
+        assert (node, reserves_cpu) == ("node", True)
         self.made.append(name)
         self.known[name] = self._to_make.pop(0)
         return self.known[name]
@@ -63,8 +66,12 @@ class Ray:
         self.killed.append(actor)
         self.known.clear()
 
-    def standby(self) -> Standby:
-        return Standby(NAMES[1], self.find, self.make, self.kill, self.told.append)
+    async def keep_standby(self, own: str = NAMES[0]) -> None:
+        def on_change(ready) -> None:
+            self.told.append(ready[0].pid if ready else None)
+
+        actors = StandbyActors(self.find, self.make, self.kill, list, list, lambda: True, on_change)
+        await keep_local_standby(Candidate(own, "node", "host", 1), actors)
 
 
 @pytest.fixture(autouse=True)
@@ -72,15 +79,20 @@ def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PAUSE_S", 0.0)
 
 
-def test_two_names_stand_for_each_other() -> None:
-    assert [other_name(name) for name in NAMES] == [NAMES[1], NAMES[0]]
-    assert other_name(other_name("coordinator")) == "coordinator"
+@conversation
+async def test_two_names_stand_for_each_other() -> None:
+    for own, other in (NAMES, NAMES[::-1]):
+        ray = Ray(Actor(71))
+        running = asyncio.create_task(ray.keep_standby(own))
+        await _until(lambda: ray.told == [71])  # noqa: B023
+        assert ray.made == [other]
+        running.cancel()
 
 
 @conversation
 async def test_it_is_made_once_and_known_as_long_as_it_waits() -> None:
     ray = Ray(Actor(71))
-    running = asyncio.create_task(ray.standby().run())
+    running = asyncio.create_task(ray.keep_standby())
     await _until(lambda: ray.told == [71])
     assert ray.made == [NAMES[1]]
     # Ray restarts the dead actor under the same name, so it is looked up instead of created.
@@ -95,7 +107,7 @@ async def test_it_is_made_once_and_known_as_long_as_it_waits() -> None:
 async def test_it_is_not_known_before_it_waits() -> None:
     slow = Actor()
     ray = Ray(slow)
-    running = asyncio.create_task(ray.standby().run())
+    running = asyncio.create_task(ray.keep_standby())
     await _until(lambda: slow.stands_by.asked)
     assert ray.told == []
     slow.die()  # while it loads
@@ -108,7 +120,7 @@ async def test_it_is_not_known_before_it_waits() -> None:
 async def test_one_on_another_node_is_replaced() -> None:
     elsewhere, here = Actor(0), Actor(9)
     ray = Ray(elsewhere, here)
-    running = asyncio.create_task(ray.standby().run())
+    running = asyncio.create_task(ray.keep_standby())
     await _until(lambda: ray.told == [9])
     assert ray.killed == [elsewhere]
     assert ray.made == [NAMES[1], NAMES[1]]
@@ -118,7 +130,7 @@ async def test_one_on_another_node_is_replaced() -> None:
 @conversation
 async def test_one_that_cannot_be_made_is_tried_again() -> None:
     ray = Ray()
-    running = asyncio.create_task(ray.standby().run())
+    running = asyncio.create_task(ray.keep_standby())
     await _until(lambda: len(ray.made) > 3)
     assert not running.done()
     assert ray.told == []

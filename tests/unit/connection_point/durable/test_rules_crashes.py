@@ -17,6 +17,7 @@ from cluster.client.core.publishing import Offer
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, ClientBytes, ClientConnected, OperatorRequest, Tick
 from cluster.testing.assembly import Assembly
 from cluster.wire.frames import ACKNOWLEDGE_MATCHED
+from tests.support.cluster.crashes import crash_peer
 from tests.support.cluster.durable import LEAVER, OTHER
 from tests.unit.connection_point.durable.rules_support import SUM, TWO
 
@@ -59,7 +60,7 @@ class Handover:
         if self.steps_left == 0 and self.victim in self.assembly.roles:
             for line in [line for line in self.lines if line[0] == self.victim]:
                 self.receive(*line, None)
-            self.assembly.crash(self.victim)
+            crash_peer(self.assembly, self.victim)
 
     def round(self, home):
         """Advance every in-flight message by one hop."""

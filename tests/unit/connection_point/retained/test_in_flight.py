@@ -15,6 +15,7 @@ from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Retain
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.testing import LocalCluster
+from tests.support.cluster.crashes import crash_peer
 from tests.support.cluster.faults import crash, crash_slice, machine_of
 from tests.support.conversation import simulated
 from tests.support.mqtt.many_devices import Fleet
@@ -133,7 +134,7 @@ async def test_values_that_a_crashed_slice_has_lost_arrive_in_order(monkeypatch,
             await asyncio.sleep(0.1)
             await search_until_it_finds_a_value_in_flight(cluster, patch)
             assert not any(one.done() for one in publishing)
-        assembly.crash(Peer(layer, 0))
+        crash_peer(assembly, Peer(layer, 0))
         await asyncio.gather(*publishing)
         assert [n for n, _ in await take(subscription, 2)] == [1, 2]
 

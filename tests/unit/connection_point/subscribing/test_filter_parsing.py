@@ -6,7 +6,7 @@ import queue
 
 import pytest
 
-from actors.runtime.filter_worker import FilterWorker
+from actors.runtime.filter_worker import Worker
 from bench.hostile.attacks import costly_filters
 from cluster.config import Config
 from cluster.connection_point.filters.filter_task import FilterTask
@@ -230,11 +230,11 @@ def test_the_process_gives_the_same_results_and_is_replaced_when_it_dies():
     texts = [*costly_filters(), WIDE, f"{LONG} then when mean(x, 1m) > $limit and y in (1, 2) per cell(lat, lon, 100)"]
     tasks = [FilterTask(text, one, FilterLimits()) for text in texts for one in (EVERYTHING_ALLOWED, office)]
     answers = queue.Queue()
-    with contextlib.closing(FilterWorker(answers.put)) as worker:
+    with contextlib.closing(Worker("parsing filters")) as worker:
 
         def result(task):
-            worker.parse("pza", task)
-            return answers.get(timeout=120).result
+            worker.submit(task, answers.put)
+            return answers.get(timeout=120)
 
         for task in tasks:
             assert comparable(result(task)) == comparable(task.run())
