@@ -42,7 +42,7 @@ class DeliveryComparison:
 class DeliveryTally:
     """Records when each publication was sent and which subscribers received it.
 
-    Every `sample`-th publication is kept, so that the delivered attributes can be checked too.
+    One publication in SAMPLE_EVERY is kept, so that the delivered attributes can be checked too.
     """
 
     def __init__(self, publisher: str, subscribers: int) -> None:

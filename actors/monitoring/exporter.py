@@ -35,7 +35,6 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 
-from cluster.client.address import join_address
 from cluster.config import Metrics
 from cluster.errors import ConfigError
 from cluster.helpers.loopback import EVERYWHERE
@@ -121,7 +120,8 @@ class Exporter(Collector):
             self._server = _Server((settings.host, 0), _Handler)
         self._server.set_app(self._app)
         named = host if settings.host in EVERYWHERE else settings.host
-        self.address = join_address(named, self._server.server_address[1])
+        bound = self._server.server_address[1]
+        self.address = f"[{named}]:{bound}" if ":" in named else f"{named}:{bound}"  # `join_address` would load the SDK
         """The advertised `host:port`."""
         self._open, closing = socket.socketpair()  # closing `_open` wakes the server's thread, which then ends
         self._thread = threading.Thread(target=self._serve, args=(closing,), name="metrics", daemon=True)
