@@ -93,7 +93,7 @@ class Member:
         self._is_answered = True
         self._began_s = self._read_s = self._loop.time()
         self._active_s = self._read_s  # the application's latest read or acknowledgement
-        self._is_waiting = False  # whether its latest read has found nothing, and so may still be going on
+        self.open_reads = 0  # how many of its reads are waiting for a notification
         self._has_progressed = False  # whether it has received or finished anything since the last heartbeat
         self._sent_s = self._due_s = self._lease_s = self._opening_s = self._standby_s = 0.0
         self._lapsed_s = 0.0  # when the lease was last renewed after a gap
@@ -110,7 +110,6 @@ class Member:
         if self._state == "pause":
             self._resume(now_s)
         self._step_within(STEP_S)
-        self._is_waiting = True
         taken: list[Notification] = []
         if not self._has_lease(now_s) or now_s < self._opening_s:
             return taken
@@ -146,7 +145,6 @@ class Member:
                 reader.channel.report_consumed()
             if queue:
                 turns[reader] = None
-        self._is_waiting = not taken
         if not taken and self._state == "busy":
             self._resume(now_s)
         return taken
@@ -344,7 +342,7 @@ class Member:
             self._report_progress()
 
     def _is_in_handler(self) -> bool:
-        return not self._is_waiting and any(map(self._is_handling, self.readers.values()))
+        return not self.open_reads and any(map(self._is_handling, self.readers.values()))
 
     def _makes_others_wait(self, waiting: list[PartitionReader]) -> bool:
         # Without an unfinished notification, the member was only idle, and is about to read what has arrived.

@@ -56,11 +56,14 @@ class MemberSubscription(Subscription):
         if not self._inbox.fetched:  # a blocking stream does not return what it has fetched during a stop
             self._member.acknowledge_handed()
         await self._yield_after_turn()
+        self._member.open_reads += 1
         try:
             while self._channel.stopped or not (taken := self._member.take(limit)):
                 await self._arrival()
         except StopAsyncIteration:
             return []
+        finally:
+            self._member.open_reads -= 1
         self._begin_turn()
         return taken
 

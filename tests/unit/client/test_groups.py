@@ -205,6 +205,19 @@ async def test_the_only_notification_of_a_hung_member_goes_to_another():
 
 
 @simulated
+async def test_a_member_that_hangs_after_a_read_has_timed_out_loses_its_batch():
+    async with LocalCluster() as local:
+        _, hung = await join(local, partitions=1, manual_ack=True, handling_time=2)
+        _, standby = await join(local, partitions=1)
+        await publish(local, [0])
+        batch = [await anext(hung)]
+        with pytest.raises(TimeoutError):
+            batch.append(await asyncio.wait_for(anext(hung), 1))
+        assert numbers(await drain(standby, 10)) == [0]
+        assert batch[0].revoked
+
+
+@simulated
 async def test_a_member_that_waits_in_a_read_is_not_hung():
     async with LocalCluster() as local:
         _, first = await join(local, partitions=1, manual_ack=True, handling_time=2)
