@@ -91,7 +91,8 @@ def digest_of_will(user: str, client_id: str, publication: bytes) -> bytes:
     texts = [will.payload, *("=".join(pair).encode() for pair in will.user_property)]
     # Any other number may be a device's, and so may a time if it is the client id.
     texts = [one if name.encode() in one else _LABELLED.sub(b"\\1\0", _TIME.sub(b"\0", one)) for one in texts]
-    lasting = texts, msgspec.structs.replace(will, payload=b"", user_property=()), bool(_ASSIGNED_ID.fullmatch(name))
+    rest = msgspec.structs.replace(will, about=None, payload=b"", user_property=())  # a restart can change `about`
+    lasting = texts, rest, bool(_ASSIGNED_ID.fullmatch(name))
     return sha256(_encode((user, topic, None if _SPARKPLUG_WILL.search(topic) else lasting))).digest()[:16]
 
 

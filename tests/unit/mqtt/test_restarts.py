@@ -14,7 +14,7 @@ from cluster.messages import ClientBytes
 from cluster.mqtt.encoding import encode
 from cluster.mqtt.packets import DisconnectPacket, PublishPacket, Will
 from cluster.mqtt.publishing import digest_of_will
-from cluster.wire.content import Content, content_attributes
+from cluster.wire.content import About, Content, content_attributes
 from tests.support.cluster.crashes import restart_coordinator_of
 from tests.support.mqtt.scripted import WILL, Scripted
 from tests.support.mqtt.world import KeptClient, MqttWorld
@@ -235,6 +235,11 @@ def test_only_the_times_and_counters_in_a_will_may_change(first, second, is_same
 def digest(topic, client_id="random", **content):
     attributes = content_attributes(Content(**content), 1000) | {"topic": topic}
     return digest_of_will("", client_id, msgspec.msgpack.encode(attributes))
+
+
+def test_a_stored_will_still_matches_after_the_payload_rules_have_changed():
+    marks = None, About("will"), About("will", {"station": "pump"})
+    assert len({digest("pump/state", payload=b"offline", about=about) for about in marks}) == 1
 
 
 @pytest.mark.parametrize(("name", "is_same"), [("seq", True), ("device", False)])
