@@ -27,6 +27,7 @@ from cluster.connection_point.durable_lifecycle.groups import GroupRelay
 from cluster.connection_point.durable_lifecycle.retiring import SinkBarriers
 from cluster.connection_point.filters.filter_quota import FilterQuotas
 from cluster.connection_point.interest.tracker import InterestTracker
+from cluster.connection_point.journal import RemovePublisher
 from cluster.connection_point.login.authentication import Authentication
 from cluster.connection_point.login.availability import Availability
 from cluster.connection_point.login.login import Login
@@ -104,7 +105,9 @@ class Parts:
         channel = self.channel = PeerChannel(incarnation, clock, membership, out)
         counters = self.counters = new_counters()
         gate = self.gate = Gate(key)
-        watermarks = self.watermarks = PointWatermarks(TRACKED_PUBLISHERS)
+        watermarks = self.watermarks = PointWatermarks(
+            TRACKED_PUBLISHERS, lambda publisher: journal.write(RemovePublisher(*publisher))
+        )
         recent = self.recent = Recent()
         client_names = self.client_names = ClientNames(config.output.path is not None)
         clocks = self.clock_sync = ClockSync(

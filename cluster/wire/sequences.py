@@ -134,8 +134,11 @@ class Watermarks:
         self._upto[key] = sequence
         self._upto.move_to_end(key)
         if len(self._upto) > self._limit:
-            self._upto.popitem(last=False)
+            self._evict()
         return True
+
+    def _evict(self) -> None:
+        self._upto.popitem(last=False)
 
     def discard(self, key: Key) -> bool:
         """Stop tracking a publisher, and return whether it was tracked."""
@@ -169,7 +172,7 @@ class Watermarks:
         if current:
             marks[key] = upto
         while len(marks) > self._limit:
-            marks.popitem(last=False)
+            self._evict()
         return duplicates
 
     def take_runs(self, runs: Iterable[tuple[Any, ...]], run_of: Sequence[int], sequences: Sequence[int]) -> set[int]:

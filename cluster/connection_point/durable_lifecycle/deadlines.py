@@ -12,7 +12,6 @@ from typing import Final
 
 from cluster.connection_point.clients.sweep import Sweep
 from cluster.connection_point.durable.session import DurableSession
-from cluster.connection_point.journal import RemovePublisher
 from cluster.connection_point.queue import deduplication
 from cluster.connection_point.queue.interface import SessionQueue
 from cluster.connection_point.queue.silent_publishers import PointWatermarks
@@ -58,8 +57,7 @@ class Deadlines:
         in_memory = [one for one in in_use if not isinstance(one, DurableSession)]
         self._swept, away_ms = [], self._resident_sessions.publisher_away_ms
         if self._watermarks.must_retire(now_ms, away_ms):
-            for key in self._watermarks.retire():
-                self._resident_sessions.journal.write(RemovePublisher(*key))
+            self._watermarks.retire()
             if self._watermarks.must_retire(now_ms, away_ms):
                 return
         for session in (*self, *in_memory):

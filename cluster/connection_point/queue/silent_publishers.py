@@ -13,11 +13,11 @@ Only a recovery puts a watermark ahead, so this happens once per recovery or sta
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Callable, Sequence
 from operator import itemgetter
 from typing import Any
 
-from cluster.connection_point.queue.marks import PUBLISHERS_MAX
 from cluster.helpers.empty import NO_SET
 from cluster.wire.sequences import Key, Watermarks
 
@@ -29,31 +29,38 @@ _origin = itemgetter(0, 1)
 class PointWatermarks(Watermarks):
     """The watermarks that all sessions of a connection point share, unless they have their own marks."""
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, delete_stored: Callable[[Key], None]) -> None:
         super().__init__(limit)
-        self.retired = Watermarks(PUBLISHERS_MAX)
-        self._watched: dict[Key, int] = {}  # the watermarks as they were at `_since_ms`, the oldest last
+        self._delete_stored = delete_stored
+        self.retired = Watermarks(limit)
+        self._watched: deque[Key] = deque()  # the publishers at `_since_ms`
+        self._watched_upto: deque[int] = deque()  # their watermarks at that time
         self._since_ms: int | None = None  # None from a recovery or the start, until a session has marks
 
+    def _evict(self) -> None:
+        key, _ = self._upto.popitem(last=False)
+        self._delete_stored(key)  # it cannot be retired any more, and a restart would bring it back
+
     def recover(self) -> None:
-        self._watched, self._since_ms = {}, None
+        self._watched, self._watched_upto, self._since_ms = deque(), deque(), None
 
     def watch(self, now_ms: int) -> None:
         """Start to measure the publishers' silence. Call this before the expiry period of a session's marks starts."""
         if self._since_ms is None:
-            self._watched, self._since_ms = dict(reversed(self._upto.items())), now_ms
+            # The OrderedDict's own iterators hash each key. For a million, that takes nearly `timing.role_lost_ms`.
+            self._watched, self._watched_upto = deque(dict.keys(self._upto)), deque(dict.values(self._upto))
+            self._since_ms = now_ms
 
     def must_retire(self, now_ms: int, away_ms: int) -> bool:
         """Return whether `retire` has work to do, until when no marks may expire."""
         return bool(self._watched) and self._since_ms is not None and now_ms - self._since_ms > away_ms
 
-    def retire(self) -> list[Key]:
-        """Retire the next few watermarks that have not advanced, and return their publishers."""
-        checked = [self._watched.popitem() for _ in range(min(len(self._watched), CHECKED_PER_SECOND))]
-        silent = [key for key, upto in checked if self.upto(key) <= upto]
-        for key in silent:
-            self.retired.raise_to(key, self._upto.pop(key, 0))
-        return silent
+    def retire(self) -> None:
+        """Retire the next few watermarks that have not advanced."""
+        for _ in range(min(len(self._watched), CHECKED_PER_SECOND)):
+            if self.upto(key := self._watched.popleft()) <= self._watched_upto.popleft():
+                self.retired.raise_to(key, self._upto.pop(key, 0))
+                self._delete_stored(key)
 
     def late(self, runs: Sequence[tuple[Any, ...]], run_of: Sequence[int], sequences: Sequence[int]) -> set[int]:
         """Return the indices of the publications that a retired watermark covers. Call this after `take`."""

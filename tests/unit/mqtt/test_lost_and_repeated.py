@@ -234,6 +234,18 @@ def test_a_late_retransmission_reaches_a_session_that_has_moved(away_s, restarts
     assert numbers(site.device("neighbour", **PERSISTENT)) == copies * [1]
 
 
+def test_a_restart_does_not_bring_back_an_evicted_watermark(monkeypatch):
+    monkeypatch.setattr(parts, "TRACKED_PUBLISHERS", 2)
+    site = HoldingSite(durable=Durable(publisher_away_s=2))
+    site.device("screen", "t", slot=1, **PERSISTENT).drop()
+    site.device("neighbour", "t", **PERSISTENT).drop()
+    site.device("clean", "other")  # the watermarks of its publishers are not stored
+    interrupt_a_publication(site)
+    for number in range(3):
+        site.device(f"other{number}").say(PublishPacket("other", b"0"))
+    assert move_and_retransmit_late(site, restarts=True) == [1]
+
+
 def test_marks_outlast_the_watermarks_of_all_silent_publishers(monkeypatch):
     monkeypatch.setattr(silent_publishers, "CHECKED_PER_SECOND", 1)
     site = HoldingSite(durable=Durable(publisher_away_s=2))
