@@ -105,6 +105,11 @@ class HeldFilters(dict[int, SubscriptionChange]):
         ]
         return account.costs.refusal(changes, "subscriptions")
 
+    def fits_twice(self, limit: int | None) -> bool:
+        """Return whether the quotas allow a second session with the same filters and rules."""
+        forms = {~number: one.normal_form for number, one in self.items() if one.normal_form}  # under unused numbers
+        return self.refusal(forms, limit, {number: self._rule_of(~number) for number in forms}) is None
+
     def set_rule(self, number: int, rule: ParsedRule | None) -> None:
         """Charge a subscription for the rule that it runs from now on."""
         self._charge(number, self[number].normal_form if number in self else None, rule)

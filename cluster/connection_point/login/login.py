@@ -65,6 +65,8 @@ SDK's login timeout. An MQTT login that waits longer is *overdue*.
 """
 OVERDUE_ASK_AGAIN_MS = 1500
 """How often an overdue login asks. A whole fleet may be waiting while the coordinator replaces its home."""
+MOVE_AWAY_MS = 3000
+"""How long a moving SDK client must try other connection points. They may be gone, so it may then move in place."""
 SLOW_LOGIN_US = 400_000
 """The duration of an MQTT login after which its client may have given up, so that its socket is read before CONNACK."""
 
@@ -237,7 +239,8 @@ class Login:
         # A shared port or a load balancer may lead a moving client back here. A takeover would close its subscriptions
         # before the new session has them, so it must try again. An SDK without rules does not say that it is moving.
         may_be_moving = hello.moving or not (hello.folds or hello.durable or connection.is_mqtt)
-        if older is not None and older.was_asked_to_move and may_be_moving and older.instance == hello.instance:
+        is_back = older is not None and older.was_asked_to_move and may_be_moving and older.instance == hello.instance
+        if older is not None and is_back and not self._may_move_in_place(older):
             raise Refusal("unavailable", "the client is moving away from this connection point")
         # Every check that can refuse the login precedes the takeover, so that a refused client does not disconnect the
         # older one.
@@ -249,7 +252,7 @@ class Login:
             self._resident_sessions.refused += 1
             limit, setting = self._durable.session_limit
             raise Refusal("durable", f"{limit} durable sessions live here, the limit ({setting})")
-        if older is not None:
+        if older is not None and not is_back:  # a moving client's old session ends with its handover
             self._older_logins.take_over(older, same_instance=older.instance == hello.instance)
         if is_clean := connection.endpoint.discards_durable_session:
             self._older_logins.end_durable(hello.client_id, connection.login_us)
@@ -267,6 +270,11 @@ class Login:
             if hello.durable:
                 finish = partial(journal.when, journal.present, finish)
             self._takeovers.after_wills(connection.number, hello.client_id, finish, announce)
+
+    def _may_move_in_place(self, older: Session) -> bool:
+        """Return whether a moving client may open its new session beside the old one, and keep all subscriptions."""
+        is_overdue = self._clock.now_ms - (older.asked_to_move_ms or 0) >= MOVE_AWAY_MS
+        return is_overdue and older.subscriptions.held.fits_twice(older.permission.limits.filter_bytes)
 
     def _open_outdated(self, connection: Connection, hello: frames.Hello, *, has_successor: bool) -> None:
         """Close an MQTT login that cannot have its session, after publishing what it has sent without waiting."""

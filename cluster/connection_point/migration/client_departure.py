@@ -77,7 +77,7 @@ class ClientDeparture:
 
     def ask(self, session: Session, addresses: list[str]) -> None:
         """Ask an SDK client to move."""
-        session.was_asked_to_move, self._answers_until_ms = True, self._clock.now_ms + ANSWER_MS
+        session.asked_to_move_ms, self._answers_until_ms = self._clock.now_ms, self._clock.now_ms + ANSWER_MS
         self._out.write(session, frames.Move(addresses))
 
     @property

@@ -357,8 +357,8 @@ class Session:
     context: dict[str, Scalar] = field(default_factory=dict)
     """The client's values for `$name` variables. Update it in place: rules and `durable` share this dict."""
     context_filters: ContextFilters | None = None
-    was_asked_to_move: bool = False
-    """Whether the client was sent Move. It then migrates even if this connection point's removal is cancelled."""
+    asked_to_move_ms: int | None = None
+    """When the client was sent Move. It then migrates even if this connection point's removal is cancelled."""
     arrival: Arrival | None = None
     """Set while a session without a disk is ARRIVING."""
 
@@ -389,6 +389,10 @@ class Session:
     def may_change(self) -> bool:
         """Whether a change of the subscriptions or the context may proceed. Only a durable session's move delays it."""
         return self.durable is None or self.residence.may_change
+
+    @property
+    def was_asked_to_move(self) -> bool:
+        return self.asked_to_move_ms is not None
 
     @property
     def has_successor(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import random
 import struct
@@ -24,6 +25,7 @@ from cluster.messages import CONNECTION_POINT, Peer
 from cluster.testing import LocalCluster
 from cluster.wire.codec import FrameReader, encode_frame
 from cluster.wire.frames import Bye, Consumed, Done, Moved, Notify, Ping, Pong, Skipped
+from tests.support.conversation import simulated
 
 
 def u32(*numbers: int) -> bytes:
@@ -169,6 +171,37 @@ def test_nothing_is_missed_if_the_removal_is_cancelled_during_a_move(is_led_back
                         break
 
     asyncio.run(story())
+
+
+@simulated
+async def test_a_client_that_reaches_no_other_connection_point_moves_within_its_own() -> None:
+    async def refuse(_):
+        await cluster.admin.scale(connection_points=2, wait=False)  # cancels the removal
+        raise ConnectionRefusedError
+
+    async def lead_back(factory):
+        transport = await own(factory)
+        is_back.set()
+        return transport
+
+    is_back = asyncio.Event()
+    async with LocalCluster(connection_points=2) as cluster, cluster.connect("p") as publisher:
+        own = cluster._resolve("in-process:1", "")
+        # With "migrate", a move that may have lost a notification ends the client.
+        async with Client([lead_back], client_id="s", resolve=lambda _: refuse, reconnect="migrate") as client:
+            subscription = await client.subscribe("exists n")
+            await cluster.admin.scale(connection_points=1, wait=False)
+            for number in itertools.count():
+                is_back.clear()
+                await publisher.publish({"n": number})
+                assert (await anext(subscription)).attributes == {"n": number}
+                if client.reconnections and client._connection._former is None:
+                    break
+                if client._connection._protocol.state == "no connection":  # else publish in every step of the move
+                    with contextlib.suppress(TimeoutError):
+                        await asyncio.wait_for(is_back.wait(), 1)
+            await client.publish({"n": -1})
+            assert (await anext(subscription)).attributes == {"n": -1}
 
 
 def test_a_client_that_does_not_reconnect_stays_until_it_is_sent_away() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from cluster.connection_point.login import login
 from cluster.connection_point.migration import client_departure
 from cluster.messages import (
     ACCESS_POINT,
@@ -36,6 +37,7 @@ from cluster.messages import (
     SessionOpened,
     SessionTaken,
     Settled,
+    SubscriptionChange,
     Switch,
 )
 from cluster.view import View
@@ -318,6 +320,21 @@ def test_a_moving_client_cannot_replace_its_own_old_session(says) -> None:
     again = edge.connect()
     edge.say(again, replace(hello("lab 0"), **says))
     assert (edge.bye(again).code, edge.heard(client)) == ("unavailable", [])
+
+
+@pytest.mark.parametrize(("filter_bytes", "is_accepted"), [(20, True), (19, False)])
+def test_a_client_moves_in_place_only_if_its_filters_fit_twice(filter_bytes, is_accepted, monkeypatch) -> None:
+    monkeypatch.setattr(login, "MOVE_AWAY_MS", 0)
+    edge, (client,) = logged_in(1)
+    session = edge.machine.parts.table.by_client_id["lab 0"]
+    session.subscriptions.held[0] = SubscriptionChange(1, 1, bytes(10))
+    limits = replace(session.permission.limits, filter_bytes=filter_bytes)
+    monkeypatch.setattr(session.permission, "limits", limits)
+    tell(edge, MoveClients(["host:1"], 1))
+    tell(edge, Serve(1), drains=True)
+    again = edge.connect()
+    edge.say(again, replace(hello("lab 0"), moving=True, folds=True))
+    assert (client in edge.closed, again in edge.closed) == (False, not is_accepted)
 
 
 def test_a_leaver_goes_when_all_it_sent_is_taken() -> None:
