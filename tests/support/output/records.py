@@ -132,12 +132,12 @@ def rows_of(disk: Disk, stored: int | None = None) -> list[tuple[str, int]]:
 def quick_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     """Write segments in Arrow's format, because Parquet encoding would dominate the run time and is irrelevant here."""
 
-    def encode(tables: Iterable[pa.Table]) -> tuple[bytes, int]:
+    def encode(tables: Iterable[pa.Table]) -> bytes:
         whole = pa.concat_tables(tables)
         sink = pa.BufferOutputStream()
         with pa.ipc.new_stream(sink, whole.schema) as stream:
             stream.write_table(whole)
-        return sink.getvalue().to_pybytes(), len(whole)
+        return sink.getvalue().to_pybytes()
 
     class Opened:
         def __init__(self, source: pa.BufferReader, read_dictionary: None) -> None:

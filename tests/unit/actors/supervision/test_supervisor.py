@@ -411,6 +411,7 @@ async def test_a_new_coordinator_stops_only_the_slice_actors_that_nothing_uses(b
 
 @going
 async def test_the_record_of_a_slice_lasts_until_it_has_stopped_or_its_process_has_ended(bench: Bench) -> None:
+    bench.monkeypatch.setattr("actors.supervision.supervisor.STOP_S", 0.01)  # the stand-in never answers
     actor = await share(bench)
     bench.supervisor.spawn(Peer(MATCHER, 4), 11, "", "", "shared-9")
     await bench.settle()
