@@ -242,7 +242,7 @@ def _external_causes(level: Level, scene: Scene) -> list[str]:
         causes.append(f"a slow disk or store: writes take {_number(write_ms)} ms")
     # A queue's age includes the routing, and for a persistent session the disk.
     if late.get(QUEUES, 0.0) > 2 * (write_ms + late.get(ROUTING, 0.0)):
-        causes.append(f"a slow subscriber: its queue is {_number(late[QUEUES])} ms behind; see `kittiwake clients`")
+        causes.append(f"a slow subscriber: its queue is {_number(late[QUEUES])} ms behind; see the console's Clients")
     return causes
 
 

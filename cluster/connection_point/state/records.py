@@ -298,7 +298,7 @@ class ClientSubscriptions:
 
 @dataclass(slots=True)
 class ClientTraffic:
-    """A session's traffic counters for `kittiwake clients`. The outbox counts non-durable notifications."""
+    """A session's traffic counters for `Admin.clients`. The outbox counts non-durable notifications."""
 
     published: int = 0
     durable_sent: int = 0
