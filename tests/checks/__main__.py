@@ -17,7 +17,7 @@ from tests.checks.record import Record, Result, open_record
 from tests.checks.runner import run_chunks
 from tests.checks.source import Source
 from tests.checks.work_tree import WorkTree, work_trees
-from tests.support.scheduling import HEAVY, PROCESSES
+from tests.support.scheduling import PROCESSES
 
 FRESH_SEEDS = range(10**6, 10**9)
 
@@ -48,7 +48,8 @@ def release(parts: tuple[str, ...], first: int | None, retry: bool) -> None:
         tests = [] if parts == ("seeds",) else plan.marked_chunks("slow", trees[0])
         planned = dict.fromkeys([*failed, *plan.seed_chunks(first), *tests])
         chunks = [one for one in planned if one.part in (parts or plan.PARTS)]
-        chunks.sort(key=lambda one: (one not in failed, record.seconds_of(one), one.load in HEAVY))
+        # The simulations come last, so that they are left to fill the idle time beside Spark and Ray.
+        chunks.sort(key=lambda one: (one not in failed, one.load, record.seconds_of(one)))
         earlier = {one: record.results_of(one, source) for one in chunks}
         due = [one for one in chunks if not earlier[one] or (retry and not earlier[one][-1].has_passed)]
         click.echo(f"Commit {source.commit[:8]}, seeds from {first}: {len(due)} of {len(chunks)} chunks to run.")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import math
 import shlex
 import signal
@@ -17,7 +18,7 @@ from tests.checks.plan import Chunk
 from tests.checks.record import Record, Result
 from tests.checks.work_tree import WorkTree
 from tests.support.processes import end
-from tests.support.scheduling import may_overlap
+from tests.support.scheduling import HEAVY, Load, may_overlap, take_lowest_priority
 
 SEEDS_TIMEOUT_S = 1200
 TESTS_TIMEOUT_S = 3600
@@ -30,7 +31,7 @@ class RunningChunk:
         self.chunk = chunk
         self.tree = tree
         tree.reset_access_times()
-        self._began_s = time.monotonic()
+        self._began_s = self._unhindered_s = time.monotonic()
         command = [tree.python, "-u", "-m", *shlex.split(chunk.command), *["--durations=10"] * chunk.is_pytest]
         prefix = time.strftime("%Y%m%d-%H%M%S-")
         with tempfile.NamedTemporaryFile(dir=folder, prefix=prefix, suffix=".log", delete=False) as log:
@@ -44,14 +45,20 @@ class RunningChunk:
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
+                preexec_fn=take_lowest_priority if chunk.load == Load.SIMULATED else None,
             )
+
+    def runs_beside(self, other: Chunk) -> None:
+        """Restart the time limit of a simulation that may get no CPU time."""
+        if self.chunk.load == Load.SIMULATED and other.load in HEAVY:
+            self._unhindered_s = time.monotonic()
 
     def result(self) -> Result | None:
         """Return the result, or None while the chunk runs. A chunk that hangs is stopped, and fails."""
         seconds = time.monotonic() - self._began_s
         code = self._process.poll()
         if code is None:
-            if seconds < (TESTS_TIMEOUT_S if self.chunk.is_pytest else SEEDS_TIMEOUT_S):
+            if time.monotonic() - self._unhindered_s < (TESTS_TIMEOUT_S if self.chunk.is_pytest else SEEDS_TIMEOUT_S):
                 return None
             self.stop()
             with open(self._log, "a") as log:
@@ -79,6 +86,8 @@ def run_chunks(chunks: list[Chunk], record: Record, trees: list[WorkTree], until
                     waiting.remove(chunk)
                     running.append(RunningChunk(chunk, free[0], record.folder))
             time.sleep(0.05)
+            for one, other in itertools.permutations(running, 2):
+                one.runs_beside(other.chunk)
             for one in list(running):
                 if result := one.result():
                     running.remove(one)

@@ -13,6 +13,7 @@ from tests.checks.plan import Chunk
 from tests.checks.record import Result, open_record
 from tests.checks.work_tree import WorkTree
 from tests.support.manual import ROOT
+from tests.support.scheduling import Load
 
 SIMULATOR = """
 import os, subprocess, sys, time
@@ -167,6 +168,15 @@ def test_earlier_failures_run_first_and_then_the_shortest_chunks(check, monkeypa
             record.add(Result(f"fake {name} --first {first}", "another source", has_passed, seconds, "log"))
     check("release --first 7")
     assert [line[0] for line in (tmp_path / "ran").read_text().splitlines()] == ["c", "b", "a"]
+
+
+def test_a_simulation_runs_beside_ray_at_the_lowest_priority(check, monkeypatch):
+    edit("ray_test.py", "import os, time\nwhile not os.path.getsize(os.environ['RAN']): time.sleep(0.01)")
+    edit("simulation.py", "import os\nprint(os.nice(0), file=open(os.environ['RAN'], 'a'))")
+    monkeypatch.setattr(plan, "seed_chunks", lambda _: [Chunk("simulation"), Chunk("ray_test")])
+    monkeypatch.setattr(plan, "load_of", {"simulation": Load.SIMULATED, "ray_test": Load.RAY}.get)
+    result, ran = check("release")
+    assert (result.exit_code, ran) == (0, ["19"])
 
 
 def test_a_chunk_that_hangs_fails(check, monkeypatch):

@@ -62,8 +62,18 @@ def load_of(path: str) -> Load:
 
 
 def may_overlap(*loads: Load) -> bool:
-    """Return whether two tests may run at the same time, at the same priority."""
-    return Load.RAY not in loads and (Load.SPARK not in loads or Load.SIMULATED in loads)
+    """Return whether two tests may run at the same time, if simulations have the lowest priority."""
+    return Load.SIMULATED in loads or HEAVY.isdisjoint(loads)
+
+
+def take_lowest_priority() -> None:
+    os.nice(LOWEST_PRIORITY)
+    # Linux may share the CPU equally between sessions first, and some tests start Ray in another session.
+    with contextlib.suppress(OSError):
+        os.setsid()
+    with contextlib.suppress(OSError):
+        if os.getsid(0) == os.getpid():
+            Path("/proc/self/autogroup").write_text(str(LOWEST_PRIORITY))
 
 
 def _failed_files(config, names):
@@ -103,8 +113,7 @@ class LoadScheduling(LoadScopeScheduling):
             return False
         others = [tests for other, work in self.assigned_work.items() if other is not node for tests in work.values()]
         beside = {load_of(name) for tests in others for name, is_done in tests.items() if not is_done}
-        own, beside = set(map(load_of, self.workqueue[scope])) - {Load.SIMULATED}, beside - {Load.SIMULATED}
-        return not own or not beside or HEAVY.isdisjoint(own | beside)
+        return all(may_overlap(own, other) for own in set(map(load_of, self.workqueue[scope])) for other in beside)
 
     def mark_test_complete(self, node, item_index, duration=0):
         super().mark_test_complete(node, item_index, duration)
@@ -162,11 +171,7 @@ def pytest_collection_modifyitems(config, items):
 def pytest_runtest_setup(item):
     # The priority cannot be raised again, but the second process gets only simulations from here on.
     if _is_second_process(item.config) and load_of(item.nodeid) == Load.SIMULATED and os.nice(0) < LOWEST_PRIORITY:
-        os.nice(LOWEST_PRIORITY)
-        # Linux may share the CPU equally between sessions first, and some tests start Ray in another session.
-        with contextlib.suppress(OSError):
-            os.setsid()
-            Path("/proc/self/autogroup").write_text(str(LOWEST_PRIORITY))
+        take_lowest_priority()
 
 
 @pytest.hookimpl(tryfirst=True)
