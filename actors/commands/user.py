@@ -129,7 +129,7 @@ user.add_command(apply)
     "listeners",
     metavar="NAME",
     multiple=True,
-    help="Allow the user only on this listener: a name from mqtt.listeners, mqtt (mqtt.port) or sdk. Repeatable.",
+    help="Allow the user only on this listener: one of mqtt.listeners, mqtt (mqtt.port), sdk or http. Repeatable.",
 )
 @click.option(
     "--attribute",
