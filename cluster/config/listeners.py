@@ -178,7 +178,7 @@ class MqttSettings(Settings, frozen=True):
     If there are `listeners`, null opens only those.
     listeners: More MQTT ports, each like `{host: 0.0.0.0, port: 8883, tls: {certificate: FILE, key: FILE}}`.
     origins: Origins allowed for WebSocket clients, such as `https://dashboard.example`. `*` allows all. Pages served
-    from the broker's own host are always allowed.
+    from the broker's own host need no entry, except behind a proxy on that host.
     where: The first topic level that introduces a content filter, as in `where/no2 > 40/air/#`. An empty string
     disables this prefix.
     filter_suffix: Whether `?` in a subscription can start a content filter, as in `air/28?no2 > 40`.
