@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from actors.clients.admin_client import admin_of
+from actors.clients.admin_client import admin_of, read_status
 from actors.process.release import RELEASE
 from actors.startup import interrupting
 from actors.startup.addresses import client_addresses, member_addresses
@@ -59,6 +59,18 @@ from cluster.readings.devices import with_devices
 if TYPE_CHECKING:
     from actors.startup.replacement import Replacement
 
+__all__ = [
+    "Broker",
+    "broker_of",
+    "follow",
+    "init_ray",
+    "join_output",
+    "launch",
+    "prepare_environment",
+    "read_status",
+    "start_cluster",
+    "with_policy",
+]
 
 log = logging.getLogger("kittiwake")
 RAY_ANSWERS_S = 5.0
