@@ -212,10 +212,20 @@ FAULTS = {
     "the machine": lambda site: site.kill("b"),
     "the coordinator's machine": lambda site: site.kill("a"),
 }
+DRAIN_WRITES = 15
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("writes", [2, 5, *map(slow, (0, 1, 3, 4, *range(6, 16)))])
+@conversation
+async def test_the_faults_follow_every_write_of_a_drain(monkeypatch):
+    async with Site(monkeypatch) as site, site.load():
+        before = site.writes
+        await site.admin.drain("ip-b")
+        assert site.writes - before == DRAIN_WRITES
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("writes", [2, 5, *map(slow, (0, 1, 3, 4, *range(6, DRAIN_WRITES)))])
 @pytest.mark.parametrize("fault", FAULTS)
 @conversation
 async def test_a_drain_ends_with_the_same_sizes_whatever_fails(monkeypatch, fault, writes):
