@@ -14,6 +14,7 @@ from cluster.errors import KittiwakeError
 from cluster.mqtt.packets import PubackPacket, PublishPacket, TopicRequest
 from cluster.output.disk import LocalDisk
 from cluster.output.extent import read_extent
+from cluster.output.pairing import name_log
 from tests.support.brokers.edge_commands import edge, status_when, write
 from tests.support.mqtt.device import Device
 from tests.support.waiting import deadline, take, until
@@ -93,6 +94,8 @@ def prepare(folder):
 def damaged_copy(prepared, data, ending, kind, damage):
     """Copy the directory, damage its files of one kind, and return the names by which the status may call them."""
     shutil.copytree(prepared / ending, data)
+    if kind.endswith("id-*"):  # without its ID, a log is known by its place, and the copy has changed that too
+        name_log(out := LocalDisk(data / "out"), out, 0)
     files = list(data.glob(kind))
     assert files, kind
     for file in files:
