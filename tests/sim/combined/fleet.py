@@ -3,7 +3,8 @@
 * A connection gets each message once and in order, and its rule counts each once. Without a crash or a cut, that
   includes QoS 0. A cut is a crash of a connection point, a broken connection, or a socket that cannot be passed.
 * Without a cut, a plain TCP device is never disconnected, and a clean subscriber only by scaling.
-* A will is published at most once, and never for a connection that is still open.
+* A will is published at most once, unless a crash loses the deletion of its stored copy, and never for a connection
+  that is still open.
 * Without a cut, it is published if the device dies or stays away, and not if we disconnected it and it returns.
 """
 
@@ -15,6 +16,7 @@ from collections import Counter
 from math import inf
 
 from cluster.mqtt import packets
+from cluster.wire.mqtt_state import WILL_BIT
 from tests.sim.client import require
 from tests.sim.combined.devices import MqttClient
 from tests.sim.combined.messages import Message
@@ -57,9 +59,16 @@ class Fleet:
             self._replayed.add(number)
 
     async def _watch(self, subscription):
+        run, live_at = self.run, {}
         async for one in subscription:
-            self.run.note(f"the will {one.content} is published")
-            require(one.redelivered or not self.wills[one.content], f"will: {one.content} is published twice")
+            run.note(f"the will {one.content} is published")
+            is_expected = not self.wills[one.content]
+            if not one.instance & WILL_BIT:
+                live_at.setdefault(one.content, run.now)
+            elif (at := live_at.pop(one.content, None)) is not None:
+                # A clean session's stored copy is deleted after the publication. Disks stall for under a second.
+                is_expected = run.crashes and any(at <= crash < at + 1 for crash in run.upheavals)
+            require(one.redelivered or is_expected, f"will: {one.content} is published twice")
             self.wills[one.content] += 1
 
     def _missing(self):
