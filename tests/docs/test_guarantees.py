@@ -15,6 +15,7 @@ DURABLE = "unit/connection_point/durable/test_cluster"
 SHOWN_BY = {
     "A session ends with its connection": [
         (CASES, "a_clean_session_misses_what_is_published_while_it_is_away"),
+        (CASES, "each_subscribe_brings_the_retained_messages_again"),
         ("unit/mqtt/test_moving_a_fleet", "a_slow_clean_subscriber_gets_its_queue_before_it_must_reconnect"),
         ("unit/mqtt/test_restarts", "a_will_that_is_dropped_for_another_client_id_is_counted_and_logged"),
         (SDK_CASES, "a_rule_loses_its_state_with_an_ordinary_session"),
@@ -96,6 +97,7 @@ SHOWN_BY = {
     ],
     "A crash interrupts a message that is not yet acknowledged to its publisher": [
         (CASES, "a_subscription_that_is_opened_before_the_retransmission_misses_it"),
+        (CASES, "the_next_clean_session_gets_an_unacknowledged_message_again"),
         (CASES, "a_shared_subscription_gets_an_unacknowledged_message_twice"),
         (CASES, "a_crash_undoes_a_retained_value_that_was_seen_but_not_acknowledged"),
         ("unit/mqtt/test_login_order", "a_restored_will_does_not_follow_a_clean_start"),

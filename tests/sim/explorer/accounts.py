@@ -6,6 +6,7 @@ from math import inf
 
 from tests.sim.client import require
 from tests.sim.combined.ledger import Account, Delivery
+from tests.sim.combined.messages import number_in
 from tests.sim.combined.roles import BOSS
 
 SESSION_ENDS = "A session ends with its connection"
@@ -16,8 +17,10 @@ EXCEPTIONS = {
     "cannot be passed": SESSION_ENDS,
     "forwarded": SESSION_ENDS,
     "cut off": SESSION_ENDS,
+    "past again": SESSION_ENDS,
     "opened before": INTERRUPTED,
     "shared repeat": INTERRUPTED,
+    "next session": INTERRUPTED,
     "redelivered": "The receiver's acknowledgement is lost",
     "quota": "A queue is full",
 }
@@ -38,6 +41,7 @@ class Subscribed(Account):
         self._prefix, self._is_complete, self._drops = prefix, is_complete, drops
         self._excused_from, self._excused_until, self._opened, self._seen = inf, -inf, inf, {}
         self._early, self._recent = set(), set()
+        self._requests, self._former, self._last_before = 0, set(), {}
         self.since = -inf if is_complete else inf
 
     def excuse(self, exception, since=-inf):
@@ -52,6 +56,34 @@ class Subscribed(Account):
             self._run.excuse(self.name, exception)
         (self._recent if self._run.is_playing else self._early).add(identity)
         return identity not in self._early
+
+    def subscribe_again(self):
+        """Begin an MQTT client's next subscription, which knows nothing of what the former ones have received."""
+        self._requests += 1
+        self._former = {message for message, _ in self.got}
+        self._last_before, self._last = self._last_before | self._last, {}
+
+    def _excuses_late(self, message):
+        """Return whether a message may follow the former subscription's messages, as a retransmission does."""
+        if is_excused := self._run.was_interrupted(message):
+            self._run.excuse(self.name, "next session")
+        return is_excused
+
+    def _excuses_repeat(self, delivery):
+        """Return whether a message may come once more, because its other copies were for former subscriptions."""
+        if self._requests < 2 or delivery.payload is None:  # a rule's results have no payload here, and never repeat
+            return False
+        message = self._ledger.messages[number_in(delivery.payload)]
+        is_first, self._former = message in self._former, self._former - {message}
+        if self._is_complete and 0 < self.got[message, 0] < self._requests:
+            self._run.excuse(self.name, "past again")
+            return True
+        return is_first and self._excuses_late(message)
+
+    def _check_order(self, message, is_initial, text):
+        last = self._last_before.get(message.stream, 0)
+        require(is_initial or last <= message.number or self._excuses_late(message), f"order: {text} after #{last}")
+        super()._check_order(message, is_initial, text)
 
     def confirm(self):
         super().confirm()
@@ -84,7 +116,7 @@ class Subscribed(Account):
     def receive(self, delivery, once):
         """Check a delivery, and return its message. `once` is the reason why it cannot be a duplicate, or ""."""
         with self._run.blaming(self.name):
-            message, _ = self.take(delivery, 0, once)
+            message, _ = self.take(delivery, 0, "" if self._excuses_repeat(delivery) else once)
             require(message.topic.startswith(self._prefix), f"leak: {self.name} gets #{message.number}")
             # The ledger checks no order for a group or for retained messages.
             if self.got[message, 0] == 1 and (line := self._line_of(message, delivery)):

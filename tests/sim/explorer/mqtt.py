@@ -134,7 +134,7 @@ class Subscriber(Connected):
     late: it subscribes after the first messages, and gets them as retained messages or with `since`.
     """
 
-    _has_subscribed, _requests = False, 0
+    _has_subscribed = False
 
     def __init__(self, site, name, prefix="t/p", *, where="", share="", qos=1, window=None, late=False, **options):
         self.phase = "joining" if options.pop("joins", False) else "late" if late else "first"
@@ -160,7 +160,7 @@ class Subscriber(Connected):
         if not connection.is_resumed:
             self._unreleased.clear()
         if not (connection.is_resumed and self._has_subscribed):
-            self._requests += 1
+            self.account.subscribe_again()
             if not await self._ask(connection, packets.SubscribePacket(1, (self._request,))):
                 return
             self._has_subscribed = True
@@ -188,12 +188,12 @@ class Subscriber(Connected):
             connection.send((packets.PubrecPacket if packet.qos == 2 else packets.PubackPacket)(packet.packet_id))
 
     def _once(self, packet):
-        """Return why a packet cannot be a duplicate. The protocol allows one with DUP, and after another SUBSCRIBE."""
-        if self.account.is_group and self.site.crashes:
-            was_acknowledged = self.site.ledger.messages[number_in(packet.payload)].answered < self.site.crashed_at
-            if not was_acknowledged and self.account.may_repeat(packet.payload, "shared repeat"):
-                return ""
-        may_repeat = self._requests > 1 or (len(self.connections) > 1 and packet.qos == 1 and packet.duplicate)
+        """Return why a packet cannot be a duplicate. The protocol allows one with DUP after a reconnect."""
+        site = self.site
+        is_interrupted = self.account.is_group and site.was_interrupted(site.ledger.messages[number_in(packet.payload)])
+        if is_interrupted and self.account.may_repeat(packet.payload, "shared repeat"):
+            return ""
+        may_repeat = len(self.connections) > 1 and packet.qos == 1 and packet.duplicate
         return "" if may_repeat else f"with QoS {packet.qos}"
 
     def _take(self, packet, once):

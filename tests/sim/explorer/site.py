@@ -155,6 +155,10 @@ class Site(Run):
             self.note(f"{name} is excused: {exception}")
             self.excuses.add((name, exception))
 
+    def was_interrupted(self, message):
+        """Return whether a process has crashed before the message was acknowledged to its publisher."""
+        return bool(self.crashes) and message.answered >= self.crashed_at
+
     # Steps and faults -------------------------------------------------------------------------------------------------
 
     def _relayed(self, channel, _, message):

@@ -83,6 +83,12 @@ def test_a_clean_session_misses_what_is_published_while_it_is_away(session, expe
     assert numbers(screen) == expected
 
 
+def test_each_subscribe_brings_the_retained_messages_again():
+    site = Site()
+    site.device("sensor").say(message(1, retain=True))
+    assert numbers(site.device("screen", "t", "t")) == [1, 1]
+
+
 def test_the_messages_of_a_member_whose_session_ends_go_to_no_other():
     site = Site()
     site.device("first", "$share/g/t", **PERSISTENT).drop()
@@ -301,6 +307,18 @@ def test_a_subscription_that_is_opened_before_the_retransmission_misses_it():
     late = site.device("late", "t")
     retransmit(site)
     assert (numbers(early), numbers(late)) == ([1], [])
+
+
+def test_the_next_clean_session_gets_an_unacknowledged_message_again():
+    site = HoldingSite()
+    site.device("neighbour", "t")
+    before = site.device("screen", "t", slot=1)
+    site.hold_output_to(FIRST)
+    site.device("sensor", slot=1, **PERSISTENT).say(message(1, 2))
+    site.crash_second()
+    after = site.device("screen", "t", slot=-1)
+    retransmit(site)
+    assert (numbers(before), numbers(after)) == ([1], [1])
 
 
 def test_a_shared_subscription_gets_an_unacknowledged_message_twice():
