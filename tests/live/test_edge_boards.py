@@ -1,4 +1,7 @@
-"""A real Prometheus scrapes `kittiwake edge`, which has an MQTT client, a condition, a failing sink and no uplink."""
+"""A real Prometheus scrapes `kittiwake edge`.
+
+It has an MQTT client, a condition, a failing sink, a worker group that reads nothing, and a disconnected uplink.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ import pytest
 
 from bench.common.brokers import command_process
 from bench.common.process import free_ports
+from cluster import connect
 from configs.grafana.rendering import render
 from tests.live.prometheus_server import PROGRAM, SCRAPE_S, prometheus
 from tests.live.support import EXPRESSIONS, has_data, until
@@ -29,6 +33,9 @@ POSITIVE = (
     "rules: Keys A",
     "rules: Sinks that cannot deliver A",
     "rules: Failed attempts A",
+    "rules: Backlog A",
+    "rules: Age of the backlog A",
+    "rules: Members A",
     "edges: Disconnected A",
     "edges: Waiting readings A",
     "edges: Outbox in use A",
@@ -68,7 +75,12 @@ async def watch(directory, server, port, refusing):
                 await device.publish("trucks", payload, qos=1)
             await asyncio.sleep(0.2)
 
-    async with command_process("edge", str(directory), **keys), aiomqtt.Client("127.0.0.1", port + 2) as device:
+    async with (
+        command_process("edge", str(directory), **keys) as (_, url),
+        aiomqtt.Client("127.0.0.1", port + 2) as device,
+        connect(url) as member,
+        member.subscribe("exists truck", group="billing", durable=True),
+    ):
         publishing = asyncio.create_task(publish(device))
         try:
             await asyncio.wait_for(until(lambda: not any(wrong()), "panels without data"), 30)

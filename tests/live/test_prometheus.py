@@ -53,7 +53,8 @@ NOT_HERE = {
     *(metric.name for metric, _ in UPLINK_METRICS),
 }
 """Metrics that may be absent, because the run is too short for the autoscaler's model and the cluster has no TLS.
-It has no sink or uplink either; test_edge_boards.py covers those. If they are exported, their queries must return data.
+It has no sink, worker group or uplink either; test_edge_boards.py covers those. If they are exported, their queries
+must return data.
 """
 OCCASIONAL = ("transitions: Requested change A", "autoscaler: Serial fraction (Karp and Flatt) A")
 """Queries that have data only if a scrape falls into a scaling operation, or if the load is high enough."""
