@@ -63,6 +63,7 @@ BROKER = tuple(
 BOUNDED = {
     "Busiest._counts",
     "Busiest._uncounted",
+    "ClientSubscriptions.retained_in_flight",  # RETAINED_IN_FLIGHT_MAX
     "ConnectionPoint.answered",
     "ContextFilters._delivered",
     "RuleSubscription.taken",
@@ -81,7 +82,7 @@ BOUNDED = {
     "Waits.acknowledged",  # TIMED_MAX; only a real shell empties it
 }
 """Histories and caches that are left out, because they have a limit that a run is too short to reach."""
-MARKS = ("Watermarks.", "WrittenMarks.", "Ranges.")
+MARKS = ("Watermarks.", "PointWatermarks.", "WrittenMarks.", "Ranges.")
 """The deduplication state is left out too, because it must outlast a publisher's connection."""
 REST_S = 3
 """The pause before each measurement, in which the sessions and retained publications of the last round expire."""
