@@ -41,7 +41,7 @@ KNOWN = {
     "socket-not-read": (4, "will|hole", "presence,suspended-worker"),
     "will-ignores-return": (52, "presence", "presence,suspended-coordinator"),
     "leaves-before-socket": (7, "noticed", "fleet,moves,move,plain"),
-    "earlier-marks-stay-behind": (3, "duplicate", "moves,repeats,plain,clean-session,sdk-session,devices,qos2"),
+    "earlier-marks-stay-behind": (2, "duplicate", "moves,repeats,plain,clean-session,sdk-session,devices,qos2"),
     "marks-apply-to-groups": (6, "liveness", "moves,group,aim,crash,slow-disks,sdk-publisher,plain"),
     "login-without-sync": (3, "order", "roaming,skew"),
     "move-without-sync": (10, "order", "roaming,skew,moves"),

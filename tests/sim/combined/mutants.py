@@ -16,6 +16,7 @@ from cluster.connection_point.journal import RemoveRetained, RemoveRule
 from cluster.connection_point.queue.chunk import joined
 from cluster.language.normal import OneOf
 from cluster.wire.frames import LeaseRenewed
+from cluster.wire.sequences import Watermarks
 from cluster.wire.split import is_split, publications_of
 
 
@@ -143,7 +144,9 @@ MUTANTS = {
     "will-known-by-topic": changed("mqtt.publishing._SPARKPLUG_WILL", lambda _: re.compile("")),
     "will-not-held": returns(".mqtt.held_wills.HeldWills.hold"),
     "leaves-before-socket": changed(".migration.session_receiver.STEP_MS", lambda _: -1),
-    "earlier-marks-stay-behind": returns("wire.sequences.Watermarks.latest", []),
+    "earlier-marks-stay-behind": around(
+        ".migration.handover.keep_marks", lambda old, sessions, _: old(sessions, Watermarks(1))
+    ),
     "marks-apply-to-groups": returns(".delivery.notification_intake.shared_numbers", ()),
     # Order in the matched output
     "login-without-sync": around(f"{SYNC}.after", lambda old, self, at, then: then() if at else old(self, at, then)),
