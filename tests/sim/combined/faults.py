@@ -114,10 +114,16 @@ class Faults:
             lost = assembly.lose(peer) if hasattr(assembly, "lose") else [(peer, assembly.incarnations[peer])]
             run.has_cuts |= any(one.layer == CONNECTION_POINT for one, _ in lost)
             run.upheavals += [run.now for one, _ in lost if one.layer not in (MATCHER, EXIT_POINT)]
+            run.unwritten += [self._unwritten(one) for one, _ in lost if one.layer == CONNECTION_POINT]
             for one, incarnation in lost:
                 if assembly.incarnations.get(one) == incarnation:  # the coordinator may have reacted to the first
                     self.network.crash(one)
                     self.network.feed(COORDINATOR_PEER, Died(one, incarnation, "crashed"))
+
+    def _unwritten(self, peer):
+        """Return the last second, or more if the disk was held up, which a fault does for at most three seconds."""
+        now = self.run.now
+        return now - (4 if self.network.stalled[peer] > now - 1 else 1), now
 
     def restart_coordinator(self):
         self.run.has_outages = True

@@ -66,8 +66,8 @@ class Fleet:
             if not one.instance & WILL_BIT:
                 live_at.setdefault(one.content, run.now)
             elif (at := live_at.pop(one.content, None)) is not None:
-                # A clean session's stored copy is deleted after the publication. Disks stall for under a second.
-                is_expected = run.crashes and any(at <= crash < at + 1 for crash in run.upheavals)
+                # A clean session's stored copy is a publication of its own, which is deleted after the live one's.
+                is_expected = any(since <= at <= until for since, until in run.unwritten)
             require(one.redelivered or is_expected, f"will: {one.content} is published twice")
             self.wills[one.content] += 1
 

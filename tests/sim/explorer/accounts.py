@@ -41,7 +41,8 @@ class Subscribed(Account):
         self._prefix, self._is_complete, self._drops = prefix, is_complete, drops
         self._excused_from, self._excused_until, self._opened, self._seen = inf, -inf, inf, {}
         self._early, self._recent = set(), set()
-        self._requests, self._former, self._last_before = 0, set(), {}
+        self._requests, self._confirmed = 0, inf  # the MQTT client's SUBSCRIBEs, and the time of the last one's SUBACK
+        self._former, self._last_before = set(), {}  # what only its former sessions have received, and how far
         self.since = -inf if is_complete else inf
 
     def excuse(self, exception, since=-inf):
@@ -57,14 +58,15 @@ class Subscribed(Account):
         (self._recent if self._run.is_playing else self._early).add(identity)
         return identity not in self._early
 
-    def subscribe_again(self):
-        """Begin an MQTT client's next subscription, which knows nothing of what the former ones have received."""
-        self._requests += 1
-        self._former = {message for message, _ in self.got}
-        self._last_before, self._last = self._last_before | self._last, {}
+    def subscribe(self, *, is_new_session):
+        """Record an MQTT client's SUBSCRIBE. A new session knows nothing of what the former ones have received."""
+        self._requests, self._confirmed = self._requests + 1, inf
+        if is_new_session:
+            self._former = {message for message, _ in self.got}
+            self._last_before, self._last = self._last_before | self._last, {}
 
     def _excuses_late(self, message):
-        """Return whether a message may follow the former subscription's messages, as a retransmission does."""
+        """Return whether a message may follow the former session's messages, as a retransmission does."""
         if is_excused := self._run.was_interrupted(message):
             self._run.excuse(self.name, "next session")
         return is_excused
@@ -74,11 +76,12 @@ class Subscribed(Account):
         if self._requests < 2 or delivery.payload is None:  # a rule's results have no payload here, and never repeat
             return False
         message = self._ledger.messages[number_in(delivery.payload)]
-        is_first, self._former = message in self._former, self._former - {message}
-        if self._is_complete and 0 < self.got[message, 0] < self._requests:
+        was_for_former = message in self._former
+        self._former.discard(message)
+        if self._is_complete and message.sent <= self._confirmed and 0 < self.got[message, 0] < self._requests:
             self._run.excuse(self.name, "past again")
             return True
-        return is_first and self._excuses_late(message)
+        return was_for_former and self._excuses_late(message)
 
     def _check_order(self, message, is_initial, text):
         last = self._last_before.get(message.stream, 0)
@@ -87,6 +90,7 @@ class Subscribed(Account):
 
     def confirm(self):
         super().confirm()
+        self._confirmed = self._run.now
         self._excused_until, self._opened = min(self._excused_until, self._run.now), min(self._opened, self._run.now)
 
     def missing(self, messages):

@@ -160,7 +160,8 @@ class Subscriber(Connected):
         if not connection.is_resumed:
             self._unreleased.clear()
         if not (connection.is_resumed and self._has_subscribed):
-            self.account.subscribe_again()
+            if not self.account.is_group:  # whose members share one account
+                self.account.subscribe(is_new_session=not connection.is_resumed)
             if not await self._ask(connection, packets.SubscribePacket(1, (self._request,))):
                 return
             self._has_subscribed = True

@@ -80,8 +80,8 @@ class Site(Run):
         self.history = History([Edition({"boss": Rights()}, {"boss": "boss"})])
         self.is_active, self.has_faults, self.deliveries, self.crashes, self.upheavals = True, True, 0, 0, []
         self.findings, self.excuses, self.accounts, self.cut_off = {}, set(), {}, set()
-        self.orphans, self.suspended, self._donors, self.is_playing = set(), {}, {}, False
-        self.crashed_at = inf
+        self.orphans, self.suspended, self._donors, self.is_playing, self.unwritten = set(), {}, {}, False, []
+        self.crashed_at, self._resumed_at = inf, -inf
         self.keys, self.has_machines = self._operation.keys, self._operation.has_machines
         self.is_free, self._is_back, self._beat = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self.is_operating = asyncio.Event()
@@ -156,8 +156,8 @@ class Site(Run):
             self.excuses.add((name, exception))
 
     def was_interrupted(self, message):
-        """Return whether a process has crashed before the message was acknowledged to its publisher."""
-        return bool(self.crashes) and message.answered >= self.crashed_at
+        """Return whether the message was waiting for its acknowledgement between a crash and the recovery's end."""
+        return bool(self.crashes) and message.answered >= self.crashed_at and message.sent <= self._resumed_at
 
     # Steps and faults -------------------------------------------------------------------------------------------------
 
@@ -175,6 +175,8 @@ class Site(Run):
             for write in one.writes:
                 self._saw(peer, write)
         elif type(one) in (m.Send, m.Broadcast):
+            if type(one.message) in (m.Recover, m.Resume):
+                self._resumed_at = self.now if type(one.message) is m.Resume else inf
             self._saw(peer, one.message)
         elif type(one) in (m.PassClient, m.CloseClient, m.Spawn, m.Stop, m.Kill):
             self._saw(peer, one)
