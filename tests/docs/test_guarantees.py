@@ -72,7 +72,6 @@ SHOWN_BY = {
         ("unit/connection_point/test_output_gate", "a_crash_repeats_a_message_unless_it_has_qos_0"),
         ("unit/client/test_interrupted", "the_next_run_starts_with_the_notification_that_failed"),
         ("integration/actors/sinks/test_webhook", "retries_keep_the_order_and_the_id_and_are_signed"),
-        (CASES, "a_crash_just_after_a_will_repeats_it_to_a_clean_session_that_returns"),
         ("unit/client/test_groups", "the_others_get_the_notifications_of_a_dead_or_unreachable_member"),
         (SDK_CASES, "a_change_of_context_fetches_a_retained_message_again_after_a_crash_or_a_move"),
         ("http/test_receiving", "the_past_resumes_a_stream_or_a_gap_is_reported"),
@@ -87,6 +86,8 @@ SHOWN_BY = {
         ("unit/uplink/test_lost_state", "a_rebuilt_outbox_takes_the_retained_values_again_and_keeps_what_was_queued"),
         ("integration/links/test_field", "a_message_that_a_bridge_brings_back_does_not_leave_again"),
         (CASES, "a_message_that_is_resent_after_its_pubrel_is_a_new_one"),
+        (CASES, "a_crash_just_after_the_will_of_a_clean_session_publishes_it_anew"),
+        (CASES, "a_crash_just_after_a_will_repeats_it_to_a_clean_session_that_returns"),
     ],
     "A retransmission comes after the broker has forgotten the original": [
         (CASES, "a_publisher_that_is_no_longer_tracked_is_delivered_twice"),
@@ -98,6 +99,7 @@ SHOWN_BY = {
     "A crash interrupts a message that is not yet acknowledged to its publisher": [
         (CASES, "a_subscription_that_is_opened_before_the_retransmission_misses_it"),
         (CASES, "the_next_clean_session_gets_an_unacknowledged_message_again"),
+        (CASES, "the_next_clean_session_gets_an_unacknowledged_message_after_a_newer_one"),
         (CASES, "a_shared_subscription_gets_an_unacknowledged_message_twice"),
         (CASES, "a_crash_undoes_a_retained_value_that_was_seen_but_not_acknowledged"),
         ("unit/mqtt/test_login_order", "a_restored_will_does_not_follow_a_clean_start"),

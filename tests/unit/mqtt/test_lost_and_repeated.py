@@ -147,6 +147,21 @@ def test_a_crash_just_after_a_will_repeats_it_to_a_clean_session_that_returns():
     assert (numbers(screen), numbers(returned)) == ([1], [1])
 
 
+@pytest.mark.parametrize(("session", "repeats"), [({}, [1]), (PERSISTENT, [])])
+def test_a_crash_just_after_the_will_of_a_clean_session_publishes_it_anew(session, repeats):
+    site = HoldingSite()
+    screen = site.device("screen", "t", **PERSISTENT)
+    lamp = site.device("lamp", slot=1, will=Will("t", b"1", 2, False), **session)
+    site.wait(2)
+    site.holds = lambda _, receiver, one: receiver == SECOND and isinstance(one, Acknowledge)
+    lamp.drop()
+    site.wait(1)
+    assert numbers(screen) == [1]
+    site.crash_second()
+    site.wait(35)  # the stored will is held for its device's return
+    assert numbers(screen) == repeats
+
+
 @pytest.mark.parametrize(
     ("qos", "session", "expected"), [(1, PERSISTENT, [1, 1]), (2, {}, [1, 1]), (2, PERSISTENT, [1])]
 )
@@ -319,6 +334,18 @@ def test_the_next_clean_session_gets_an_unacknowledged_message_again():
     after = site.device("screen", "t", slot=-1)
     retransmit(site)
     assert (numbers(before), numbers(after)) == ([1], [1])
+
+
+def test_the_next_clean_session_gets_an_unacknowledged_message_after_a_newer_one():
+    site = HoldingSite()
+    site.device("neighbour", "t")
+    before = site.device("screen", "t", slot=1)
+    site.hold_output_to(FIRST)
+    site.device("sensor", slot=1, **PERSISTENT).say(message(1, 2), message(2, 2))
+    site.crash_second()
+    after = site.device("screen", "t", slot=-1)
+    retransmit(site)
+    assert numbers(before) + numbers(after) == [1, 2, 1]
 
 
 def test_a_shared_subscription_gets_an_unacknowledged_message_twice():
