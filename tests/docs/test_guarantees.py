@@ -99,7 +99,6 @@ SHOWN_BY = {
     "A crash interrupts a message that is not yet acknowledged to its publisher": [
         (CASES, "a_subscription_that_is_opened_before_the_retransmission_misses_it"),
         (CASES, "the_next_clean_session_gets_an_unacknowledged_message_again"),
-        (CASES, "the_next_clean_session_gets_an_unacknowledged_message_after_a_newer_one"),
         (CASES, "a_shared_subscription_gets_an_unacknowledged_message_twice"),
         (CASES, "a_crash_undoes_a_retained_value_that_was_seen_but_not_acknowledged"),
         ("unit/mqtt/test_login_order", "a_restored_will_does_not_follow_a_clean_start"),

@@ -55,6 +55,7 @@ class Faults:
             kinds |= workload.faults
         self.kinds = {name: fault for name, fault in kinds.items() if name in run.features}
         self._begun = run.features & {"moves"}
+        self.unwritten = []  # for each crash of a connection point, the period whose work may not be on its disk
         self.network.fails_to_pass = self._fails_to_pass
         if "slow-disks" in run.features:
             self.network.on_store.append(self._write_slowly)
@@ -114,13 +115,13 @@ class Faults:
             lost = assembly.lose(peer) if hasattr(assembly, "lose") else [(peer, assembly.incarnations[peer])]
             run.has_cuts |= any(one.layer == CONNECTION_POINT for one, _ in lost)
             run.upheavals += [run.now for one, _ in lost if one.layer not in (MATCHER, EXIT_POINT)]
-            run.unwritten += [self._unwritten(one) for one, _ in lost if one.layer == CONNECTION_POINT]
+            self.unwritten += [self._unwritten_period(one) for one, _ in lost if one.layer == CONNECTION_POINT]
             for one, incarnation in lost:
                 if assembly.incarnations.get(one) == incarnation:  # the coordinator may have reacted to the first
                     self.network.crash(one)
                     self.network.feed(COORDINATOR_PEER, Died(one, incarnation, "crashed"))
 
-    def _unwritten(self, peer):
+    def _unwritten_period(self, peer):
         """Return the last second, or more if the disk was held up, which a fault does for at most three seconds."""
         now = self.run.now
         return now - (4 if self.network.stalled[peer] > now - 1 else 1), now

@@ -67,7 +67,7 @@ class Fleet:
                 live_at.setdefault(one.content, run.now)
             elif (at := live_at.pop(one.content, None)) is not None:
                 # A clean session's stored copy is a publication of its own, which is deleted after the live one's.
-                is_expected = any(since <= at <= until for since, until in run.unwritten)
+                is_expected = any(since <= at <= until for since, until in run.faults.unwritten)
             require(one.redelivered or is_expected, f"will: {one.content} is published twice")
             self.wills[one.content] += 1
 

@@ -54,7 +54,6 @@ class Run:
     """The cluster, its workloads and its faults, all drawn from one seed. `features.draw` describes `forced`.
 
     upheavals: when clients may have been cut off or moved by a crash or by scaling.
-    unwritten: for each crash of a connection point, the period whose work may not have reached its disk.
     has_outages: a fault may have delayed readings, or made a publisher retransmit.
     has_cuts: a fault may have broken a connection.
     """
@@ -81,7 +80,7 @@ class Run:
             is_alone = features & {*WORKLOADS, "users"} == {"roaming"}
             self.network.skew(random.Random(f"skew {seed}"), [EXIT_POINT, *[CONNECTION_POINT] * is_alone])
         self.is_active, self.has_faults, self.has_outages, self.pace_s = True, True, False, 1
-        self.deliveries, self.crashes, self.upheavals, self.unwritten = 0, 0, [], []
+        self.deliveries, self.crashes, self.upheavals = 0, 0, []
         self.history, self.token_s = History([Edition({"boss": Rights()}, {"boss": "boss"})]), rng.choice((4, 3600))
         workloads = WORKLOADS | ({"fleet": Placement} if "placement" in features else {})
         self._workloads = [workload(self) for name, workload in workloads.items() if name in features]

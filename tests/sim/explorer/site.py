@@ -80,7 +80,7 @@ class Site(Run):
         self.history = History([Edition({"boss": Rights()}, {"boss": "boss"})])
         self.is_active, self.has_faults, self.deliveries, self.crashes, self.upheavals = True, True, 0, 0, []
         self.findings, self.excuses, self.accounts, self.cut_off = {}, set(), {}, set()
-        self.orphans, self.suspended, self._donors, self.is_playing, self.unwritten = set(), {}, {}, False, []
+        self.orphans, self.suspended, self._donors, self.is_playing = set(), {}, {}, False
         self.crashed_at, self._resumed_at = inf, -inf
         self.keys, self.has_machines = self._operation.keys, self._operation.has_machines
         self.is_free, self._is_back, self._beat = asyncio.Event(), asyncio.Event(), asyncio.Event()

@@ -324,28 +324,17 @@ def test_a_subscription_that_is_opened_before_the_retransmission_misses_it():
     assert (numbers(early), numbers(late)) == ([1], [])
 
 
-def test_the_next_clean_session_gets_an_unacknowledged_message_again():
+@pytest.mark.parametrize("sent", [[1], [1, 2]], ids=["twice", "after a newer one"])
+def test_the_next_clean_session_gets_an_unacknowledged_message_again(sent):
     site = HoldingSite()
     site.device("neighbour", "t")
     before = site.device("screen", "t", slot=1)
     site.hold_output_to(FIRST)
-    site.device("sensor", slot=1, **PERSISTENT).say(message(1, 2))
+    site.device("sensor", slot=1, **PERSISTENT).say(*(message(number, 2) for number in sent))
     site.crash_second()
     after = site.device("screen", "t", slot=-1)
     retransmit(site)
-    assert (numbers(before), numbers(after)) == ([1], [1])
-
-
-def test_the_next_clean_session_gets_an_unacknowledged_message_after_a_newer_one():
-    site = HoldingSite()
-    site.device("neighbour", "t")
-    before = site.device("screen", "t", slot=1)
-    site.hold_output_to(FIRST)
-    site.device("sensor", slot=1, **PERSISTENT).say(message(1, 2), message(2, 2))
-    site.crash_second()
-    after = site.device("screen", "t", slot=-1)
-    retransmit(site)
-    assert numbers(before) + numbers(after) == [1, 2, 1]
+    assert (numbers(before), numbers(after)) == (sent, [1])
 
 
 def test_a_shared_subscription_gets_an_unacknowledged_message_twice():
