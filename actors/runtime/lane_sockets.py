@@ -27,9 +27,15 @@ from cluster.helpers.timeouts import time_limit
 CONNECT_S = 5.0
 """Timeout for connecting to a peer process, including TLS. The kernel alone would wait two minutes for a dead host."""
 SILENT_MS = 3000
-"""A connection to another machine is closed when sent data has not been acknowledged by its kernel for this long.
+"""A connection to another machine is closed when its kernel has acknowledged neither data nor probes for this long.
 
 The kernel would otherwise retransmit for 15 minutes, with pauses that grow to two minutes.
+"""
+KEEP_ALIVE_S = 1
+"""The interval of TCP keep-alive probes on an idle connection to another machine.
+
+Only one end of a lane dials. Without probes, that end would not notice that the other has closed the connection
+during a network cut, until it had something to send.
 """
 REASONS_LOGGED = 100
 """Maximum number of distinct TLS failures that one process logs."""
@@ -139,6 +145,9 @@ def _limit_silence(connection: socket.socket) -> None:
     with contextlib.suppress(OSError):  # the connection is already closed
         if hasattr(socket, "TCP_USER_TIMEOUT") and connection.getsockname()[0] != connection.getpeername()[0]:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, SILENT_MS)
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEP_ALIVE_S)
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEP_ALIVE_S)
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
 
 def lane_context(files: LaneTls, *, server: bool) -> ssl.SSLContext:

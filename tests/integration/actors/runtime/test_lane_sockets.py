@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ctypes
 import shutil
 import socket
+import struct
 
 import msgspec
 import pytest
@@ -28,6 +30,7 @@ from cluster.metrics.measures import Measures
 from tests.support.brokers.shells import LOOPBACK, MANY, SECRET, read, sockets
 from tests.support.conversation import conversation
 from tests.support.users.certificates import Authority
+from tests.support.waiting import until
 
 OTHER_MACHINE = "127.0.0.2"
 READING = b"a reading that must stay private"
@@ -235,3 +238,34 @@ async def test_a_cancellation_at_the_end_of_the_handshake_does_not_break_the_nex
         assert connecting.cancelled()
         assert await is_echoed(files, OTHER_MACHINE, port)
         await closed.wait()
+
+
+@contextlib.contextmanager
+def dropping_packets(connection):
+    """Make the kernel discard the packets that arrive for a socket. Unlike a firewall rule, this needs no root."""
+    attach_filter, detach_filter, return_zero = 26, 27, 6
+    program = ctypes.create_string_buffer(struct.pack("HBBI", return_zero, 0, 0, 0))
+    connection.setsockopt(socket.SOL_SOCKET, attach_filter, struct.pack("HP", 1, ctypes.addressof(program)))
+    yield
+    connection.setsockopt(socket.SOL_SOCKET, detach_filter, 0)
+
+
+@pytest.mark.full
+@conversation
+async def test_an_idle_dialler_notices_that_its_peer_closed_during_a_cut():
+    accepted = []
+
+    class Accepted(asyncio.Protocol):
+        def connection_made(self, transport):
+            accepted.append(transport)
+
+    with contextlib.closing(LaneSockets()) as lanes:
+        dialled = await lanes.connect(asyncio.Protocol, OTHER_MACHINE, await lanes.listen(Accepted, OTHER_MACHINE, 0))
+        await until(lambda: accepted)
+        peer = accepted[0].get_extra_info("socket")
+        peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # one reset, never repeated
+        with contextlib.closing(dialled):
+            with dropping_packets(dialled.get_extra_info("socket")):
+                accepted[0].abort()
+                await until(lambda: peer.fileno() < 0)
+            await until(dialled.is_closing)
