@@ -33,7 +33,7 @@ from actors.startup.services import notify_ready
 from actors.startup.starting import listed_as_starting
 from actors.storage.stored_users import local_users_warning, users_reader
 from cluster.client.address import join_url, parse_url
-from cluster.config import Config, kept_directory, load_config, read_yaml
+from cluster.config import Config, directory_warning, kept_directory, load_config, read_yaml
 from cluster.coordinator.stalls import reason_to_give_up, stall_limit_s
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import store_warnings
@@ -133,11 +133,7 @@ def up(
     path = given_config(config_path)
     config = placed(load_config(path), path, port, directory)
     click.get_current_context().with_resource(logging_to_stderr(config.log))
-    if directory is None and path is not None and (kept := kept_directory(path)) is not None:
-        report(
-            f"using the data in {kept}, where an earlier version stored it. A relative data_directory is now resolved "
-            f"from the folder of {path}: you can move the data there"
-        )
+    check_directory(path, directory, fresh)
     site = _site(config, path)
     file = started_file(site, path)
     list_as_starting(config)
@@ -191,6 +187,19 @@ def placed(config: Config, path: str | None, port: int | None, directory: str | 
         if path is None and called:
             config = replace(config, name=called)
     return config
+
+
+def check_directory(path: str | None, directory: str | None, fresh: bool) -> None:
+    """Warn if the file's data directory is ambiguous, and refuse --fresh for data that may be another cluster's."""
+    if path is None or directory is not None:
+        return
+    if fresh and (kept := kept_directory(path)) is not None:
+        raise click.UsageError(
+            f"--fresh would discard the data in {kept}, which is under the working directory and not beside {path}, "
+            "so it may be another cluster's. Name the data directory with --directory"
+        )
+    if warning := directory_warning(path):
+        report(warning)
 
 
 def in_container() -> bool:

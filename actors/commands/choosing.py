@@ -17,7 +17,7 @@ from actors.startup.addresses import client_addresses
 from actors.startup.run_files import Running, running, running_at
 from actors.startup.starting import starting
 from cluster.client.address import DEFAULT_URL, URL_VARIABLE, has_tls, join_url, parse_address, parse_url
-from cluster.config import Config, load_config
+from cluster.config import Config, directory_warning, load_config
 from cluster.errors import ConfigError, KittiwakeError
 
 CONFIG_VARIABLE = "KITTIWAKE_CONFIG"
@@ -91,7 +91,7 @@ def named_config(given: str, *, guarded: bool = True) -> Config:
     """
     path = Path(given).expanduser()
     if path.is_file():
-        return load_config(path, guarded=guarded)
+        return file_config(path, guarded=guarded)
     clusters = running()
     if path.is_dir():
         cluster = running_in(path, clusters)
@@ -104,6 +104,14 @@ def named_config(given: str, *, guarded: bool = True) -> Config:
     if not named and not path.exists():
         raise ConfigError(f"{given}: there is no such file, and no cluster of this name runs{these_run(clusters)}")
     return named[0].config if named else load_config(given)
+
+
+def file_config(path: str | Path | None, directory: Path | None = None, *, guarded: bool = True) -> Config:
+    """Load a configuration file, and warn if its data directory is ambiguous, unless --directory overrides that."""
+    config = load_config(path, guarded=guarded)
+    if path is not None and directory is None and (warning := directory_warning(path)):
+        _report(warning)
+    return config
 
 
 def choose(found: list[Running], option: str, *usual: Callable[[Running], bool]) -> Running | None:

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import click
 
-from actors.commands.choosing import given_config
+from actors.commands.choosing import file_config, given_config
 from actors.commands.failures import CommandFailure
 from actors.commands.options import completing
 from actors.monitoring.text_table import table
-from cluster.config import load_config, read_yaml
+from cluster.config import read_yaml
 from cluster.helpers.installation import CONFIGS
 
 KINDS = (".yaml", ".yml", ".json", ".cfg", ".env")
@@ -97,7 +97,7 @@ def check(file: str | None, reads_store: bool) -> None:
     path = given_config(file)
     if path is None:
         raise click.UsageError("name the configuration file to check")
-    site = LocalUplink(load_config(path), load_edge_settings(path), path)
+    site = LocalUplink(file_config(path), load_edge_settings(path), path)
     if site.rules.error:
         raise CommandFailure(site.rules.error)
     settings = with_devices(site.config)

@@ -103,7 +103,7 @@ def run_edge(
 
     When clients can connect, the broker's URL is printed to stdout.
     """
-    from actors.commands.broker import list_as_starting, placed, started_file
+    from actors.commands.broker import check_directory, list_as_starting, placed, started_file
     from actors.edge.settings import load_edge_settings
     from actors.edge.site import LocalUplink
     from actors.lifecycle.reloading import ignoring_hangups
@@ -116,6 +116,7 @@ def run_edge(
     if config.pipeline is not None and config.output == LOCAL_OUTPUT and find_spec("pyarrow") is None:
         config = replace(config, output=OutputSettings())  # serve anyway; the pipeline reports the missing extra
     click.get_current_context().with_resource(logging_to_stderr(config.log))
+    check_directory(path, directory, fresh)
     settings = load_edge_settings(path)
     if given := {key: value for key, value in upstream.items() if value is not None}:
         if settings.upstream is None and "url" not in given:

@@ -8,11 +8,10 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from actors.commands.choosing import given_config
+from actors.commands.choosing import file_config, given_config
 from actors.commands.dead_letters import print_letters
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, config_option
-from cluster.config import load_config
 
 
 @click.group(short_help="Move data to PostgreSQL, or undo an upgrade.")
@@ -51,7 +50,7 @@ def import_(config_path: str | None, directory: Path | None, output_folder: Path
     kittiwake store import --config cluster.yaml
     kittiwake store import --config cluster.yaml --directory /backup/city
     """
-    config = load_config(given_config(config_path))
+    config = file_config(given_config(config_path), directory)
     if config.store.url is None:
         raise CommandFailure("store.url is not set; add it to the configuration file, and name that file with --config")
     if directory is not None:
@@ -105,7 +104,7 @@ def rollback(config_path: str | None, directory: Path | None, discard: bool, yes
         if not yes:
             click.confirm(f"Discard all changes to {lost} since {record.time}?", abort=True, err=True)
 
-    config, record = load_config(given_config(config_path)), None
+    config, record = file_config(given_config(config_path), directory), None
     if directory is not None or config.store.url is None:
         place = str(directory := directory or config.directory)
         if discard:
@@ -141,7 +140,7 @@ def checkpoint(config_path: str | None, directory: Path | None) -> None:
     """
     from actors.backup.checkpoint import checkpoint_directory, checkpoint_store
 
-    config = load_config(given_config(config_path))
+    config = file_config(given_config(config_path), directory)
     if directory is not None or config.store.url is None:
         checkpoint_directory(directory := directory or config.directory)
     else:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import msgspec
 from msgspec.structs import replace
 
-from actors.startup.run_files import RUN_FILE, RunFile
+from actors.startup.run_files import run_file_in
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import Flow, damage_fault
 from cluster.uplink.reading import Reading
@@ -153,7 +153,7 @@ def ask_uplink(directory: Path, request: str) -> Any:
 def _how_to_start(directory: Path) -> str:
     """Name the file of an edge that was killed, because a start without it would omit its privacy rules."""
     with contextlib.suppress(OSError, msgspec.DecodeError):
-        file = msgspec.json.decode((directory / RUN_FILE).read_bytes(), type=RunFile).file
+        file = run_file_in(directory).file
         if file is not None and file.has_uplink and file.path is not None:
             return f"`kittiwake edge {file.path}` starts it again"
     return "`kittiwake edge FILE` starts one if FILE has `upstream`"

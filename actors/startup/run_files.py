@@ -2,7 +2,8 @@
 
 Each cluster writes `run.json` to its data directory, with the coordinator's address, the active configuration and the
 cluster's secret (hence mode 0600). A symbolic link in a per-user folder lets commands find the cluster without knowing
-its configuration. Dangling links are removed when the folder is scanned.
+its configuration. Dangling links are removed when the folder is scanned. A `run.json` that was copied with its
+folder is ignored, because it describes the original.
 
 For a detached cluster, `run.json` is only this machine's cache of the record in the store (`run_record.py`).
 """
@@ -21,6 +22,7 @@ import msgspec
 
 from actors.process.process_table import started_at
 from cluster.config import Config, config_from, load_config
+from cluster.config.sections import DATA_FILE
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.files import replace_file
 
@@ -138,7 +140,7 @@ def read_run_file(config: Config) -> RunFile:
     """Read the `run.json` of the cluster with this configuration. Raises KittiwakeError if missing or corrupt."""
     path = run_path(config)
     try:
-        return msgspec.json.decode(path.read_bytes(), type=RunFile)
+        return run_file_in(config.directory)
     except FileNotFoundError:
         others = ", ".join(map(str, running()))
         raise KittiwakeError(
@@ -147,6 +149,29 @@ def read_run_file(config: Config) -> RunFile:
         ) from None
     except (OSError, msgspec.DecodeError) as error:
         raise KittiwakeError(f"{path} is unreadable: {error}") from error
+
+
+def run_file_in(directory: Path) -> RunFile:
+    """Read the `run.json` in a directory. Raises DecodeError or OSError; FileNotFoundError also for a copied one."""
+    run = _read(directory)
+    if _is_copy(run, directory):
+        raise FileNotFoundError(f"{directory / RUN_FILE} is a copy")
+    return run
+
+
+def _is_copy(run: RunFile, directory: Path) -> bool:
+    """Return whether the same run is still in the directory that the file records, and that is another directory.
+
+    A different path proves nothing: the folder may have been moved, or be mounted elsewhere in a container.
+    """
+    recorded = Path(os.path.expanduser((run.settings or {}).get("data_directory", "")))
+    with contextlib.suppress(OSError, msgspec.DecodeError):
+        if recorded.is_absolute() and not recorded.samefile(directory):
+            original = _read(recorded)
+            # After a move, a reload writes `run.json` to the former path again.
+            is_moved = (directory / DATA_FILE).exists() and not (recorded / DATA_FILE).exists()
+            return (original.pid, original.started) == (run.pid, run.started) and not is_moved
+    return False
 
 
 def listed_directories() -> list[Path]:
@@ -172,7 +197,7 @@ def running_at(directory: Path) -> Running | None:
     This also finds a cluster that is missing from the user's list of running clusters.
     """
     with contextlib.suppress(OSError, msgspec.DecodeError):
-        run = msgspec.json.decode((directory / RUN_FILE).read_bytes(), type=RunFile)
+        run = run_file_in(directory)
         one = Running(run, _settings_of(run, directory))
         if is_up(one):
             return one
@@ -201,6 +226,10 @@ def is_process(run: RunFile) -> bool:
     """Return whether the process that wrote this `run.json` is still running, allowing for pid reuse."""
     started = started_at(run.pid)
     return started is not None and run.started in (None, started)
+
+
+def _read(directory: Path) -> RunFile:
+    return msgspec.json.decode((directory / RUN_FILE).read_bytes(), type=RunFile)
 
 
 def _write(path: Path, run: RunFile) -> None:

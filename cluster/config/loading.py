@@ -130,18 +130,40 @@ def _with_resolved_paths(given: Config, path: str | Path, folder: Path) -> Confi
 
 
 def kept_directory(path: str | Path) -> Path | None:
-    """Return the data directory at its legacy location, or None if there is no data there.
+    """Return the data directory under the working directory, if it takes the place of the one beside the file.
 
-    Earlier releases resolved a relative `data_directory` against the working directory instead of the configuration's
-    directory. A cluster that has its data there keeps using it.
+    Earlier releases resolved a relative `data_directory` against the working directory. A cluster that has its data
+    there keeps using it, but only while the configured directory is missing or empty: the data may be another's.
     """
+    if (rivals := _rival_directories(path)) is None:
+        return None
+    legacy, beside = rivals
+    return None if any(beside.glob("*")) else legacy
+
+
+def directory_warning(path: str | Path) -> str | None:
+    """Return a warning if the file's `data_directory` also matches a cluster's data under the working directory."""
+    if (rivals := _rival_directories(path)) is None:
+        return None
+    legacy, beside = rivals
+    if kept_directory(path) is None:
+        return f"using the data in {beside}, beside {path}, and not those in {legacy}, under the working directory"
+    return (
+        f"using the data in {legacy}, under the working directory, because {path} has none in {beside}. "
+        "If they are this cluster's, move them there; otherwise run the command in another folder"
+    )
+
+
+def _rival_directories(path: str | Path) -> tuple[Path, Path] | None:
+    """Return `data_directory` from the working directory and from the file, if they differ and the first has data."""
     document = read_yaml(path)
     configured = document.get("data_directory") if isinstance(document, dict) else None
     if not isinstance(configured, str) or Path(configured).expanduser().is_absolute():
         return None
-    legacy = Path(configured).resolve()
-    beside = Path(path).absolute().parent / configured
-    return legacy if (legacy / DATA_FILE).exists() and legacy != beside.resolve() else None
+    legacy, beside = Path(configured).resolve(), (Path(path).absolute().parent / configured).resolve()
+    if not (legacy / DATA_FILE).exists() or (beside.exists() and legacy.samefile(beside)):
+        return None
+    return legacy, beside
 
 
 def _without_empty_sections(document: Any, defaults: Settings) -> Any:

@@ -165,7 +165,7 @@ def test_it_reports_that_it_resumes_from_an_earlier_version(
     (config,) = launched.configs
     assert config.directory == tmp_path / "work" / "data"
     assert untimed(result.stderr).startswith(
-        f"WARNING kittiwake: using the data in {config.directory}, where an earlier version "
+        f"WARNING kittiwake: using the data in {config.directory}, under the working directory, because "
     )
 
 

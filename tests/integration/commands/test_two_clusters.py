@@ -1,0 +1,115 @@
+"""A command for one cluster never acts on another, whatever the working directory is or has been copied."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import shutil
+import subprocess
+
+import pytest
+
+from bench.common.brokers import KITTIWAKE
+from tests.support.brokers.edge_commands import write
+from tests.support.clients.cli import kittiwake
+
+pytestmark = pytest.mark.full
+
+
+def configured(folder, **keys):
+    folder.mkdir(exist_ok=True)
+    return write(folder, name=folder.name, **keys)
+
+
+@contextlib.contextmanager
+def edge(path, *options):
+    """Run `kittiwake edge` in the working directory, and yield its process once it serves."""
+    with subprocess.Popen([*KITTIWAKE, "edge", path, *options], stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout is not None
+            assert process.stdout.readline()
+            yield process
+        finally:
+            process.terminate()
+
+
+def selected(path):
+    """Return the name of the running cluster that `status` finds for a file or folder, or None."""
+    printed = kittiwake("status", "--json", "--config", str(path)).stdout
+    return json.loads(printed or "{}").get("name")
+
+
+@pytest.fixture
+def two(tmp_path, monkeypatch):
+    """Return the file of a cluster that has never run, from within the folder of `one`, which has."""
+    with edge(configured(tmp_path / "one")):
+        monkeypatch.chdir(tmp_path / "one")
+    return configured(tmp_path / "two")
+
+
+def test_the_data_beside_the_file_come_before_those_in_the_working_directory(two, tmp_path):
+    with contextlib.chdir(tmp_path / "two"):
+        assert kittiwake("user", "add", "ana", "--role", "operator", "--config", two).exit_code == 0
+    before = (tmp_path / "one/data/coordinator.db").read_bytes()
+    with edge(two, "--fresh"):
+        assert selected(tmp_path / "two/data") == "two"
+        listed = kittiwake("user", "list", "--config", two)
+    assert "ana" in listed.stdout
+    assert all(str(tmp_path / name / "data") in listed.stderr for name in ("one", "two"))
+    assert (tmp_path / "one/data/coordinator.db").read_bytes() == before
+
+
+def test_the_data_in_the_working_directory_are_used_with_a_warning_and_discarded_only_by_name(two, tmp_path):
+    data = tmp_path / "one" / "data"
+    for words in (["status", "--config"], ["config", "check"], ["store", "checkpoint", "--config"]):
+        assert f"using the data in {data}" in kittiwake(*words, two).stderr
+    for command in (["edge"], ["up", "--detach"]):  # neither would start Ray
+        refused = subprocess.run(
+            [*KITTIWAKE, *command, "--config", two, "--fresh"], capture_output=True, text=True, timeout=60
+        )
+        assert refused.returncode == 2
+        assert f"--fresh would discard the data in {data}" in refused.stderr
+    for options in ([], ["--fresh", "--directory", "data"]):
+        with edge(two, *options):
+            assert selected(data) == "two"
+
+
+def test_commands_for_a_copied_folder_leave_the_original_alone(tmp_path):
+    live = configured(tmp_path / "live", users="users.yaml")
+    for name in ("acme", "bolt"):
+        assert kittiwake("user", "add", name, "--role", "operator", "--config", live).exit_code == 0
+    with edge(live) as process:
+        subprocess.run(["cp", "-a", tmp_path / "live", tmp_path / "trial"], check=True)
+        trial = configured(tmp_path / "trial", users="users.yaml")
+        assert kittiwake("user", "remove", "acme", "--config", trial).exit_code == 0
+        assert "acme" in kittiwake("user", "list", "--config", live).stdout
+        assert "acme" not in kittiwake("user", "list", "--config", trial).stdout
+        assert "no cluster 'trial' runs here" in kittiwake("stop", "--config", trial).stderr
+        assert "in which no cluster runs" in kittiwake("stop", "--config", str(tmp_path / "trial/data")).stderr
+        with edge(trial):
+            assert (selected(live), selected(trial)) == ("live", "trial")
+        assert process.poll() is None
+
+
+def test_a_linked_or_moved_folder_still_selects_its_cluster(tmp_path):
+    live, moved = tmp_path / "live", tmp_path / "moved"
+    with edge(configured(live)):
+        (tmp_path / "link").symlink_to(live)
+        assert selected(tmp_path / "link/data") == selected(tmp_path / "link/edge.yaml") == "live"
+        live.rename(moved)
+        assert selected(moved / "edge.yaml") == "live"
+        (live / "data").mkdir(parents=True, exist_ok=True)
+        shutil.copy(moved / "data/run.json", live / "data")  # as a reload does
+        assert selected(moved / "edge.yaml") == "live"
+        with edge(write(live, name="next")):
+            assert (selected(moved / "edge.yaml"), selected(live / "edge.yaml")) == ("live", "next")
+
+
+@pytest.mark.parametrize("settings", [None, {"data_directory": "data"}])
+def test_a_run_file_without_an_absolute_directory_is_trusted(tmp_path, monkeypatch, settings):
+    with edge(live := configured(tmp_path / "live")):
+        file = tmp_path / "live/data/run.json"
+        file.write_text(json.dumps(json.loads(file.read_text()) | {"settings": settings, "file": None}))
+        shutil.copytree(tmp_path / "live", tmp_path / "trial")
+        monkeypatch.chdir(tmp_path / "trial")
+        assert selected(live) == "live"
