@@ -98,6 +98,7 @@ ALLOWED = {
     ("cluster.config.documents", "pathlib"): "read_lines reads a file, for those who act",
     ("cluster.config.limit_alarms", "pathlib"): "it resolves the path of the limits, for load_config",
     ("cluster.config.limits", "pathlib"): "load_limits finds the bundled file, for those who act",
+    ("cluster.config.loading", "os"): "load_config looks for files, also in folders that it may not read",
     ("cluster.config.loading", "pathlib"): "load_config resolves paths, for those who act",
     ("cluster.config.sections", "pathlib"): "Config names its directory",
     ("cluster.helpers.duration", "datetime"): "a timedelta that it is given",

@@ -6,6 +6,7 @@ The YAML text is edited in place, so the restored files keep their comments.
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -16,7 +17,9 @@ import yaml
 from actors.backup.archive import ArchiveWriter, BackupError
 from actors.edge.settings import EdgeSettings
 from cluster.config import SHIPPED_OUTLINES, USERS_FILE, Config
+from cluster.config.loading import found_file
 from cluster.config.paths import file_keys
+from cluster.config.sinks import KAFKA_FILES
 from cluster.helpers.yaml_lines import MERGE, decoded_yaml
 from cluster.users.editing import LOADER
 
@@ -38,6 +41,7 @@ _CONFIG_PATHS: Final = re.compile(
     )
 )
 """Matches the keys of a configuration, joined by slashes, whose value is a file. The users are added apart."""
+_KAFKA_PATHS: Final = re.compile(f"sinks/[^/]*/kafka/options/({'|'.join(KAFKA_FILES)})")
 _USERS_PATHS: Final = re.compile(r"tokens/keys|hook/ca")
 _POLICY_PATHS: Final = re.compile(r"(\w+/)*interest")
 _ANCHOR: Final = re.compile(r"(&\S+\s+)?")  # a value's YAML anchor, which an edit keeps for its aliases
@@ -56,7 +60,14 @@ class ReferencedFiles:
         def new_value(keys: str, value: str) -> object:
             if keys == "web/outline" and value in SHIPPED_OUTLINES:
                 return value
-            if _CONFIG_PATHS.fullmatch(keys):
+            if _KAFKA_PATHS.fullmatch(keys):
+                if os.path.isfile(path := found_file(source.parent, value)) and os.access(path, os.R_OK):
+                    return "files/" + self._add(source, str(path))
+                if value != "probe":
+                    self._notes.append(f"{value}, which a Kafka sink names, is not a readable file, and was left out")
+            elif _CONFIG_PATHS.fullmatch(keys):
+                if keys == "metrics/token_file" or keys.endswith("/client_crl"):
+                    value = str(found_file(source.parent, value))
                 value = "files/" + self._add(source, value, _POLICY_PATHS if keys == "autoscaler" else None)
             return _RESTORED.get(keys, value)
 
@@ -135,7 +146,7 @@ def rewritten(text: bytes, source: Path, new_value: Callable[[str, str], object]
 def _scalars(node: Any, keys: str, seen: set[tuple[int, str]] | None = None) -> Iterator[tuple[str, Any]]:
     """Yield the scalar nodes with their keys, joined by slashes. The elements of a list have the list's keys."""
     seen = set() if seen is None else seen
-    if (id(node), keys) in seen or keys.count("/") > 3:  # no path lies deeper, and aliases can form cycles
+    if (id(node), keys) in seen or keys.count("/") > 4:  # no path lies deeper, and aliases can form cycles
         return
     seen.add((id(node), keys))
     if isinstance(node, yaml.ScalarNode):

@@ -33,7 +33,7 @@ class TlsFiles(Settings, frozen=True):
     certificate: File
     key: File
     client_ca: File | None = None
-    client_crl: str | None = None
+    client_crl: File | None = None
     tickets: bool = True
 
 

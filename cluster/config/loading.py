@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +14,7 @@ from cluster.config.documents import path_of, place_of, problem_at, read_lines, 
 from cluster.config.listeners import MqttDevices
 from cluster.config.paths import with_resolved_files
 from cluster.config.sections import DATA_FILE, LOCAL_OUTPUT, Config
+from cluster.config.sinks import KAFKA_FILES, Sink
 from cluster.config.web import SHIPPED_OUTLINES
 from cluster.errors import ConfigError
 
@@ -81,7 +83,8 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
     """Load a configuration file.
 
     Relative paths are resolved against the file's directory, except `output.path`, which is relative to the data
-    directory. A data directory or token file that exists only under the working directory is used from there.
+    directory. A data directory, token file, revocation list or Kafka TLS file that exists only under the working
+    directory is used from there.
 
     Args:
         path: The YAML file. None gives the settings of configs/local.yaml: one local slice per layer.
@@ -107,8 +110,11 @@ def load_config(path: str | Path | None, *, guarded: bool = True) -> Config:
 def _with_resolved_paths(given: Config, path: str | Path, folder: Path) -> Config:
     """Resolve the paths in the configuration from the file `path`, which is in `folder`."""
 
+    served = (given.web.tls, given.ngsi.tls, *(port.tls for port in given.ports.values()))
+    revocations = {tls.client_crl for tls in served if tls is not None}
+
     def from_folder(file: str) -> str:
-        return str(folder / Path(file).expanduser())
+        return str(found_file(folder, file) if file in revocations else folder / Path(file).expanduser())
 
     config = with_resolved_files(given, from_folder)
     # The rest are the settings that are not always a file, or that have another base.
@@ -124,9 +130,26 @@ def _with_resolved_paths(given: Config, path: str | Path, folder: Path) -> Confi
         config = replace(config, data_directory=str(kept_directory(path) or folder / config.directory))
     token = given.metrics.token_file
     if token is not None and not Path(token).expanduser().is_absolute():
-        beside = folder / token
-        token = str(Path(token).absolute() if Path(token).exists() and not beside.exists() else beside)
-    return replace(config, metrics=replace(config.metrics, token_file=token))
+        token = str(found_file(folder, token))
+    sinks = {name: _with_kafka_files(sink, folder) for name, sink in config.sinks.items()}
+    return replace(config, metrics=replace(config.metrics, token_file=token), sinks=sinks)
+
+
+def _with_kafka_files(sink: Sink, folder: Path) -> Sink:
+    """Resolve the files in a Kafka sink's options. A value that names nothing here is left to librdkafka."""
+    if sink.kafka is None:
+        return sink
+    options = dict(sink.kafka.options)
+    for key in KAFKA_FILES:
+        if (file := options.get(key)) and os.path.exists(found := found_file(folder, str(file))):
+            options[key] = str(found)
+    return replace(sink, kafka=replace(sink.kafka, options=options))
+
+
+def found_file(folder: Path, file: str) -> Path:
+    """Resolve a path against `folder`, or against the working directory if the file exists only there."""
+    beside = folder / os.path.expanduser(file)
+    return Path(file).absolute() if os.path.exists(file) and not os.path.exists(beside) else beside
 
 
 def kept_directory(path: str | Path) -> Path | None:

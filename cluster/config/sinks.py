@@ -130,13 +130,19 @@ class PostgresSink(Settings, frozen=True):
     payload: bool = False
 
 
+KAFKA_FILES = tuple(f"ssl.{name}.location" for name in ("ca", "certificate", "key", "keystore", "crl"))
+"""The Kafka options that name a file. `ssl.ca.location` can also be a folder, or the word `probe`."""
+
+
 class KafkaSink(Settings, frozen=True):
     """Produces one record per notification.
 
     servers: The bootstrap servers, as `host:port,host:port`.
     topic: The topic.
     key: The record's key, in which `{NAME}` stands for a value.
-    options: Further librdkafka settings, such as `security.protocol`.
+    options: Further librdkafka settings, such as `security.protocol`. The files in `ssl.ca.location`,
+        `ssl.certificate.location`, `ssl.key.location`, `ssl.keystore.location` and `ssl.crl.location` are relative to
+        the configuration file.
     password_file: A file with the value of `sasl.password`.
     payload: true makes the original payload of an MQTT message the record's value, in place of the attributes.
     """

@@ -13,6 +13,7 @@ import stat
 import time
 import zipfile
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
@@ -173,6 +174,49 @@ def test_the_restored_configuration_refers_only_to_restored_files(backup, tmp_pa
     assert (folder / "dead-letters-0.jsonl").read_text() == "{}\n"
     assert (folder / "privacy.salt").exists()
     assert not any(stat.S_IMODE(path.stat().st_mode) & 0o077 for path in (backup, folder, *folder.rglob("*")))
+
+
+@pytest.mark.parametrize("places", [["etc"], ["work"], ["etc", "work"]], ids="+".join)
+def test_revocation_lists_and_kafka_files_are_found_and_restored(tmp_path, monkeypatch, places):
+    for folder in ("etc/data", "work"):
+        (tmp_path / folder).mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "work")
+    CoordinatorStore(tmp_path / "etc/data/coordinator.db").close()
+    (tmp_path / "etc/a.pem").write_text("")
+    names = ["0.crl", "1.crl", "token", "ca", "certificate", "key", "keystore", "crl"]
+    for place, name in itertools.product(places, names):
+        (tmp_path / place / name).write_text(f"{place} {name}")
+    tls = [{"certificate": "a.pem", "key": "a.pem", "client_ca": "a.pem", "client_crl": name} for name in names[:2]]
+    options = {"own": {f"ssl.{name}.location": name for name in names[3:]}, "system": {"ssl.ca.location": "probe"}}
+    settings = {
+        "data_directory": "data",
+        "client_port": {"tls": tls[0]},
+        "mqtt": {"listeners": [{"port": 8883, "tls": tls[1]}]},
+        "metrics": {"token_file": "token"},
+        "sinks": {
+            name: {"filter": "*", "kafka": {"servers": "localhost", "topic": "t", "options": one}}
+            for name, one in options.items()
+        },
+    }
+    (tmp_path / "etc/broker.yaml").write_text(json.dumps(settings))
+
+    def contents(folder):
+        config: Any = load_config(tmp_path / folder / "broker.yaml")
+        assert config.sinks["system"].kafka.options == options["system"]
+        lists = [port.tls.client_crl for port in config.ports.values()]
+        paths = [Path(one) for one in (*lists, config.metrics.token_file, *config.sinks["own"].kafka.options.values())]
+        assert all(path.is_absolute() for path in paths)
+        return [path.read_text() for path in paths]
+
+    expected = [f"{places[0]} {name}" for name in names]
+    assert contents("etc") == expected
+    result = kittiwake("backup", "../b.zip", "--config", "../etc/broker.yaml")
+    assert (result.exit_code, result.stderr) == (0, "")
+    monkeypatch.chdir(tmp_path)
+    for folder in ("etc", "work"):
+        shutil.rmtree(folder)
+    assert kittiwake("restore", "b.zip", "--directory", "new").exit_code == 0
+    assert contents("new") == expected
 
 
 @pytest.mark.parametrize("text", ["", "{}", "{name: a}", "---\n  name: a\n", "data_directory: old # ours\nname: a\n"])

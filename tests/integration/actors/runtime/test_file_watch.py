@@ -96,8 +96,8 @@ def test_every_setting_that_names_a_file_is_checked(tmp_path):
     pair = "certificate", "key"
     settings = {
         "data_directory": str(tmp_path),
-        "client_port": {"tls": missing("client_port/tls", *pair, "client_ca")},
-        "mqtt": {"listeners": [{"port": 1, "tls": missing("mqtt/listeners/tls", *pair, "client_ca")}]},
+        "client_port": {"tls": missing("client_port/tls", *pair, "client_ca", "client_crl")},
+        "mqtt": {"listeners": [{"port": 1, "tls": missing("mqtt/listeners/tls", *pair, "client_ca", "client_crl")}]},
         "lanes": {"tls": missing("lanes/tls", *pair, "ca")},
         "metrics": {"enabled": True, **missing("metrics", "token_file")},
         "store": {"url": "postgresql://127.0.0.1/unused", **missing("store", "password_file")},
@@ -122,5 +122,5 @@ def test_every_setting_that_names_a_file_is_checked(tmp_path):
     checked = {path.removeprefix(f"{tmp_path}/") for one in needed for path in one.paths if path}
     assert {"sinks/url_file", "sinks/ca_file"} <= checked  # a sink's files are found by their type
     # A replacement gets the content of these from the coordinator, or never uses them.
-    exempt = ("sinks", "users", "autoscaler", "conditions", "mqtt/devices", "ngsi", "web/tls/client_ca")
+    exempt = ("sinks", "users", "autoscaler", "conditions", "mqtt/devices", "ngsi", "web/tls/client_")
     assert not {key for key in map("/".join, file_keys(Config)) if not key.startswith(exempt)} - checked
