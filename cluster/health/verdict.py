@@ -54,6 +54,13 @@ QUOTA_USED_GAUGE, QUOTA_LIMIT_GAUGE = "quota_used:", "quota_limit:"
 """Followed by `SETTING:SUBJECT`, the use and the size of a quota, such as that of one user."""
 WAIT_GAUGE = "waiting_ms"
 """A slice's longest wait, if any. Each wait has this key with `:PLACE`, or for a lane `:LAYER:SLOT:INCARNATION`."""
+SLOWED_GAUGE = "slowed_ms:"
+"""Followed by the limit, for how long a connection point has slowed its publishers without a break, from 1,000 ms on.
+
+The limit is `process`, `disk`, `subscriber:CLIENT_ID`, or `elsewhere` if acknowledgements are late for another reason.
+"""
+SLOWED_PUBLISHERS_GAUGE = "slowed_publishers"  # how many publishers wait at a connection point now
+SOCKET_WAIT_GAUGE = "socket_wait_us"  # how long the bytes of a device with a backlog wait for their turn to be read
 STARVED_GAUGE = "starved"  # present while a slice waits for a core more than half of the time
 FILE_GAUGE = "unusable_file:"
 """Followed by the error, the key under which a slice reports a file that its replacement could not use."""
