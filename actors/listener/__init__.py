@@ -19,6 +19,7 @@ handshakes         the thread that runs TLS handshakes
 tls_contexts       chooses each client's key exchange, and keeps the keys of session tickets
 certificate_files  loads and reloads the server certificate
 gathering          batches small messages from many clients
+backlog            lets the clients of an overloaded process take turns
 polling            reads the sockets of mostly idle devices once per batch
 open_files         raises the open-file limit
 pausable           read-side backpressure for asyncio protocols

@@ -76,7 +76,7 @@ class Clients:
         self, dispatch: Callable[[Event], None], address: tuple[str, int] | None, files: CertificateFiles | None = None
     ) -> None:
         self._dispatch = dispatch
-        self.gathering = Gathering(dispatch)
+        self.gathering = Gathering(dispatch, self._pause_backlogged)
         self._address = address
         self._files = files
         self._loop = asyncio.get_running_loop()
@@ -351,10 +351,15 @@ class Clients:
             self.paused.add(connection)
 
     def resume(self, connection: int) -> None:
-        if connection in self.sockets:
+        self.paused.discard(connection)
+        if connection not in self.gathering.backlog.paused:
+            self._pause_backlogged(connection, False)
+
+    def _pause_backlogged(self, connection: int, is_paused: bool) -> None:
+        """Pause or resume a socket, unless the state machine has paused it."""
+        if connection in self.sockets and connection not in self.paused:
             self.gathering.release(connection)
-            self.sockets[connection].resume()
-            self.paused.discard(connection)
+            (self.sockets[connection].pause if is_paused else self.sockets[connection].resume)()
 
     # Callbacks from the sockets ----------------------------------------------------------------------------------
 
@@ -391,7 +396,8 @@ class Clients:
             if any(wait := waited(client.tcp)):
                 self._dispatch(ClientWaited(client.number, time.time_ns() // 1000, *wait))
         # The NamedTuple constructor takes twice as long as tuple.__new__.
-        if self.gathering.take(tuple.__new__(ClientBytes, (client.number, data, time.time_ns() // 1000))):
+        read = tuple.__new__(ClientBytes, (client.number, data, time.time_ns() // 1000))
+        if self.gathering.take(read, is_mqtt=bool(client.PROTOCOL)):
             self.gathering.poll_socket(client)
 
     def full(self, client: ClientSocket, full: bool) -> None:

@@ -11,26 +11,30 @@ next message as soon as it gets a reply. One PUBACK after a delayed read waits t
 The sockets of clients with sporadic reads are read only once per batch, where possible (`polling.py`).
 
 A *turn* is one iteration of the event loop, and a *round* is the time in which one batch collects reads.
-In an overloaded process all small reads wait their turn here. A turn that served every socket could take seconds, and
-the moves that relieve the process need a dozen turns. A saturated process also makes its rounds longer and larger,
-because their fixed cost then limits its throughput. One with time to spare makes them shorter.
+A saturated process makes its rounds longer and larger, because their fixed cost then limits its throughput. One with
+time to spare makes them shorter.
+
+In an overloaded process, a turn that served every socket could take seconds. So once a turn has enough work, the
+publications of busy MQTT clients wait in the backlog (`backlog.py`), and each batch takes only some of them. Everything
+else goes first: acknowledgements, pings, logins, and a short message of a client that has been silent.
 """
 
 from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from itertools import accumulate, islice
-from time import monotonic_ns, perf_counter_ns
+from time import monotonic_ns, perf_counter_ns, time_ns
 
 from actors.listener import polling
+from actors.listener.backlog import Backlog
 from actors.listener.client_socket import ClientSocket
 from cluster.messages import ClientBytes, ClientReads, Event
 from cluster.mqtt.plain_reading import MANY_PUBACKS, PUBACK_BYTES
 
-PUBACK = 0x40
+PUBLISH, PUBACK, PUBREC, PUBREL, PUBCOMP = 0x30, 0x40, 0x50, 0x60, 0x70
 SMALL_BYTES = 2048
 SILENT_US = 40_000
 """A client's small message is delayed for batching only if the client had been silent for at least this long."""
@@ -63,6 +67,12 @@ TURN_US = 50_000
 """The time for small reads in one event loop iteration, which limits them where messages are expensive."""
 TURN_BYTES = 32 << 10
 """Maximum client bytes passed to the state machine per event loop iteration while socket reads are backlogged."""
+BACKLOG_US, BACKLOG_BYTES_MAX = 10_000, 1 << 20
+"""The time in a turn after which publications go to the backlog. Cheap ones leave it in batches of up to this size."""
+BACKLOG_PAUSE_US = 100_000
+"""How long the backlog waits for deliveries at most, because other processes can keep those coming."""
+LIGHT_BYTES, LIGHT_US_MAX = 1024, 1_000_000
+"""A read up to this size skips the backlog if its client has been silent for as long as the others wait there."""
 
 
 class Pace(Enum):
@@ -77,15 +87,25 @@ class Pace(Enum):
 class Gathering:
     """Passes client reads to the state machine, immediately or in batches, preserving each client's order."""
 
-    def __init__(self, dispatch: Callable[[Event], None]) -> None:
+    def __init__(self, dispatch: Callable[[Event], None], set_paused: Callable[[int, bool], None]) -> None:
         self._dispatch = dispatch
+        self.backlog = Backlog(set_paused)
+        self.awaited: Mapping[int, object] = {}
+        """The connections of the subscribers whose acknowledgements the state machine waits for."""
+        self.has_undelivered: Callable[[], bool] = lambda: False
+        """Returns whether this process is behind with what it has accepted. The backlog then waits."""
+        self._taken_us = 0  # when the backlog was last served
+        self._waiting_bytes = 0  # what has been added to `_waiting` since the last batch
+        self._backlog_bytes = TURN_BYTES  # the size of a batch from the backlog
+        self._light_us = SILENT_US  # the silence after which a short read skips the backlog
+        self._batches = 0
         self.wait_ms = 0
         """Maximum time that a client's bytes are delayed for batching. 0 disables batching."""
         self.pace = Pace.NORMAL
         self.reads = 0  # how many have been dispatched in batches
         self._waiting: dict[int, ClientBytes] = {}  # the delayed reads by connection, oldest first
         self._heard_us: dict[int, int] = {}
-        """Time of each connection's last read."""
+        """Time of each connection's last read, or of its last turn in the backlog."""
         self._was_sporadic: set[int] = set()
         """The connections whose last read was sporadic and delayed."""
         self._timer: asyncio.Handle | None = None
@@ -104,7 +124,7 @@ class Gathering:
         self._round_ms = 0.0
         """How long the current batch collects reads: less than `wait_ms` if polling finds too many."""
 
-    def take(self, read: ClientBytes) -> bool:
+    def take(self, read: ClientBytes, *, is_mqtt: bool = True) -> bool:
         """Hold a client's bytes back for the next batch and return True, or dispatch them now and return False."""
         connection, data, now_us = read
         silent_us = now_us - self._heard_us.get(connection, now_us)
@@ -113,6 +133,20 @@ class Gathering:
             self.turn_began_us = now_us
         elif now_us - self.turn_began_us > self.turn_us and self.wait_ms and len(data) <= SMALL_BYTES:
             self._is_behind = True
+        if connection in self.backlog.reads:
+            self.backlog.add(read)
+            return True
+        if (
+            self.backlog.reads
+            or self._waiting_bytes > self._scale * TURN_BYTES
+            or now_us - self.turn_began_us > self.turn_us // (TURN_US // BACKLOG_US)
+        ) and (is_mqtt and self._is_heavy(data, silent_us)):
+            if connection in self._waiting:
+                self.backlog.add(self._waiting.pop(connection))
+            self.backlog.add(read)
+            if len(self.backlog.reads) == 1:
+                self._dispatch_soon()
+            return True
         if connection in self._waiting:
             earlier = self._waiting[connection]
             if (self._is_behind or len(self._waiting) > TURN_READS) and len(earlier.data) + len(data) <= SMALL_BYTES:
@@ -120,24 +154,31 @@ class Gathering:
                 self._waiting[connection] = ClientBytes(connection, earlier.data + data, now_us)
                 return True
             self._dispatch(self._waiting.pop(connection))
-        is_small = len(data) <= SMALL_BYTES
         if len(data) >= MANY_PUBACKS * PUBACK_BYTES and data[0] == PUBACK:
             silent_us = 0  # this subscriber was not idle, but has waited for a commit
-        if is_small and silent_us >= SILENT_US and self.wait_ms and self._count_sporadic(now_us):
+        is_delayable = len(data) <= SMALL_BYTES and connection not in self.awaited
+        if is_delayable and silent_us >= SILENT_US and self.wait_ms and self._count_sporadic(now_us):
             self._was_sporadic.add(connection)
         else:
             is_reply = connection in self._was_sporadic and self._is_busy and len(data) == 4 and data[0] == PUBACK
             self._was_sporadic.discard(connection)
-            if not (is_reply or (is_small and self._is_behind)):
+            if not (is_reply or (is_delayable and self._is_behind)):
                 self._dispatch(read)
                 return False
         self._waiting[connection] = read
+        self._waiting_bytes += len(data)
         if self._timer is None:
             self._start_round(self._longest_round_ms)
         elif not self._is_due and len(self._waiting) >= min(READS_PER_MS * self._longest_round_ms, TURN_READS):
-            self._timer.cancel()
             self._dispatch_soon()
         return True
+
+    def _is_heavy(self, data: bytes, silent_us: int) -> bool:
+        """Return whether an MQTT read is part of a stream of publications. It may begin in the middle of a packet."""
+        kind = data[0] & 0xF0
+        if len(data) <= LIGHT_BYTES:
+            return kind in (PUBLISH, PUBREL) and silent_us < self._light_us
+        return not (kind in (PUBACK, PUBREC, PUBCOMP) and data[1] <= PUBACK_BYTES)
 
     @property
     def _longest_round_ms(self) -> int:
@@ -153,7 +194,7 @@ class Gathering:
             return
         if self._polled is None:
             try:
-                self._polled = polling.PolledSockets(self.take, SMALL_BYTES + 1, TURN_READS)
+                self._polled = polling.PolledSockets(self.take, SMALL_BYTES + 1)
             except OSError:  # no file descriptor is free, so the event loop keeps the socket
                 return
         self._polled.add(client, descriptor)
@@ -168,7 +209,8 @@ class Gathering:
         return self._polled.write(out) if self._polled else out
 
     def held_bytes(self, connection: int) -> int:
-        return len(self._waiting[connection].data) if connection in self._waiting else 0
+        read = self._waiting.get(connection) or self.backlog.reads.get(connection)
+        return 0 if read is None else len(read.data)
 
     def hurry(self, connection: int) -> None:
         """Dispatch a connection's delayed bytes now, and let the event loop read its next ones."""
@@ -202,33 +244,53 @@ class Gathering:
             self._polled.watch(False)
 
     def _dispatch_soon(self) -> None:
-        self._timer, self._is_due = asyncio.get_running_loop().call_soon(self._dispatch_batch), True
+        if not self._is_due:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._is_due = asyncio.get_running_loop().call_soon(self._dispatch_batch), True
 
     def _dispatch_batch(self) -> None:
         """Dispatch the oldest waiting reads, and schedule the rest for the next loop iterations."""
         self._is_due = True
         scale = self._fit_scale()
-        full, turn_reads = int(scale * TURN_READS), int(scale * self._turn_reads)
-        if self._polled and len(self._waiting) < full:
-            self._polled.poll(full)
+        turn_reads = int(scale * self._turn_reads)
+        if self._polled:
+            self._polled.poll()
         count = len(self._waiting)
         if count > turn_reads:
             sizes = accumulate(len(read.data) for read in islice(self._waiting.values(), turn_reads))
             count = bisect_right(list(sizes), scale * TURN_BYTES)
-        self.reads += count
         reads = list(map(self._waiting.pop, list(islice(self._waiting, count))))
+        self._waiting_bytes = 0
+        is_due = not 0 <= time_ns() // 1000 - self._taken_us < BACKLOG_PAUSE_US
+        if self.backlog.reads and (is_due or not self.has_undelivered()):
+            reads += self._take_backlog(max(turn_reads - count, turn_reads // 4))
+        self.reads += (count := len(reads))
         self._timer, self._is_due = None, False
         if reads:
             began_ns = perf_counter_ns()
             self._dispatch(ClientReads(reads))
             self._fit_turn(count, (perf_counter_ns() - began_ns) // 1000)
         self._is_behind = bool(self._waiting) and self._turn_reads < TURN_READS
-        if self._waiting or (self._polled and count == full):
+        if self._waiting or (self.backlog.reads and not self.has_undelivered()):
             self._dispatch_soon()
+        elif self.backlog.reads:  # an event loop that does not sleep keeps the GIL from the thread that commits
+            self._start_round(1)
         elif self._polled and reads:  # size the next round for a full batch at this rate, but at least 1 ms
             self._start_round(max(min(self._round_ms * scale * READS_PER_MS / count, 1) * self._longest_round_ms, 1))
         elif self._polled is not None:
             self._polled.watch(True)  # no round follows, so the event loop must report the next read
+
+    def _take_backlog(self, count: int) -> list[ClientBytes]:
+        backlog, now_us = self.backlog, time_ns() // 1000
+        self._taken_us = now_us
+        self._light_us = min(max(backlog.wait_us(now_us), SILENT_US), LIGHT_US_MAX)
+        # A client that also subscribes has its acknowledgements among its publications. Every other batch serves those.
+        self._batches += 1
+        first = backlog.reads.keys() & self.awaited.keys() if self._batches % 2 else ()
+        reads = backlog.take(count, self._backlog_bytes * self._turn_reads // TURN_READS, now_us, first)
+        self._heard_us |= dict.fromkeys([read[0] for read in reads], now_us)
+        return reads
 
     def _fit_scale(self) -> float:
         """Return the factor for the next batch's limits. Without idle time, the rate shows a read's whole cost."""
@@ -236,6 +298,8 @@ class Gathering:
         if (elapsed_us := now_us - self._rated_from_us) >= RATE_US:
             fitting = min((self.reads - self._rated_reads) * TURN_US // elapsed_us, SATURATED_READS_MAX)
             self._scale, self._rated_reads, self._rated_from_us = max(fitting / TURN_READS, 1), self.reads, now_us
+            fitting, self.backlog.taken_bytes = self.backlog.taken_bytes * TURN_US // 2 // elapsed_us, 0
+            self._backlog_bytes = min(max(fitting, TURN_BYTES), BACKLOG_BYTES_MAX)
         return self._scale if self.pace is Pace.SATURATED and self._turn_reads == TURN_READS else 1
 
     def _fit_turn(self, count: int, took_us: int) -> None:
@@ -255,6 +319,8 @@ class Gathering:
     def _pass_on(self, connection: int) -> None:
         if connection in self._waiting:
             self._dispatch(self._waiting.pop(connection))
+        elif connection in self.backlog.reads:
+            self._dispatch(self.backlog.remove(connection, time_ns() // 1000))
 
     def close(self) -> None:
         """Stop polling sockets."""

@@ -19,6 +19,7 @@ import contextlib
 import logging
 import math
 import time
+from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
@@ -127,9 +128,6 @@ REST_NS_MIN = 1_000_000
 YIELD_NS_MOST = 10_000_000
 """Maximum extra pause between two steps of background work when the CPU is contended."""
 
-ROUND_ENDED = [[RoundEnded(rested, is_saturated) for is_saturated in (False, True)] for rested in (False, True)]
-"""The events that end a turn, indexed by their fields."""
-
 log = logging.getLogger("kittiwake")
 
 
@@ -198,6 +196,8 @@ class Shell:
         self.clients.tick_if_overdue = self._tick_if_overdue
         self._drain_due = False  # whether `_drain`, which ends the turn, is scheduled
         self._drain_began_ns = 0
+        self._turn_marks = deque([0], maxlen=3)  # the loop's time awake at the start of each of its latest iterations
+        self._is_marking = False  # whether `_mark_turn` is scheduled
         self._ticked_ns = perf_counter_ns()  # the time of the last Tick
         self._handled_ns = self._ticked_ns  # the time of the last event of any kind, to detect stalls
         self._input_ns = self._ticked_ns  # the time of the last event that was not routine, to detect idleness
@@ -386,7 +386,10 @@ class Shell:
         began_ns = self._drain_began_ns = perf_counter_ns()
         try:
             is_saturated = self.clients.gathering.pace is Pace.SATURATED
-            instructions = self.handler.handle(ROUND_ENDED[not self._resting][is_saturated])
+            turn_us = self._turn_us() if self.clients.gathering.awaited else 0
+            # The NamedTuple constructor takes twice as long as tuple.__new__.
+            ended = tuple.__new__(RoundEnded, (not self._resting, is_saturated, time.monotonic_ns() // 1000, turn_us))
+            instructions = self.handler.handle(ended)
             if instructions:
                 self._execute(instructions)
         except Exception as error:
@@ -398,6 +401,18 @@ class Shell:
             self.measures.useful_ns += now_ns - began_ns
         if self._waits is not None and self._waits.acknowledged:
             self._waits.flushed(time.time_ns() // 1000)
+
+    def _turn_us(self) -> int:
+        """Return the work since the poll before the latest one, which a client's bytes may just have missed."""
+        awake_ns = busy_time().awake_ns()
+        if not self._is_marking:
+            self._is_marking = True
+            self._loop.call_soon(self._mark_turn)
+        return (awake_ns - self._turn_marks[0]) // 1000
+
+    def _mark_turn(self) -> None:
+        self._is_marking = False
+        self._turn_marks.append(busy_time().awake_ns())
 
     def _rest(self) -> None:
         """Pause background work between two of its steps, to leave CPU time for messages.
@@ -573,7 +588,8 @@ class Shell:
             if self._waits is not None:
                 self._waits.sample(time.time_ns() // 1000, 1000 * self.measures.interval_ms)
             self.measures.saw(self.lanes.backlogs(), resident_bytes(), time.process_time_ns() // 1000, busy_cores())
-        self.handle(Tick(now_ms, 0, time.time_ns() // 1000), perf_counter_ns())
+        now_us, backlog = time.time_ns() // 1000, self.clients.gathering.backlog
+        self.handle(Tick(now_ms, 0, now_us, len(backlog.reads), backlog.wait_us(now_us)), perf_counter_ns())
         return now_ms
 
     def _totals(self) -> Totals:

@@ -305,6 +305,9 @@ async def start_role(
         lane_port = await shell.listen(host, settings=config.lanes)
         if point is not None:
             shell.clients.descriptors_max = point.parts.connections.descriptors_max
+            prompt, gathering = point.parts.prompt_subscribers, shell.clients.gathering
+            gathering.awaited = prompt.awaited
+            gathering.has_undelivered = lambda: bool(handover and handover.due) or prompt.is_holding
             shell.clients.waiting_fill = point.parts.connections.waiting_fill
             await shell.clients.configure(config.client_port, secret)
             if shell.clients.is_shared:

@@ -20,6 +20,7 @@ from cluster.connection_point.conditions.requests import ConditionRequests
 from cluster.connection_point.delivery.initial_delivery import InitialDelivery
 from cluster.connection_point.delivery.notification_intake import NotificationIntake
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
+from cluster.connection_point.delivery.prompt_subscribers import PromptSubscribers
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.durable_lifecycle.expected_readers import ExpectedReaders
@@ -478,7 +479,9 @@ class Parts:
             retained=retained,
             rule_runner=rule_runner,
         )
+        self.prompt_subscribers = PromptSubscribers(config, clock, table, run_tokens)
         self.notification_writer = NotificationWriter(
+            prompt=self.prompt_subscribers,
             deletions=self.deletions,
             config=config,
             clock=clock,
@@ -500,5 +503,6 @@ class Parts:
             rule_runner=rule_runner,
             replays=replays,
             writer=self.notification_writer,
+            prompt=self.prompt_subscribers,
             rule_keys=config.folding.keys,
         )

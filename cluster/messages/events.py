@@ -132,6 +132,9 @@ class Tick(NamedTuple):
     """
     time_us: int = 0
     """The wall-clock time in microseconds since 1970, or 0 if the sender has no such clock."""
+    unread_clients: int = 0
+    """The number of clients whose bytes wait for their turn, because the process is overloaded."""
+    unread_us: int = 0  # the longest of these waits
 
 
 class RoundEnded(NamedTuple):
@@ -144,6 +147,10 @@ class RoundEnded(NamedTuple):
     """
     is_saturated: bool = False
     """Whether the process has lately had no idle time, so that larger batches are worth some latency."""
+    now_us: int = 0
+    """The time on the clock of `Tick.now_ms`, or 0 to use that of the latest Tick."""
+    turn_us: int = 0
+    """For how long, at most, the work of this process has delayed a client's bytes since they arrived."""
 
 
 class Flushed(NamedTuple):

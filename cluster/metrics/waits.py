@@ -22,13 +22,15 @@ class Waits:
         self._queues = queues
         self.writes: deque[tuple[int, int]] = deque()  # (number, start time) of each unfinished write
         self._longest_write_us = 0
+        self.unread_us = 0
+        """How long messages currently wait before they are read, and so before their arrival time."""
         self.gauges = {"session_write_us": 0}
         keys = ("publish_ack", "queue_age")
         self.histograms = {key: Histogram(BY_NAME[f"kittiwake_{key}_seconds"].buckets) for key in keys}
 
     def flushed(self, now_us: int) -> None:
         """Record the latency of the acknowledgements that have just been written to the sockets."""
-        self.histograms["publish_ack"].add_ages(self.acknowledged, now_us)
+        self.histograms["publish_ack"].add_ages(self.acknowledged, now_us + self.unread_us)
         self.acknowledged.clear()
 
     def storing(self, number: int, now_us: int) -> None:

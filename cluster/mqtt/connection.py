@@ -183,6 +183,11 @@ class MqttConnection:
         return self._exchanges.unsent
 
     @property
+    def reached_receive_maximum(self) -> int:
+        """The Receive Maximum if messages wait for it, and otherwise 0."""
+        return self._exchanges.reached_receive_maximum
+
+    @property
     def has_only_connect(self) -> bool:
         """Whether the login is pending, and the client has sent nothing after CONNECT."""
         return not (self.login.is_in or self._waiting or self._reader.pending)
@@ -483,7 +488,7 @@ class MqttConnection:
 
     # Time ---------------------------------------------------------------------------------------------------------
 
-    def tick(self, now_ms: int, *, is_read: bool = True) -> None:
+    def tick(self, now_ms: int, *, is_read: bool = True, unread_ms: int = 0) -> None:
         """Close the connection if its keep-alive or the timeout for an incomplete packet has expired.
 
         Call this once a second, unless `has_no_deadline` returns True.
@@ -491,10 +496,11 @@ class MqttConnection:
         Args:
             is_read: The socket is open and not paused. Otherwise both timeouts restart, since the client cannot meet
                 them.
+            unread_ms: For how long the client's bytes may have waited in an overloaded process.
         """
         if self._silent_since is None or not is_read or self._suspension:
             self._silent_since = TickTime(now_ms)
-        silent_ms = now_ms - self._silent_since.now_ms
+        silent_ms = now_ms - unread_ms - self._silent_since.now_ms
         keep_alive = self.login.connect.keep_alive if self.login.connect is not None and self.login.is_in else 0
         if keep_alive and silent_ms > _SILENCE_MS_PER_KEEP_ALIVE_S * keep_alive:
             self.link.end(f"silent for 1.5 times its keep-alive of {keep_alive} s")

@@ -115,6 +115,10 @@ class Exchanges:
     def unsent(self) -> int:
         return len(self._queued) + sum(self._sent[one].due == PacketType.PUBREC for one in self._in_flight)
 
+    @property
+    def reached_receive_maximum(self) -> int:
+        return self.in_flight_max if self._queued else 0
+
     def watch_window(self, now_ms: int, configured: int, *, has_backlog: bool) -> bool:
         """Return whether unacknowledged messages hold further ones back, and log that if it lasts.
 

@@ -7,6 +7,7 @@ from functools import cache, partial
 
 from cluster.config import Config
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
+from cluster.connection_point.queue.interface import WINDOW_MIN
 from cluster.connection_point.queue.outbox import MemoryQueue
 from cluster.connection_point.queue.recent import Recent
 from cluster.connection_point.state.arrival import Arrival
@@ -79,6 +80,7 @@ class SessionFactory:
         )
         if hello.moving and not hello.durable:
             session.expect_move(Arrival([] if hello.folds else None))  # a client without rules need not send MoveOver
+        session.outbox.is_spared = window >= WINDOW_MIN
         session.outbox.drops.on_drop = self._recent.watcher(key)
         return session
 

@@ -4,6 +4,7 @@ notification_intake  deduplicates and filters incoming notifications, and queues
 notification_shares  splits a Deliver message by session
 split_messages       gives MQTT subscribers the original of a split message in place of its readings
 run_tokens           acknowledges runs to the exit points, or withholds that as backpressure
+prompt_subscribers   decides whether a backlog is the subscriber's fault, or whether its publishers must wait
 notification_writer  sends queued notifications within each client's credit
 initial_delivery     writes a new subscription's retained messages to the client or its durable queue
 """

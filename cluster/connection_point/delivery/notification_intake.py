@@ -16,6 +16,7 @@ import numpy as np
 
 from cluster.connection_point.delivery.notification_shares import can_merge, merged, shares
 from cluster.connection_point.delivery.notification_writer import NotificationWriter
+from cluster.connection_point.delivery.prompt_subscribers import PromptSubscribers
 from cluster.connection_point.delivery.run_tokens import RunTokens, Token, tokens_of
 from cluster.connection_point.delivery.split_messages import SplitMessages, is_mqtt_subscriber
 from cluster.connection_point.journal import Journal, RemovePublisher, SaveWatermarks
@@ -68,6 +69,7 @@ class NotificationIntake:
         rule_runner: RuleRunner,
         replays: Replays,
         writer: NotificationWriter,
+        prompt: PromptSubscribers,
         rule_keys: int,
     ) -> None:
         self.rule_keys = rule_keys  # the most keys in one rule, which bounds a burst of its results
@@ -79,6 +81,7 @@ class NotificationIntake:
         self._rule_runner = rule_runner
         self._replays = replays
         self._writer = writer
+        self._prompt = prompt
         self._groups = GroupDeliveries()
         self._exit_points: set[int] = set()  # those that have ever sent a message
         self.gathered: list[Deliver] = []
@@ -279,3 +282,4 @@ class NotificationIntake:
             self._table.touched[session.key & SESSION_MASK] = session
         if not session.queue.admits(position):
             self._tokens.hold_until_admitted(session, position, [tokens[run] for run in runs])
+        self._prompt.hold(session, len(chunk), tokens, runs)

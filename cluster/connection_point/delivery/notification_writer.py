@@ -1,6 +1,7 @@
 """Sends queued notifications to the clients, within each client's credit.
 
-The session's queue decides what happens when a client falls behind: see `queue/outbox.py` and `durable/`.
+`prompt_subscribers.py` decides whether a client that falls behind is slow, and its queue what happens then: see
+`queue/outbox.py` and `durable/`.
 
 QoS 0 notifications for an MQTT client that keeps up skip the empty queue, once per round (`send_directly`). The limit
 of one write per round lets a full socket report itself before the client is sent more.
@@ -17,6 +18,7 @@ from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.deletions import Deletions
 from cluster.connection_point.clients.drop_reports import DropReports
 from cluster.connection_point.delivery.initial_delivery import InitialDelivery
+from cluster.connection_point.delivery.prompt_subscribers import PromptSubscribers
 from cluster.connection_point.delivery.run_tokens import RunTokens
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.queue.chunk import Chunk
@@ -51,7 +53,9 @@ class NotificationWriter:
         tokens: RunTokens,
         initial_delivery: InitialDelivery,
         deletions: Deletions,
+        prompt: PromptSubscribers,
     ) -> None:
+        self._prompt = prompt
         self._deletions = deletions
         self._flow = config.flow
         self._clock = clock
@@ -143,6 +147,8 @@ class NotificationWriter:
                     self._counters["notifications"] += len(chunk)
                     self._counters["mqtt_messages"] += len(chunk) * session.publications.is_mqtt
                     self._out.write(session, chunk.frame())
+            if session.lag is not None or session.outbox.queued:
+                self._prompt.observe(session)
             self._apply_overflow(number, session)
             if session.outbox.overflowed:
                 self._connections.refuse(self._table.connections[session.connection], self._overflow_bye())
@@ -181,6 +187,8 @@ class NotificationWriter:
                 if not (connection.is_mqtt and batch.is_ordinary and connection.endpoint.send_batch(*batch.columns())):
                     self._counters["redelivered"] += sum(batch.again)
                     self._out.write(session, batch.frame())
+        if session.lag is not None or durable.progress.ready:
+            self._prompt.observe(session)
         dropped, dead = durable.losses.take_counts()
         if dropped or dead:
             session.traffic.durable_dropped += dropped + dead

@@ -7,12 +7,13 @@ disk.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from functools import partial
 from itertools import filterfalse
 
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.queue.interface import Position
+from cluster.connection_point.state.lag import Lag
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.table import ClientTable
@@ -55,6 +56,20 @@ class RunTokens:
         if session.connection is not None:
             self._table.holding.add(session.connection)
 
+    def hold_until_sent(self, lag: Lag, count: int, tokens: list[Token]) -> None:
+        """Withhold the acknowledgements for the `count` newest notifications of a prompt subscriber."""
+        if self.may_hold:
+            self._hold(tokens)
+            lag.holds.append((count, tokens))
+            lag.held += count
+
+    def release_sent(self, lag: Lag, excess: float) -> None:
+        """Release those of `hold_until_sent` that are not for any of the `excess` newest notifications."""
+        while lag.holds and lag.held - lag.holds[0][0] >= excess:
+            count, tokens = lag.holds.popleft()
+            lag.held -= count
+            self._release(tokens)
+
     def hold_until_batch(self, batch: int, tokens: list[Token]) -> None:
         """Withhold these acknowledgements until a pending batch of the journal is on disk."""
         self._hold(tokens)
@@ -79,6 +94,8 @@ class RunTokens:
 
     def release(self, session: Session, *, everything: bool = False) -> None:
         """Release the acknowledgements whose notifications are now within the limit of the session's queue."""
+        if everything and session.lag is not None:
+            self.release_sent(session.lag, 0)
         released = 0
         for position, tokens in session.holds:
             if not everything and not session.queue.admits(position):
@@ -115,6 +132,8 @@ class RunTokens:
         self._ready.clear()
         for session in self._table.sessions.values():
             session.holds.clear()
+            if session.lag is not None:
+                session.lag.holds, session.lag.held = deque(), 0
             session.stalled_ms = None
 
     def _hold(self, tokens: list[Token]) -> None:

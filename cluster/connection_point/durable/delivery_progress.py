@@ -124,6 +124,10 @@ class DeliveryProgress:
     def is_connected(self) -> bool:
         return self.window > 0
 
+    @property
+    def has_had_connection(self) -> bool:
+        return self._connection > 0
+
     def attach(self, window: int) -> None:
         """Start a connection, on which all unacknowledged notifications will be sent."""
         self.window = window
@@ -153,6 +157,11 @@ class DeliveryProgress:
     @property
     def has_credit(self) -> bool:
         return self._used < self.window and (not self.flight or self._used_bytes < self.flow.flight_bytes)
+
+    @property
+    def usable_window(self) -> int:
+        """The window, or the slots in use if they have reached the limit in bytes."""
+        return self.window if self.has_credit else self._used
 
     @property
     def is_half_free(self) -> bool:

@@ -34,7 +34,7 @@ from cluster.connection_point.journal import (
     Write,
 )
 from cluster.connection_point.queue.guard import Guard, fingerprint
-from cluster.connection_point.queue.interface import HeldSubscription, SessionQueue
+from cluster.connection_point.queue.interface import WINDOW_MIN, HeldSubscription, SessionQueue
 from cluster.connection_point.queue.outbox import Chunk, Position
 from cluster.helpers.empty import NO_DICT, NO_SET
 from cluster.language.tree import Scalar
@@ -147,6 +147,10 @@ class DurableSession(SessionQueue):
         return len(self.queue.entries) + len(self.paused.entries)
 
     @property
+    def queued_bytes(self) -> int:
+        return self.held_bytes * self.queued // (self.unsettled or 1)
+
+    @property
     def held_bytes(self) -> int:
         return self.queue.bytes + self.paused.bytes
 
@@ -178,7 +182,7 @@ class DurableSession(SessionQueue):
             entries = list(filter(self._split_off_paused, entries))
         self.progress.writable_ready().extend(self.queue.push(entries))
         self.save()
-        self._trim()
+        self.trim()
         examined = b""
         for entry in reversed(entries):
             if entry.numbers != examined and self.settlement.blocks(examined := entry.numbers):
@@ -228,13 +232,14 @@ class DurableSession(SessionQueue):
         unsent = len(queue) - len(flight)
         return min(queue.space_to_half, (flow.queue_messages + 1) // 2 - unsent)
 
-    def _trim(self) -> None:
+    def trim(self) -> None:
         """Drop the notifications that exceed the quota."""
         if self._is_carrying():
             self.usage.carry(self.usage.bytes)
         if self.unread is not None:
             self.unread.trim()
-        self.settlement.trim()
+        if not (self.is_spared and self.is_connected):
+            self.settlement.trim()
 
     def _is_carrying(self) -> bool:
         """Return whether new notifications are exempt from the limits because of a migration."""
@@ -339,7 +344,7 @@ class DurableSession(SessionQueue):
         assert not wanted & self.reservations.serving.keys(), "a subscription with a reservation cannot be paused"
         moved = self.enable_pausing().set_aside(wanted, kept) if wanted or self.paused.numbers else 0
         self.save()
-        self._trim()
+        self.trim()
         return moved
 
     def enable_pausing(self) -> UnreadSubscriptions:
@@ -388,6 +393,7 @@ class DurableSession(SessionQueue):
         self.settlement.max_deliver = max_deliver or self.settlement.max_deliver
         self.settlement.reports_handed = reports_handed
         self.detached_ms = None
+        self.is_spared = window >= WINDOW_MIN
         self.progress.attach(window)
         self.settlement.attach()
         self.save()

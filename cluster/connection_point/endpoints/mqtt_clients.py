@@ -445,7 +445,8 @@ class MqttEndpoint(SocketEndpoint):
         Returns whether the client is idle, in which case the caller may skip it for a while.
         """
         owner, protocol, link = self._owner, self._protocol, self._link
-        protocol.tick(now_ms, is_read=self._is_reading and not self._is_disconnected)
+        is_read = self._is_reading and not self._is_disconnected
+        protocol.tick(now_ms, is_read=is_read, unread_ms=owner.clock.unread_us // 1000)
         if link.wants_metrics:
             values = owner.system_topics.current()
             login = self.connection
@@ -459,7 +460,8 @@ class MqttEndpoint(SocketEndpoint):
         session, is_watched = self.connection.session, link.wants_metrics
         if session is not None and session.subscriptions.held:  # most devices only publish
             has_backlog = session.queue.queued > 0 and not session.queue.has_credit()
-            is_watched |= protocol.watch_window(now_ms, has_backlog=has_backlog)
+            is_prompt = session.lag is not None and session.queue.is_spared  # the broker is the limit, not the window
+            is_watched |= is_prompt or protocol.watch_window(now_ms, has_backlog=has_backlog)
         if link.is_over or link.to_client or (is_watched and link.to_log):
             owner.pending[self._number] = self
         return not is_watched and self._home is None and protocol.has_no_deadline(now_ms + REST_MS)

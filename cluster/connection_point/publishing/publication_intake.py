@@ -115,7 +115,7 @@ class PublicationIntake:
         self._recoveries = 0
         """How many recoveries have resent the unacknowledged publications."""
         self._retained = retained
-        self.credit = PublisherCredit(config, clock, table, counters)
+        self.credit = PublisherCredit(config, clock, membership, table, counters)
         self.outcomes = OutcomeCounters(self._counters)
         self.acknowledged_us: deque[int] = deque(maxlen=TIMED_MAX)
         """The arrival times of the MQTT messages that were just acknowledged. `metrics/waits.py` drains it."""
@@ -237,6 +237,8 @@ class PublicationIntake:
         elif frame.valid_for_ms:
             self._retain(session, frame, columns.cut(payload, columns.unpack(columns.UINT32, lengths)), now_us)
         self._forwarder.publish(session.access_point, taken)
+        if self.credit.time(session, publications.unacknowledged[0][0], is_acknowledged=False):
+            self._report(session, [], [])
 
     def takes_reading(self, connection: Connection) -> bool:
         """Return whether an MQTT client's next message may go to `publish_reading` instead of through its scheduler.
@@ -460,6 +462,9 @@ class PublicationIntake:
             if refused or publishing.standing != credit.standing_max or not publishing.is_mqtt:
                 credit.acknowledged(session, count, refused)
             unacknowledged = publishing.unacknowledged
+            # A publisher with one message in flight cannot send less.
+            is_timed = publishing.is_late or count > 1 or len(unacknowledged) > 1
+            is_renewed = is_timed and credit.time(session, unacknowledged[0][0], is_acknowledged=True)
             # A run is resent whole after a recovery, so it stays buffered until its last publication is acknowledged.
             while unacknowledged and (run := unacknowledged[0][0]).first_sequence + run.count <= upto + 1:
                 size = unacknowledged.pop(0)[3]  # the payload size that was charged to the credit
@@ -472,6 +477,8 @@ class PublicationIntake:
             # returns credit, and is put off for as long as the module's docstring describes.
             if rejected or (publishing.not_kept and publishing.not_kept[0][0] <= upto) or publishing.refused.reasons:
                 self._report_failures(session, rejected)
+            elif is_renewed:
+                self._report(session, [], [])
             elif publishing.is_mqtt:
                 if (
                     # Adding the client's number staggers the renewals of devices that publish in step.

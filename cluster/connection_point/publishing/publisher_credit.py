@@ -18,6 +18,10 @@ place for it would close a window of 1 permanently.
 
 A second window, in bytes, bounds the buffer for one client, and a pool bounds the total. An MQTT client's last
 publication may overshoot the byte window, and the readings of its last split message may overshoot both windows.
+
+Thousands of full windows would be minutes of work, behind which every other message would wait. So the publishers
+whose acknowledgements are *late* share one small byte window, until they are in time again. The others keep theirs,
+because the cause may be a subscriber that receives nothing from them.
 """
 
 from __future__ import annotations
@@ -27,8 +31,10 @@ from typing import Final
 from cluster.config import Config
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters
+from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.records import Refusal, Session
 from cluster.connection_point.state.table import ClientTable
+from cluster.messages import Run
 from cluster.users.budgets import Bucket, PublishingBudget
 from cluster.users.document import UNLIMITED
 
@@ -53,12 +59,19 @@ REJECTIONS_PER_S: Final = 1000
 New clients and clients with rejections then get the minimum window, STANDING_MIN. This stops a client from regaining
 a full window by reconnecting.
 """
+LATE_US = 400_000
+"""A publisher is late once a publication has waited this long, and until one is acknowledged in half of that."""
+LATE_BYTES = 1 << 20
+"""The window that all late publishers of a cluster share, because they may all wait for one subscriber."""
 
 
 class PublisherCredit:
     """Computes and enforces the windows of all publishers."""
 
-    def __init__(self, config: Config, clock: Clock, table: ClientTable, counters: Counters) -> None:
+    def __init__(
+        self, config: Config, clock: Clock, membership: Membership, table: ClientTable, counters: Counters
+    ) -> None:
+        self._membership = membership
         self._limits = config.client_limits
         self._flow = config.flow
         self._clock = clock
@@ -74,6 +87,9 @@ class PublisherCredit:
         """Publish rate limiters, keyed by the user and its rate limits, which can differ between one user's tokens."""
         self._throttled: dict[int, Session] = {}
         """Sessions, by key, that were granted a window of zero."""
+        self._late: set[int] = set()  # the keys of the sessions that have been late since `recount_late`
+        self.late_publishers = 0
+        """Their number, or that of the interval before if it is larger."""
         self._rejections = Bucket(REJECTIONS_PER_S, full_ms=1000, now_ms=0)  # shared by all clients
         self.standing_max = STANDING_MAX_WINDOWS * self._flow.publish_window
 
@@ -83,7 +99,7 @@ class PublisherCredit:
         """Initialise a connection's credit, and return its first publish window in publications and bytes."""
         flow, publisher = self._flow, session.publications
         publisher.standing = self.standing_max if self._are_rejections_rare else STANDING_MIN
-        publisher.credit_upto = 0
+        publisher.credit_upto, publisher.is_late = 0, False
         publisher.is_mqtt = session.connection is not None and self._table.connections[session.connection].is_mqtt
         publisher.earned_window = (
             flow.publish_window if publisher.is_mqtt or session.is_condition else flow.publish_first_window
@@ -111,6 +127,8 @@ class PublisherCredit:
         flow, publisher = self._flow, session.publications
         share = flow.publish_pool_bytes // max(self.publishers, 1)  # the publishers divide the pool equally
         window_bytes = min(flow.publish_window_bytes, max(share, flow.publish_floor_bytes))
+        if publisher.is_late and self.late_publishers > 1 and (view := self._membership.view) is not None:
+            window_bytes = min(window_bytes, LATE_BYTES // (self.late_publishers * len(view.connection_points)) + 1)
         window = (
             0 if self.is_cluster_starting else min(flow.publish_window, publisher.standing, publisher.earned_window)
         )
@@ -130,6 +148,25 @@ class PublisherCredit:
     def _are_rejections_rare(self) -> bool:
         """Whether the rate of rejections over all clients is within REJECTIONS_PER_S."""
         return self._rejections.refill(self._clock.now_ms) >= 0
+
+    def time(self, session: Session, run: Run, *, is_acknowledged: bool) -> bool:
+        """Record how long a publisher has waited for its oldest run. Return whether its window must be renewed."""
+        publisher, waited_us = session.publications, self._clock.time_us - run.time_us
+        was_late = publisher.is_late
+        # Some runs are delayed on purpose. A subscriber is exempt, because its acknowledgements follow its messages.
+        if run.stored or run.can_wait or session.lag is not None:
+            publisher.is_late = False
+        elif was_late:
+            publisher.is_late = not is_acknowledged or 2 * waited_us > LATE_US
+        else:
+            publisher.is_late = waited_us > LATE_US
+        if publisher.is_late:
+            self._late.add(session.key)
+            self.late_publishers = max(self.late_publishers, len(self._late))
+        return publisher.is_late != was_late
+
+    def recount_late(self) -> None:
+        self.late_publishers, self._late = len(self._late), set()
 
     def can_delay_renewal(self, session: Session) -> bool:
         """Return whether the client has enough credit left for its acknowledgements to wait until the next Tick."""

@@ -11,7 +11,7 @@ class Flight:
     """The notifications in flight to one client. `sent` and `consumed` count from the start of the session."""
 
     def __init__(self, window: int, limit_bytes: int) -> None:
-        self._window = window
+        self.window = window
         self._limit_bytes = limit_bytes
         self.sent = 0
         self.consumed = 0
@@ -24,7 +24,7 @@ class Flight:
         """The number of further notifications that may be sent; 0 while the byte limit is reached."""
         if self._batches and self._bytes >= self._limit_bytes:
             return 0
-        return max(self._window - (self.sent - self.consumed), 0)
+        return max(self.window - (self.sent - self.consumed), 0)
 
     @property
     def free_bytes(self) -> int:
@@ -39,7 +39,7 @@ class Flight:
 
     def widen(self) -> None:
         """Raise the limits by what is in flight, so that a whole window can be sent without another report."""
-        self._window += self.sent - self.consumed
+        self.window += self.sent - self.consumed
         self._limit_bytes += self._bytes
 
     def bypass(self, count: int) -> None:

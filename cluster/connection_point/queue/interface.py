@@ -14,6 +14,8 @@ from cluster.wire.columns import Column
 
 Position = NewType("Position", int)
 """A point in a session's queue. Notifications that are queued later have higher positions."""
+WINDOW_MIN = 16
+"""A client with a smaller window is a slow consumer whenever its queue is full."""
 
 
 class HeldSubscription(NamedTuple):
@@ -35,6 +37,8 @@ class SessionQueue(ABC):
     """
 
     is_durable = False
+    is_spared = False
+    """Whether a full queue drops nothing while its client is connected (`delivery/prompt_subscribers.py`)."""
     had_marks = False
     """Whether its marks have expired, so that retired watermarks may be ahead of it (`silent_publishers.py`)."""
 
@@ -48,6 +52,11 @@ class SessionQueue(ABC):
     @abstractmethod
     def queued(self) -> int:
         """The number of notifications that wait to be sent."""
+
+    @property
+    @abstractmethod
+    def queued_bytes(self) -> int:
+        """Their approximate size."""
 
     @property
     @abstractmethod
@@ -66,6 +75,10 @@ class SessionQueue(ABC):
     @abstractmethod
     def push(self, chunk: Chunk) -> Position:
         """Append notifications. Their publishers must wait until `admits` is true for the returned position."""
+
+    @abstractmethod
+    def trim(self) -> None:
+        """Apply the policies to the notifications that exceed the limit, unless the queue `is_spared`."""
 
     @abstractmethod
     def admits(self, position: Position) -> bool:

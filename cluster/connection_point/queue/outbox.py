@@ -22,6 +22,8 @@ its publisher only if one of them blocks.
 Each drop is counted once under its reason and once for each matching subscription. A latest_per_key notification that
 is dropped because of the limit, rather than replaced, counts as drop_oldest.
 
+While the queue `is_spared`, it keeps every notification that is not replaced, and the session does not end.
+
 `settle` applies the policies after `take` has sent everything that the credit allows, so a burst never triggers them
 for a client that keeps up. If the queue is full and the client has no credit, `push` applies them at once, so that no
 publisher waits for a notification that will be dropped. A changed policy applies to later notifications. `keep` removes
@@ -314,7 +316,7 @@ class MemoryQueue(SessionQueue):
 
     def _arrive(self, entry: _QueuedStretch, conflating: bool) -> None:
         """Queue or drop an entry according to its policy."""
-        if entry.strictness == _NEWEST:
+        if entry.strictness == _NEWEST and not self.is_spared:
             fitting = self._fitting_in(entry.chunk)
             if fitting is None:
                 return
@@ -327,13 +329,19 @@ class MemoryQueue(SessionQueue):
         self._append(entry)
         if entry.strictness == _LATEST:
             self._newest.add(entry.number, claims)
-        while self._droppable and self._over():
+        if self.is_spared and entry.strictness != _BLOCK:
+            return
+        while self._droppable and self._over() and not self.is_spared:
             self._drop_oldest()
-        # Nothing droppable is left, so any excess is at the tail, unless this entry was itself dropped.
+        # Nothing more may be dropped, so any excess is at the tail, unless this entry was itself dropped.
         if self._over() and entry.number in self._queue:
             if entry.strictness == _DISCONNECT:
                 self.overflowed = True
             self._set_beyond(entry)
+
+    def trim(self) -> None:
+        if self._over():
+            self._queue_again(lambda chunk: chunk)
 
     def _fitting_in(self, chunk: Chunk) -> Chunk | None:
         """Drop the notifications that do not fit into the queue, and return the others, or None if none fits."""
@@ -385,15 +393,17 @@ class MemoryQueue(SessionQueue):
             self._fresh_messages -= len(before) - len(entry.chunk)
             self._fresh_bytes -= before.size - entry.chunk.size
         self._fresh = deque(entry for entry in self._fresh if len(entry.chunk))
-        if all(entry.chunk.only(live) is entry.chunk for entry in self._queue.values()):
-            return
+        if any(entry.chunk.only(live) is not entry.chunk for entry in self._queue.values()):
+            self._queue_again(lambda chunk: chunk.only(live))
+
+    def _queue_again(self, select: Callable[[Chunk], Chunk]) -> None:
         waiting, self._queue = list(self._queue.values()), OrderedDict()
         self._droppable.clear()
         self._newest.clear()
         self._beyond.clear()
         self._messages = self._bytes = self._beyond_messages = self._beyond_bytes = 0
         for entry in waiting:
-            chunk = entry.chunk.only(live)
+            chunk = select(entry.chunk)
             if len(chunk):
                 for strictness, part, conflating in self._alike(chunk):
                     self._arrive(_QueuedStretch(entry.position, part, strictness), conflating)

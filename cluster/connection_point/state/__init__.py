@@ -15,5 +15,6 @@ trace_buffer         the entries of one trace
 publish_permissions  a session's refused publications, and the check that refuses them
 rule_subscription    one subscription's rule state and backlog
 replay               the position, buffers and stored form of a subscription with `since`
+lag                  the measurement of a subscriber that has a backlog
 arrival              the buffer of a session without a disk that is moving here
 """

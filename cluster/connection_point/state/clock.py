@@ -13,3 +13,7 @@ class Clock:
     """Monotonic time of the last timer event (Tick); 0 before the first."""
     time_us: int = 0
     """Approximate wall-clock time in microseconds since 1970. Client reads and Ticks set it."""
+    round_us: int = 0
+    """The monotonic time at which the latest round ended."""
+    turn_us: int = 0  # `RoundEnded.turn_us`
+    unread_us: int = 0  # `Tick.unread_us`

@@ -21,6 +21,7 @@ from cluster.connection_point.retained.in_flight import RecentValues
 from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.state.arrival import Arrival
 from cluster.connection_point.state.endpoint import ClientEndpoint
+from cluster.connection_point.state.lag import Lag
 from cluster.connection_point.state.publish_permissions import RefusedPublications
 from cluster.connection_point.state.replay import Replay
 from cluster.connection_point.state.trace_buffer import Trace
@@ -216,6 +217,8 @@ class ClientPublications:
     """A cap on the window that shrinks when publications are rejected; see `publisher_credit.py`."""
     earned_window: int = 0
     """The slow-start cap on the window, which grows with each accepted publication."""
+    is_late: bool = False
+    """Whether its acknowledgements take so long that it gets only a share of a window."""
     budget: PublishingBudget | None = None
     """The rate limiter for the user, or for this client's rejected publications; None if there is no limit."""
     unacknowledged: list[tuple[Run, bytes, bytes, int]] = field(default_factory=list)
@@ -337,6 +340,8 @@ class Session:
     """The acknowledgements withheld because the queue is full, as (queue position, [(exit point, token)])."""
     stalled_ms: int | None = None
     """Since when the client has been blocking publishers without consuming anything."""
+    lag: Lag | None = None
+    """Set while the client has a backlog."""
     drops_reported_ms: int | None = None
     rule_subscriptions: dict[int, RuleSubscription[Session]] = field(default_factory=dict)
     receives: str | None = None  # `rules_permission`, for a session without a disk

@@ -7,7 +7,17 @@ from itertools import count
 
 import pytest
 
-from actors.listener.gathering import MANY_READS, SMALL_BYTES, TURN_BYTES, TURN_READS, Gathering, Pace
+from actors.listener.backlog import CLIENT_BYTES
+from actors.listener.gathering import (
+    BACKLOG_PAUSE_US,
+    MANY_READS,
+    SMALL_BYTES,
+    TURN_BYTES,
+    TURN_READS,
+    TURN_US,
+    Gathering,
+    Pace,
+)
 from cluster.messages import ClientBytes, ClientReads
 from tests.support.conversation import simulated
 
@@ -17,7 +27,7 @@ NOW_US = 10_000_000
 async def busy(wait_ms=1):
     """Return a read batcher with 400 clients, the last of which have just sent data, and its list of events."""
     events = []
-    gathering = Gathering(events.append)
+    gathering = Gathering(events.append, lambda *_: None)
     gathering.wait_ms = wait_ms
     for number in range(400):
         gathering.take(ClientBytes(number, b"login", 0))
@@ -117,7 +127,7 @@ async def test_a_saturated_process_has_longer_rounds(pace, batches):
 
 @simulated
 async def test_saturation_does_not_delay_a_lone_message():
-    gathering = Gathering((events := []).append)
+    gathering = Gathering((events := []).append, lambda *_: None)
     gathering.wait_ms, gathering.pace = 8, Pace.SATURATED
     reads = [ClientBytes(0, b"reading", NOW_US + 1_000_000 * second) for second in range(3)]
     assert not any(map(gathering.take, reads))
@@ -127,7 +137,7 @@ async def test_saturation_does_not_delay_a_lone_message():
 @simulated
 async def test_where_messages_are_expensive_a_turn_takes_only_as_many_as_fit_its_time(monkeypatch):
     events = []
-    gathering = Gathering(events.append)
+    gathering = Gathering(events.append, lambda *_: None)
     gathering.wait_ms, gathering.turn_us = 1, 50_000
     monkeypatch.setattr("actors.listener.gathering.perf_counter_ns", count(step=500_000_000).__next__)
     reads = [ClientBytes(number, b"reading", NOW_US + 20_000 * number) for number in range(300)]
@@ -149,7 +159,7 @@ async def test_a_saturated_process_takes_as_many_reads_as_fit_a_turn(monkeypatch
     monkeypatch.setattr("actors.listener.gathering.monotonic_ns", lambda: 1000 * read_us * sum(map(len, batches)))
     monkeypatch.setattr("actors.listener.gathering.SILENT_US", 0)
     monkeypatch.setattr(Gathering, "_count_sporadic", lambda *_: True)
-    gathering = Gathering(lambda event: batches.append(event.reads))
+    gathering = Gathering(lambda event: batches.append(event.reads), lambda *_: None)
     gathering.wait_ms, gathering.pace = 8, pace
     reads = [ClientBytes(number, b"reading", NOW_US) for number in range(7000)]
     assert all(map(gathering.take, reads))
@@ -166,3 +176,84 @@ async def test_a_process_with_time_to_spare_has_shorter_rounds(pace, batches):
     gathering.take(ClientBytes(0, b"reading", NOW_US))
     await asyncio.sleep(0.005)
     assert len(events) == batches
+
+
+class Overloaded:
+    """A read batcher whose turn is already too long, with 100 busy clients and the silent client 100."""
+
+    def __init__(self, monkeypatch, size=3 * CLIENT_BYTES):
+        monkeypatch.setattr("actors.listener.gathering.time_ns", lambda: 1000 * NOW_US)
+        self.reads, self.paused = [], set()
+        self.gathering = gathering = Gathering(self._dispatch, self._set_paused)
+        for number in range(101):
+            gathering.take(ClientBytes(number, b"login", 0))
+        self.reads.clear()
+        gathering.turn_us, gathering.turn_began_us = TURN_US, NOW_US - TURN_US
+        self.sent = {number: b"\x32" + bytes([number]) * (size - 1) for number in range(100)}
+        for number, data in self.sent.items():
+            gathering.take(ClientBytes(number, data, NOW_US))
+
+    def _dispatch(self, event):
+        self.reads += event.reads if isinstance(event, ClientReads) else [event]
+
+    def _set_paused(self, number, is_paused):
+        (self.paused.add if is_paused else self.paused.remove)(number)
+
+    def bytes_of(self, number):
+        return b"".join(read.data for read in self.reads if read.connection == number)
+
+
+@simulated
+async def test_busy_clients_take_turns_and_their_sockets_are_paused_meanwhile(monkeypatch):
+    process = Overloaded(monkeypatch)
+    assert (process.reads, process.paused) == ([], set(range(100)))
+    await asyncio.sleep(0)
+    assert sum(len(read.data) for read in process.reads) == TURN_BYTES
+    await asyncio.sleep(0.001)
+    assert [read.connection for read in process.reads[:200]] == 2 * list(range(100))
+    assert {number: process.bytes_of(number) for number in range(100)} == process.sent
+    assert not process.paused
+
+
+@pytest.mark.parametrize(
+    ("number", "data"),
+    [
+        pytest.param(100, b"\x32 an alarm", id="a light device"),
+        pytest.param(101, b"\x10 CONNECT", id="a login"),
+        pytest.param(101, b"\xc0\0", id="a ping"),
+        pytest.param(101, b"\x40\2\0\1" * 1000, id="PUBACKs"),
+    ],
+)
+@simulated
+async def test_light_clients_overtake_the_backlog(monkeypatch, number, data):
+    process = Overloaded(monkeypatch)
+    process.gathering.take(ClientBytes(number, data, NOW_US))
+    await asyncio.sleep(0)
+    assert process.reads[0].data == data
+
+
+@simulated
+async def test_the_backlog_waits_for_deliveries_but_not_for_ever(monkeypatch):
+    process = Overloaded(monkeypatch)
+    process.gathering.has_undelivered = lambda: True
+    await asyncio.sleep(0.01)
+    assert sum(len(read.data) for read in process.reads) == TURN_BYTES
+    monkeypatch.setattr("actors.listener.gathering.time_ns", lambda: 1000 * (NOW_US + BACKLOG_PAUSE_US))
+    await asyncio.sleep(0.01)
+    assert sum(len(read.data) for read in process.reads) == 2 * TURN_BYTES
+
+
+@simulated
+async def test_a_busy_client_whose_acknowledgements_are_awaited_goes_first(monkeypatch):
+    process = Overloaded(monkeypatch)
+    process.gathering.awaited = {99: None}
+    await asyncio.sleep(0)
+    assert process.reads[0].connection == 99
+
+
+@pytest.mark.parametrize("end", [Gathering.closed, Gathering.hurry])
+@simulated
+async def test_the_backlog_of_a_client_that_leaves_or_is_taken_over_comes_at_once(monkeypatch, end):
+    process = Overloaded(monkeypatch)
+    end(process.gathering, 99)
+    assert (process.bytes_of(99), 99 in process.paused) == (process.sent[99], False)
