@@ -24,6 +24,7 @@ from actors.runtime.start import close_clients, start_coordinator
 from actors.startup.addresses import client_addresses, member_addresses
 from actors.startup.obstacles import check_start
 from actors.startup.run_files import RunFile, mark_ending, remove_run_file, write_run_file
+from actors.storage.map_quantities import with_map_decision
 from actors.storage.session_stores import delete_sessions
 from actors.storage.start_check import replace_damaged_state
 from actors.storage.store import CoordinatorStore, store_path
@@ -68,7 +69,9 @@ class SingleProcessBroker:
         self._secret = secrets.token_bytes(32)
         self._failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         patient = replace(config, timing=replace(config.timing, role_lost_ms=NEVER_MS))
-        self.coordinator = Coordinator(patient, *store.read(), cold=True, awaits_users=True, awaited=awaited)
+        stored, history = store.read()
+        stored = with_map_decision(stored, config.directory)
+        self.coordinator = Coordinator(patient, stored, history, cold=True, awaits_users=True, awaited=awaited)
 
     @property
     def url(self) -> str:

@@ -20,6 +20,7 @@ from actors.runtime.following import announce
 from actors.runtime.shell import Shell
 from actors.runtime.start import close_clients, start_coordinator
 from actors.storage.lease import Candidate
+from actors.storage.map_quantities import with_map_decision
 from actors.storage.session_stores import delete_sessions
 from actors.storage.start_check import replace_damaged_state
 from actors.storage.waiting import StoreWait
@@ -119,7 +120,8 @@ class ActiveCoordinator:
         if fresh:
             await StoreWait("the coordinator").retry_in_thread(lambda: delete_sessions(settings))
         stored, history = self._store.read()
-        members = [] if stored is None or stored.view is None else [*stored.view.members, *stored.leaving]
+        stored = await asyncio.to_thread(with_map_decision, stored, settings.directory)
+        members = [] if stored.view is None else [*stored.view.members, *stored.leaving]
         self._machine = Coordinator(
             settings, stored, history, cold=not running_on, awaits_users=not running_on, awaited=awaited, can_share=True
         )

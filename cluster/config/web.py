@@ -76,7 +76,8 @@ class WebSettings(Settings, frozen=True):
     readings: The attribute names of a reading, and the page's time zone.
     limits: A file of limit values in the format of `limits.yaml`. null uses the bundled file.
     quantities: The quantities that visitors can select. An empty list offers all that have a limit value, and without
-    `limits` also the numbers that the devices send. A listed quantity without a limit may be a boolean or text state.
+    `limits` also the numbers that the devices send, unless the cluster was upgraded from a release that did not. A
+    listed quantity without a limit may be a boolean or text state.
     outline: The map's background: a GeoJSON file, `madrid` or `laro`. null uses whichever of these two contains the
     stations, and otherwise the countries of the world.
     tiles: A URL template for map tiles, such as `https://tiles.example/{z}/{x}/{y}.png`.

@@ -89,6 +89,8 @@ class StoredState(msgspec.Struct, array_like=True):
     """The devices that operators have retired most recently. The console removes them from its lists."""
     deleted: dict[str, tuple[Deletion, int]] = {}
     """The cause and the unread notifications of the deleted durable sessions whose clients have not returned."""
+    finds_quantities: bool | None = None
+    """Whether the default map may offer the numbers that devices send, or None before `map_quantities.py` decides."""
 
     def note_output(self, path: str | None, now_us: int, *, is_cold: bool = False) -> bool:
         """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""
@@ -155,7 +157,10 @@ def encode_state(stored: StoredState) -> bytes:
 
 def decode_state(data: bytes) -> StoredState:
     """Decode the coordinator's state. Raises msgspec.DecodeError."""
-    return msgspec.msgpack.decode(data, type=StoredState)
+    stored = msgspec.msgpack.decode(data, type=StoredState)
+    if len(msgspec.msgpack.decode(data, type=list[msgspec.Raw])) <= StoredState.__struct_fields__.index("deleted"):
+        stored.finds_quantities = False  # no release that wrote so few fields found any
+    return stored
 
 
 def encode_operation(operation: Operation) -> bytes:

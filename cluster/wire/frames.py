@@ -680,6 +680,8 @@ class Welcome(Frame, frozen=True, array_like=True, tag=65, gc=False):
     dropped: dict[str, tuple[int, dict[int, int]]] = {}
     """The totals of the Dropped frames that a durable queue has sent to this instance, which may have missed some.
     For each reason: the notifications, and their counts by subscription number."""
+    finds_quantities: bool = False
+    """Whether a map without `web.quantities` and `web.limits` may offer the numbers that the devices send."""
 
 
 class TokenRenewed(Frame, frozen=True, array_like=True, tag=86, gc=False):

@@ -168,7 +168,7 @@ def formats():
         Format("history", index.FORMAT, history),
         Format("signals", recording.VERSION, describe_columns(recording.SCHEMA)),
     ]
-    state, deleted_sessions = describe_types(state=StoredState)[0].rsplit("\n", 1)  # likewise
+    state, deleted_sessions, map_quantities = describe_types(state=StoredState)[0].rsplit("\n", 2)  # likewise
     coordinator += [state, *describe_types(operation=Operation, users=UsersDocument, autoscaler=Memory)]
     coordinator += [f"{other.name}: format {other.number}" for other in others]
     scripts = postgres_sessions.SCHEMA, postgres_coordinator.TABLES, lease.TABLES, store_disk.TABLES
@@ -185,6 +185,7 @@ def formats():
         Format("shared-matches", 1, [shared_matches.strip()]),
         Format("expected-readers", 1, [expects_reader.strip()]),
         Format("deleted-sessions", 1, [deleted_sessions.strip()]),
+        Format("map-quantities", 1, [map_quantities.strip()]),
         Format("checksums", 1, sealed),
         Format("pipeline", pipeline.FORMAT, lake + describe_types(state=pipeline.State)),
         Format("postgres", postgres.FORMAT, [*tables, f"coordinator: format {store.FORMAT}"]),

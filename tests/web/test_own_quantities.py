@@ -21,7 +21,7 @@ def offered(about):
 
 def test_only_measurements_are_found_and_a_full_list_is_reported(monkeypatch, caplog):
     monkeypatch.setattr(quantities, "FOUND_MAX", 2)
-    own = Quantities(["no2"], finds=True)
+    own = Quantities(["no2"], finds=lambda: True)
     noise = {"id": 7, "ts": 5, "rssi": -80, "wave.0": 1, "object.t": 1, "payload.cut": 3, "a\nb": 1, "x" * 65: 1}
     noise |= {"fCnt": 9, "RECORD": 4, "year": 2026}
     for reading in ({"no2": 1, "pressure": 1008}, {**noise, "t": 1, "it's `odd`": 2}):

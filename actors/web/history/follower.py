@@ -22,6 +22,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
+from actors.storage.map_quantities import ALL_FOUND, HISTORY_FOLDER
 from actors.web.history.devices import StationPast, Track, changes_of, crossings_of, past_of, track_of
 from actors.web.history.index import DAY_MS, HistoryIndex, NewReadings, OutputPosition, prepare, transaction
 from actors.web.history.thinning import Chart, chart_of
@@ -49,7 +50,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 log = logging.getLogger("kittiwake")
 
-FOLDER: Final = "history"
 POLL_S = 1.0
 IDLE_AFTER_S, IDLE_POLLS = 10.0, 4
 """Once the output has had no new rows for IDLE_AFTER_S, it is polled only every IDLE_POLLS times POLL_S."""
@@ -82,10 +82,8 @@ class History:
         self.config = config
         self._columns = ReadingColumns(**msgspec.structs.asdict(config.web.readings))
         self.extractor = Extractor(self._columns, self.quantities, limits)
-        self._needed = frozenset([self._columns.station]) if self.quantities.finds else self.quantities.configured
-        """A row without any of these attributes has nothing to index."""
         self.visitor = visitor
-        self._prepared: Path | None = None
+        self._prepared: tuple[Path, list[str]] | None = None
         self._positions: tuple[object, dict[int, OutputPosition]] = None, {}
         """The state of the index file when its positions were last read, and those positions."""
         self._reader = ThreadPoolExecutor(1, "history")
@@ -160,7 +158,8 @@ class History:
         names = self._columns
         terms = [permission.receives, names.station, names.quantity, names.time, names.latitude, names.longitude]
         terms += ["time_published"] if names.time_published else []
-        return self.config.directory / FOLDER / f"{hashlib.sha256(msgspec.json.encode(terms)).hexdigest()[:16]}.sqlite"
+        digest = hashlib.sha256(msgspec.json.encode(terms)).hexdigest()
+        return self.config.directory / HISTORY_FOLDER / f"{digest[:16]}.sqlite"
 
     # Filling -----------------------------------------------------------------------------------------------------
 
@@ -206,10 +205,10 @@ class History:
 
     async def _index_next_rows(self, output: Log, path: Path, permission: Permission) -> bool:
         """Index the next rows of each exit point's log, and return whether more remain."""
-        if path != self._prepared or not path.exists():
+        if (wanted := (path, self._indexed_names())) != self._prepared or not path.exists():
             # Run on the query thread, so that no query sees a file without tables.
-            await asyncio.get_running_loop().run_in_executor(self._reader, prepare, path, self._indexed_names())
-            self._prepared = path
+            await asyncio.get_running_loop().run_in_executor(self._reader, prepare, *wanted)
+            self._prepared, self._positions = wanted, (None, {})
         # Each opening of the index writes SQLite's shared-memory file, so a poll without news leaves it closed.
         stamp, positions = self._positions
         if stamp != (stamp := (path, stamp_of(path))) or _unread(output, positions):
@@ -227,8 +226,13 @@ class History:
     def _indexed_names(self) -> list[str]:
         """Return the quantities, and a name for the limits' groups, so that a change of either is indexed."""
         groups = [msgspec.json.encode(self.extractor.groups, order="sorted").decode()] if self.extractor.groups else []
-        # A quantity is found at its first reading, so it needs no second pass. The empty name stands for all of them.
-        return [*self.quantities.configured, *groups, *[""] * self.quantities.finds]
+        # A quantity is found at its first reading, so it needs no second pass.
+        return [*self.quantities.configured, *groups, *[ALL_FOUND] * self.quantities.finds]
+
+    @property
+    def _needed(self) -> frozenset[str]:
+        """A row without any of these attributes has nothing to index."""
+        return frozenset([self._columns.station]) if self.quantities.finds else self.quantities.configured
 
     async def _index_rows(self, output: Log, slot: int, offsets: range, path: Path, permission: Permission) -> None:
         segments = output.segments(slot, offsets.start, offsets.stop)
@@ -259,8 +263,9 @@ class History:
         """Add the rows that the visitor may see: numbers to `found`, and states, positions and groups to `reports`."""
         times = microseconds_in(table, "time_accepted"), microseconds_in(table, "time_published")
         rows = zip(attributes_in(table, with_content=True), table["publisher"].to_pylist(), *times, strict=True)
+        needed = self._needed
         async for attributes, publisher, accepted_us, published_us in in_turns(rows):
-            if self._needed.isdisjoint(attributes):
+            if needed.isdisjoint(attributes):
                 continue
             if publisher.startswith(PUBLISHER_PREFIX):
                 continue  # a condition's result, which repeats or aggregates other readings

@@ -52,10 +52,8 @@ def history_of(site: Site, visitor: Visitor) -> History:
     if not site.local:  # without the users file, we cannot know what visitors may see
         config = msgspec.structs.replace(config, output=msgspec.structs.replace(config.output, path=None))
     limits = load_limits(config.web.limits)
-    named = config.web.quantities
-    finds = not named and config.web.limits is None  # a map that somebody has set up shows no more than they chose
-    quantities = Quantities(named or [limit.quantity for limit in limits.limits], finds=finds)
-    return History(config, quantities, visitor, limits)
+    named = config.web.quantities or [limit.quantity for limit in limits.limits]
+    return History(config, Quantities(named, finds=site.finds_quantities.is_set), visitor, limits)
 
 
 class ChartRoutes:

@@ -1,7 +1,8 @@
 """Decides which quantities one user's map offers.
 
 They are those of `web.quantities`, or else those that have a limit. Without `web.limits` too, the numbers that the
-user's devices send are added. Each user has a list of its own, because even a name may be another customer's secret.
+user's devices send are added, if the cluster allows it (`storage/map_quantities.py`). Each user has a list of its own,
+because even a name may be another customer's secret.
 """
 
 from __future__ import annotations
@@ -42,9 +43,9 @@ def is_minor(name: str, value: Value, names: Container[str]) -> bool:
 class Quantities:
     """The configured quantities, and with `finds` also those that `notice` is shown."""
 
-    def __init__(self, configured: Iterable[str], *, finds: bool = False) -> None:
+    def __init__(self, configured: Iterable[str], *, finds: Callable[[], bool] = lambda: False) -> None:
         self.configured = frozenset(configured)
-        self.finds = finds
+        self._finds = finds
         self.seen: set[str] = set()
         """The quantities, configured or found, of which a reading has been seen. Empty without `finds`."""
         self.changed: Callable[[], None] = lambda: None
@@ -52,6 +53,11 @@ class Quantities:
 
     def __contains__(self, name: object) -> bool:
         return name in self.configured or name in self.seen
+
+    @property
+    def finds(self) -> bool:
+        """Whether quantities are found. It can become true later, when the cluster is first reached."""
+        return self._finds()
 
     @property
     def found(self) -> list[str]:

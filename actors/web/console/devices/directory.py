@@ -20,6 +20,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from actors.storage.map_quantities import HISTORY_FOLDER
 from actors.web.console.devices.index import NAME_CHARACTERS, DeviceIndex, Sighting, transaction
 from actors.web.console.devices.lookup import Groupings
 from actors.web.history import follower
@@ -47,7 +48,7 @@ WAIT_LIMIT_S = 0.3
 
 
 def folder_of(config: Config) -> Path:
-    return config.directory / follower.FOLDER / "devices"
+    return config.directory / HISTORY_FOLDER / "devices"
 
 
 def _path_of(config: Config, *terms: object) -> Path:

@@ -50,7 +50,7 @@ def test_a_quiet_cluster_makes_few_requests(rows_per_s, most_per_minute, request
 
     run_quietly(config, monkeypatch, 21 * 60, has_reading)
     if rows_per_s:
-        (index,) = (tmp_path / follower.FOLDER).glob("*.sqlite")
+        (index,) = (tmp_path / follower.HISTORY_FOLDER).glob("*.sqlite")
         assert [one.next for one in follower._run(index, HistoryIndex.positions).values()] == [20 * 12 * 3] * 2
     assert requests.total() / 20 <= most_per_minute, requests
 
