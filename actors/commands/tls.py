@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 from pathlib import Path
 from typing import NamedTuple
@@ -59,6 +60,8 @@ def new(hosts: tuple[str, ...], lanes: bool, rsa: bool, directory: Path) -> None
     ca.pem is valid for 20 years. Its key is written to ca.key, which only `kittiwake tls renew` needs. Keep ca.key
     secret: its holder can pose as any server to the clients that trust ca.pem.
 
+    No file is overwritten. If ca.key is the only one of the four in the folder, it is renamed, for example to ca.key.1.
+
     With --lanes, writes lanes-ca.pem, lanes.pem and lanes.key, for lanes.tls in the configuration, and lanes-ca.key.
 
     \b
@@ -70,8 +73,9 @@ def new(hosts: tuple[str, ...], lanes: bool, rsa: bool, directory: Path) -> None
     if lanes == bool(hosts):
         raise click.UsageError("--lanes takes no HOST" if lanes else "Missing argument 'HOST...'.")
     ca, ca_key, certificate, key = files = Files.at(directory, lanes)
+    is_key_left = [path for path in files if path.exists()] == [ca_key]  # a script has removed the other three
     for path in files:
-        if path.exists():
+        if path.exists() and not is_key_left:
             renewal = f"; `kittiwake tls renew{' --lanes' * lanes}` renews the certificate" if ca_key.exists() else ""
             raise CommandFailure(
                 f"{path} is there already; remove it, or choose another folder by --directory{renewal}"
@@ -81,6 +85,10 @@ def new(hosts: tuple[str, ...], lanes: bool, rsa: bool, directory: Path) -> None
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="HOST") from error
     directory.mkdir(parents=True, exist_ok=True)
+    if is_key_left:
+        names = (Path(f"{ca_key}.{number}") for number in itertools.count(1))
+        kept = ca_key.rename(next(path for path in names if not os.path.lexists(path)))
+        click.echo(f"renamed the former authority's key to {kept}; delete it once no client trusts it", err=True)
     for path, text in zip(files, (made.authority, made.authority_key, made.server, made.key), strict=True):
         mode = 0o600 if path in (ca_key, key) else 0o644
         with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:

@@ -187,3 +187,16 @@ def test_a_lost_certificate_is_issued_again_under_the_same_authority(tmp_path, l
     tls(tmp_path, "renew", "b.example")
     handshake(tmp_path, "b.example")
     handshake(tmp_path, "localhost")
+
+
+@pytest.mark.parametrize(("argument", "ca", "own"), [("broker", "ca", "server"), ("--lanes", "lanes-ca", "lanes")])
+def test_a_script_that_leaves_only_the_authoritys_key_can_run_again(tmp_path, argument, ca, own):
+    keys = []
+    for _ in range(3):
+        for name in (f"{ca}.pem", f"{own}.pem", f"{own}.key"):
+            (tmp_path / name).unlink(missing_ok=True)
+        printed = tls(tmp_path, "new", argument)
+        keys.append((tmp_path / f"{ca}.key").read_text())
+    assert f"{ca}.key.2" in printed
+    assert [(tmp_path / f"{ca}.key.{number}").read_text() for number in (1, 2)] == keys[:2]
+    assert f"{ca}.pem is there already" in tls(tmp_path, "new", argument, code=1)
