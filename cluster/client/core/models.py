@@ -100,7 +100,10 @@ def decoder_of(model: type) -> Callable[[dict[str, Any]], Any]:
 def round_trip_fault(model: Any, attributes: dict[str, Any]) -> str:
     """Return how decoding a model's attributes into its class fails to give an equal model, or ""."""
     try:
-        decoded = decoder_of(model.__class__)(attributes)
+        decode = decoder_of(model.__class__)
+        if _decoding_runs_own_code(model.__class__):  # which may have side effects, such as drawing a number
+            return ""
+        decoded = decode(attributes)
     except DecodeError:
         return "its attributes do not fit the class"
     except Exception:  # `decode` raises the same for this class, whatever is published
@@ -112,6 +115,29 @@ def round_trip_fault(model: Any, attributes: dict[str, Any]) -> str:
         return next((f"{name} arrives with another value or type" for name in sent if sent[name] != received[name]), "")
     except Exception:  # a value that cannot be compared, such as an array that a serializer has converted
         return ""
+
+
+@lru_cache(CLASSES_CACHED)
+def _decoding_runs_own_code(model: type) -> bool:
+    """Return whether building this class, or one inside it, calls the application's initialisers or validators."""
+    seen: set[int] = set()
+    description = model if hasattr(model, "__pydantic_validator__") else msgspec.inspect.type_info(model)
+
+    def runs(node: Any) -> bool:
+        if id(node) in seen:
+            return False
+        seen.add(id(node))
+        if isinstance(node, type):
+            return hasattr(node, "__post_init__") or runs(getattr(node, "__pydantic_core_schema__", None))
+        if isinstance(node, dict):  # a part of pydantic's schema
+            function = node.get("function")
+            is_validator = node.get("type") in ("no-info", "with-info")
+            is_own = is_validator and not str(getattr(function, "__module__", "")).startswith("pydantic")
+            return bool(is_own or node.get("post_init") or node.get("custom_init")) or any(map(runs, node.values()))
+        parts = msgspec.structs.astuple(node) if isinstance(node, msgspec.Struct) else node
+        return isinstance(parts, list | tuple) and any(map(runs, parts))
+
+    return runs(description)
 
 
 def _reads_milliseconds(kind: Any) -> bool:

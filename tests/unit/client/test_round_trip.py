@@ -4,7 +4,7 @@ import random
 from dataclasses import field, make_dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from typing import Any, NewType
+from typing import Annotated, Any, NewType
 from uuid import UUID
 
 import msgspec
@@ -186,3 +186,40 @@ def test_a_time_survives_a_class_that_reads_milliseconds():
 def test_an_alias_has_the_shape_of_its_type(alias):
     model = pydantic.create_model("M", xs=(alias("Xs", list[int]), ...))
     assert decoder_of(model)({}).xs == []
+
+
+def classes_that_call(count):
+    """Return classes with the field `v`, each of which calls `count` in another way when it is built."""
+
+    def initialise(self, **fields):
+        count(self)
+        pydantic.BaseModel.__init__(self, **fields)
+
+    def model(**members):
+        return type("Reading", (pydantic.BaseModel,), {"__annotations__": {"v": int}, **members})
+
+    after = {"__post_init__": lambda self: count(self)}
+    return [
+        make_dataclass("Reading", [("v", int)], namespace=after),
+        make_dataclass("Reading", [("v", int)], namespace={"__init__": lambda self, v: setattr(self, "v", count(v))}),
+        msgspec.defstruct("Reading", [("v", int)], namespace=after),
+        model(__init__=initialise),
+        model(model_post_init=lambda self, _: count(self)),
+        model(check=pydantic.field_validator("v")(lambda value: count(value))),
+        pydantic.create_model("Reading", v=(Annotated[int, pydantic.PlainValidator(count)], ...)),
+    ]
+
+
+@pytest.mark.parametrize("outer", [None, make_dataclass, msgspec.defstruct, "pydantic"])
+@pytest.mark.parametrize("number", range(7))
+def test_publishing_runs_no_code_of_the_class_again(number, outer):
+    calls = []
+    kind = classes_that_call(lambda value: calls.append(value) or value)[number]
+    reading = kind(v=1)
+    if outer == "pydantic" and not issubclass(kind, msgspec.Struct):
+        reading = pydantic.create_model("Outer", inner=(kind, ...))(inner=reading)
+    elif callable(outer):
+        reading = outer("Outer", [("inner", list[kind])])([reading])
+    assert len(calls) == 1
+    AttributePacker(flatten_lists=True).pack(reading)
+    assert len(calls) == 1
