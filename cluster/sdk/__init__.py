@@ -19,7 +19,7 @@ else:
 
     def __getattr__(name: str) -> object:
         if name == "__all__" or not name.startswith("_"):
-            globals().update(_exports())
+            globals().update(_exports() | globals())  # a name that a test has patched stays
         if name not in globals():
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return globals()[name]

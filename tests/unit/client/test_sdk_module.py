@@ -137,3 +137,19 @@ def test_an_ordinary_program_passes_strict_mypy_and_a_misspelt_policy_does_not(t
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     misspelt = {f"wrong.py:{at}" for at, line in enumerate(PROGRAM.splitlines(), 1) if "drop_oldest" in line}
     assert set(re.findall(r"(\S+): error", done.stdout)) == misspelt, done.stdout + done.stderr
+
+
+PATCHING = """
+from unittest import mock
+import kittiwake
+with mock.patch("kittiwake.connect_sync") as fake:
+    from kittiwake import testing
+    assert not hasattr(kittiwake, "missing")
+    print(kittiwake.connect_sync is fake)
+print(kittiwake.connect_sync is fake)
+"""
+
+
+def test_a_patch_outlasts_the_lookup_of_other_names(tmp_path):
+    done = run(PATCHING, tmp_path)
+    assert done.stdout.split() == ["True", "False"], done.stderr
