@@ -40,6 +40,7 @@ _CERTIFICATE = re.compile(r"(client_port|mqtt\.listeners\[\d+\])\.tls\.\w+")
 _LATER_DEFAULTS = [
     ("pipeline", None),
     ("device_key", None),
+    ("hide_empty", False),
     ("durable.await_readers", True),
     ("transitions.wave_floor_bytes", Transitions().wave_floor_bytes),
     ("folding.divide_keys", FoldingSettings().divide_keys),

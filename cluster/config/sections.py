@@ -520,6 +520,8 @@ class Config(Settings, frozen=True):
     true. Without `output.path`, the output is written to `output`, and kept for 7 days or up to 8 GiB.
     device_key: The attribute that names a device, or a list of them, such as `[customer, station]`. It is the default
     `key` of the pipeline's tables. The console uses it unless `web.readings.station` is another attribute.
+    hide_empty: true removes the attribute `kittiwake.empty` from what subscribers and sinks receive. Filters and rules
+    still see it, the matched output stores it, and gateways and links pass it on.
     """
 
     name: Annotated[str, Meta(pattern="^[a-z0-9][a-z0-9-]{0,62}$")] = "local"
@@ -551,6 +553,7 @@ class Config(Settings, frozen=True):
     processes: ProcessSettings = ProcessSettings()
     rebalancing: RebalancingSettings = RebalancingSettings()
     device_key: DeviceKey | None = None
+    hide_empty: bool = False
 
     @property
     def device_keys(self) -> tuple[str, ...]:

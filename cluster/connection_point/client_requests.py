@@ -88,7 +88,8 @@ class ClientRequests:
         if session is None:
             if not isinstance(frame, frames.Hello):
                 raise Refusal("malformed", f"{type(frame).__name__} before Hello")
-            connection.hides_empties = not (frame.knows_empties or connection.is_mqtt)
+            if not connection.is_mqtt:  # the rules of the broker behind an uplink or link need the attribute
+                connection.hides_empties = not frame.knows_empties or (connection.hides_empties and not frame.forwards)
             self._parts.login.hello(connection, frame)
         elif type(frame) is frames.Publish:  # the next four types are hot, and class patterns are slow
             after = connection.publishes_after

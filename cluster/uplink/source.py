@@ -146,6 +146,7 @@ class SubscribingSource(ProtocolClient, Source):
             user=user,
             password=password,
             reports_handed=True,
+            forwards=True,
             knows_empties=True,
         )
 

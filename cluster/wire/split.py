@@ -141,6 +141,24 @@ def publications_of(message: bytes, string_bytes: int) -> list[bytes]:
     ]
 
 
+def without_attribute(publication: bytes, name: str) -> bytes:
+    """Remove an attribute from a publication or split message, and from the JSON that was made of its readings."""
+
+    def without(line: bytes) -> bytes:
+        return line and _to_json({key: value for key, value in _from_json(line).items() if key != name})
+
+    attributes = _decode(publication)
+    if is_split(publication):
+        lines = attributes.pop(READINGS).encode().split(b"\n")
+        return _packed(b"\n".join(map(without, lines)), attributes)
+    content = take_content(values := dict(attributes))
+    if content is not None and name in values and is_reading_payload(content.payload, values):
+        content = msgspec.structs.replace(content, payload=without(content.payload))
+        attributes = content_attributes(content, len(publication)) | values
+    attributes.pop(name, None)
+    return _encode(attributes)
+
+
 def narrowed(message: bytes, admits: Callable[[bytes], bool]) -> bytes:
     """Remove the original payload and the readings that `admits` rejects. Return no bytes if no reading is left."""
     attributes = _decode(message)

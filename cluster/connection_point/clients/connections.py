@@ -64,6 +64,7 @@ class Connections:
         self._limits = config.client_limits
         self._flow = config.flow
         self._timing = config.timing
+        self._hides_empties = config.hide_empty
         self.ping_ms = config.client_ping_ms
         self.silence_ms = 3 * config.timing.client_heartbeat_ms
         """How long a client, or the connection point to which a client is forwarded, may be silent."""
@@ -112,6 +113,7 @@ class Connections:
             address=address,
             certificate_name=certificate_name,
             listener=listener,
+            hides_empties=self._hides_empties,
         )
 
     def accept(self, connection: Connection) -> None:

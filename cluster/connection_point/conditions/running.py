@@ -296,6 +296,7 @@ class RunningConditions:
         endpoint = self._endpoints[self._next_connection] = ConditionEndpoint(runner, client_id, self._out)
         # The connection is unrestricted, because the definer's permission is part of the condition's filter.
         connection = self._connections.new(self._next_connection, endpoint)
+        connection.hides_empties = False  # its results are publications, which further rules read
         self._connections.add(connection)
         hello = frames.Hello(
             frames.VERSION,

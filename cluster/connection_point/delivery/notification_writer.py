@@ -85,6 +85,7 @@ class NotificationWriter:
         if (
             not connection.is_mqtt
             or connection.traces
+            or connection.hides_empties
             or connection.full_ms is not None
             or session.subscriptions.serving
             or not outbox.is_idle
@@ -184,7 +185,8 @@ class NotificationWriter:
                 self._counters["notifications"] += count
                 self._counters["mqtt_messages"] += count * connection.is_mqtt
                 session.traffic.durable_sent += count
-                if not (connection.is_mqtt and batch.is_ordinary and connection.endpoint.send_batch(*batch.columns())):
+                is_direct = connection.is_mqtt and batch.is_ordinary and not connection.hides_empties
+                if not (is_direct and connection.endpoint.send_batch(*batch.columns())):
                     self._counters["redelivered"] += sum(batch.again)
                     self._out.write(session, batch.frame())
         if session.lag is not None or durable.progress.ready:

@@ -15,9 +15,9 @@ from cluster.connection_point.state.traces import trace_frame
 from cluster.helpers.empties import EMPTY
 from cluster.messages import Instruction
 from cluster.wire import columns, frames
+from cluster.wire.split import without_attribute
 
 _EMPTY_BYTES = EMPTY.encode()
-_decode_attributes = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
 
 class Output(list[Instruction]):
@@ -73,7 +73,7 @@ class Output(list[Instruction]):
 
 
 def _without_empties(frame: frames.ServerFrame) -> frames.ServerFrame:
-    """Remove the attribute EMPTY from a frame's publications, because an earlier SDK's strict models reject it."""
+    """Remove the attribute EMPTY from a frame's publications, for receivers that reject unknown attributes."""
     if isinstance(frame, frames.NotifyPast):
         return msgspec.structs.replace(frame, rows=_without_empties(frame.rows))
     if not isinstance(frame, frames.Notify | frames.NotifyValid) or _EMPTY_BYTES not in frame.payload:
@@ -82,8 +82,6 @@ def _without_empties(frame: frames.ServerFrame) -> frames.ServerFrame:
     publications = [frame.payload[start:end] for start, end in pairwise(ends)]
     for index, publication in enumerate(publications):
         if _EMPTY_BYTES in publication:
-            attributes = _decode_attributes(publication)
-            attributes.pop(EMPTY, None)
-            publications[index] = msgspec.msgpack.encode(attributes)
+            publications[index] = without_attribute(publication, EMPTY)
     lengths = columns.pack(columns.UINT32, [len(one) for one in publications])
     return msgspec.structs.replace(frame, lengths=lengths, payload=b"".join(publications))

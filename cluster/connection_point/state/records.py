@@ -126,7 +126,7 @@ class Connection:
     reported_before_ping: int | None = None
     """The last sequence acknowledged before the pending Ping. The Pong proves that the client has read that far."""
     reports_progress: bool = False  # whether the client answers AskProgress frames
-    hides_empties: bool = False  # whether the client is an earlier SDK; see `Hello.knows_empties`
+    hides_empties: bool = False  # for the setting `hide_empty`, or for an earlier SDK (`Hello.knows_empties`)
     owes_progress: bool = False
     """Whether an AskProgress frame is unanswered."""
     traces: tuple[Trace, ...] = ()
