@@ -97,7 +97,7 @@ def replay(
     replays the last year of a fictional city at one hour per second, which takes about 2.5 hours.
 
     Each reading is published with the time that PATH gives it, as `time`, and the first and last time are printed.
-    Ambiguous dates are refused before anything is published.
+    Ambiguous dates are published as written, with a warning. With --speed or an option for times, they are refused.
 
     With --speed 3600, one hour of readings takes one second, oldest first. A reading without a timestamp is sent with
     the previous reading. The CSV format is detected from the first 8 MiB (1 MiB of stdin) and reported. Unusable input
@@ -179,16 +179,21 @@ def _report_outcome(report: ReadingsReport, outcome: ReplayOutcome, seconds: flo
 
 
 def _dated(readings: Readings, timing: TimeOptions, *, is_paced: bool, is_limited: bool) -> DatedReadings:
-    """Return the readings with their times. Raises ReadingsError if dates would be lost, or cannot set the pace."""
+    """Return the readings with their times. Raises ReadingsError if an option needs dates that are unclear."""
     if isinstance(readings, CityGenerator | MadridYear) and timing.attribute == "time":
         return DatedReadings(readings, Times("time"))  # known to be whole seconds in ascending order
+    is_strict = is_paced or timing != TimeOptions("time", None, None)  # whether the user has asked for the times
     try:
-        return DatedReadings(readings, timing.survey(readings, is_whole=is_paced or not is_limited))
+        return DatedReadings(readings, timing.survey(readings, is_whole=is_paced or not is_limited), is_strict)
     except NoDatesError as error:
         if is_paced and not getattr(readings, "once", False):  # a pipe's later readings may have times
             raise ReadingsError(f"--speed has no times to follow: {error}") from error
         click.echo(f"the readings get the time of the replay: {error}", err=True)
-        return DatedReadings(readings, None)
+    except ReadingsError as error:
+        if is_strict:
+            raise
+        click.echo(f"warning: the readings are published as they are written: {error}", err=True)
+    return DatedReadings(readings, None)
 
 
 def describe_pace(times: Times, speed: float) -> str:

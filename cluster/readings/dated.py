@@ -15,7 +15,7 @@ from typing import Final
 
 from cluster.helpers.quantities import plural
 from cluster.payloads.reading_time import AHEAD_S, TIME, reading_time_s
-from cluster.readings.source import Publication, Readings, ReadingsReport
+from cluster.readings.source import Publication, Readings, ReadingsError, ReadingsReport
 from cluster.readings.time_columns import seconds_in_file
 from cluster.readings.times import Times, possible_orders, survey_times, time_text
 
@@ -28,10 +28,12 @@ class DatedReadings:
 
     Args:
         surveyed: The format of the source's timestamps, or None to change nothing.
+        is_strict: Whether an ambiguous date that the survey has not seen raises ReadingsError, or stays as it is.
     """
 
-    def __init__(self, source: Readings, surveyed: Times | None) -> None:
+    def __init__(self, source: Readings, surveyed: Times | None, is_strict: bool = True) -> None:
         self._source = source
+        self._is_strict = is_strict
         self.surveyed = surveyed
         self.seen: Times | None = None
         """The timestamps of the current or most recent pass."""
@@ -64,8 +66,15 @@ class DatedReadings:
             value = seen.value(reading)
             if seen.order is None and isinstance(value, str) and len(possible_orders(value)) > 1:
                 # The survey ended before this date, as it may in a pipe. The date settles the order, or is refused.
-                late = survey_times([{seen.name: value}], seen.name)
-                seen.order, seen.doubts = late.order, seen.doubts + late.doubts
+                try:
+                    late = survey_times([{seen.name: value}], seen.name)
+                    seen.order, seen.doubts = late.order, seen.doubts + late.doubts
+                except ReadingsError:
+                    if self._is_strict:
+                        raise
+                    self._oddities["with an ambiguous date, published as written; use --dates"] += 1
+                    yield reading
+                    continue
             at = seen.add(value)
             if at is not None and not seen.is_counter(at) and reading_time_s(reading, math.inf) != at:
                 if is_elsewhere and TIME in reading:

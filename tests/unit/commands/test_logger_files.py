@@ -135,14 +135,18 @@ def test_the_files_time_is_the_readings_time(run, broker, name):
 )
 def test_doubtful_times_are_refused_where_they_matter(run, broker, cells, said):
     text = "time,t\n" + "".join(f"{cell},1\n" for cell in cells)
-    for words in (("replay", "FILE"), ("replay", "-"), ("check", "true then silent 2h per all", "--against", "FILE")):
+    asking = ("replay", "FILE", "--speed", "1e12"), ("replay", "-", "--timezone", "UTC")
+    for words in (*asking, ("check", "true then silent 2h per all", "--against", "FILE")):
         done = run(text, *words)
         assert (done.exit_code, broker.published) == (1, [])
         assert said in done.stderr
     done = run(text, "check", "t > 0", "--against", "FILE")
     assert (done.exit_code, "matches: 2 of 2" in done.stdout, said in done.stderr) == (0, True, True)
     assert run(text, "replay", "FILE", "--time-attribute", "").exit_code == 0
-    assert tuple(str(one["time"]) for _, _, one in broker.published) == cells
+    for path in ("FILE", "-"):
+        done = run(text, "replay", path)
+        assert (done.exit_code, said in done.stderr) == (0, True)
+    assert tuple(str(one["time"]) for _, _, one in broker.published) == 3 * cells
 
 
 @pytest.mark.parametrize(
@@ -217,10 +221,11 @@ def test_a_file_without_a_clear_time_is_refused_only_if_paced(run, broker, text,
         ("Hour", (10.25, 10.5)),
     ],
 )
-def test_an_unclear_time_of_day_is_refused_with_advice_that_works(run, broker, date, name, cells):
+def test_an_unclear_time_of_day_is_reported_with_advice_that_works(run, broker, date, name, cells):
     text = f"Date;{name};t\n" + "".join(f"{date};{cell};1\n" for cell in cells)
     done = run(text, "replay", "FILE")
-    assert (done.exit_code, broker.published) == (1, [])
+    assert (done.exit_code, [one[name] for _, _, one in broker.published]) == (0, list(cells))
+    broker.published.clear()
     assert re.search(r"--time-attribute Date(?!\+)", done.stderr)
     assert run(text, "replay", "FILE", "--time-attribute", "Date").exit_code == 0
     assert set(stored(broker)) == {("2026-03-14T00:00:00Z", 1)}
@@ -244,8 +249,12 @@ def test_a_pipe_is_sampled_beyond_its_header(monkeypatch, slow_pipe):
 
 
 def test_dates_after_a_pipes_first_part_have_one_order(run, broker, slow_pipe):
-    done = run("# a logger\ntime,t\n03/12/2026,1\n03/13/2026,2\n", "replay", "-")
+    text = "# a logger\ntime,t\n03/12/2026,1\n03/13/2026,2\n"
+    done = run(text, "replay", "-", "--timezone", "UTC")
     assert (done.exit_code, "--dates month-first" in done.stderr, broker.published) == (1, True, [])
+    done = run(text, "replay", "-")
+    assert (done.exit_code, "--dates" in done.stderr, broker.published[0][2]["time"]) == (0, True, "03/12/2026")
+    broker.published.clear()
     assert run("# a logger\ntime,t\n03/13/2026,1\n04/01/2026,2\n", "replay", "-").exit_code == 0
     assert [one["time"][:10] for _, _, one in broker.published] == ["2026-03-13", "2026-04-01"]
 
@@ -265,7 +274,7 @@ def test_a_clock_that_is_named_after_its_zone(run):
     ],
 )
 def test_unclear_columns_are_refused(run, text, said):
-    done = run(text, "replay", "FILE")
+    done = run(text, "replay", "FILE", "--speed", "1e12")
     assert (done.exit_code, said in done.stderr) == (1, True)
 
 
