@@ -41,6 +41,7 @@ _LATER_DEFAULTS = [
     ("pipeline", None),
     ("device_key", None),
     ("hide_empty", False),
+    ("client_limits.worst_case_steps", None),
     ("durable.await_readers", True),
     ("transitions.wave_floor_bytes", Transitions().wave_floor_bytes),
     ("folding.divide_keys", FoldingSettings().divide_keys),

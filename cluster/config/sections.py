@@ -132,7 +132,8 @@ class ClientLimits(Settings, frozen=True):
     computed_steps: Maximum cost per publication of the distinct expressions in one user's filters, per connection
     point. `a - b` takes 3 steps. Clients without a user count as one user.
     worst_case_steps: Maximum cost of one user's rules, and of the text searches in that user's expressions, for a
-    publication with the longest lists and strings. It applies like `computed_steps`.
+    publication with the longest lists and strings. It applies like `computed_steps`. null refuses nothing, and the
+    verdict warns above 50,000.
     """
 
     connections: Positive = 200_000
@@ -150,7 +151,7 @@ class ClientLimits(Settings, frozen=True):
     sources: Annotated[int, Meta(ge=0)] = 1_000
     cluster_sources: Annotated[int, Meta(ge=0)] = 20_000
     computed_steps: Annotated[int, Meta(ge=0)] = 10_000
-    worst_case_steps: Annotated[int, Meta(ge=0)] = 50_000
+    worst_case_steps: Annotated[int, Meta(ge=0)] | None = None
 
 
 class FilterSettings(Settings, frozen=True):

@@ -467,9 +467,8 @@ class Coordinator:
         if self.environment:
             document["environment"] = self.environment
         document["health"] = msgspec.to_builtins(self.health.faults(document))
-        document["warnings"] = msgspec.to_builtins(
-            [*warnings_in(document), *self.health.paused_conditions(of_tenants=True), *self._unread.warnings()]
-        )
+        of_conditions = self.health.paused_conditions(of_tenants=True) + self.health.costly_conditions()
+        document["warnings"] = msgspec.to_builtins([*warnings_in(document), *of_conditions, *self._unread.warnings()])
         return document
 
     def faults(self) -> list[Fault]:

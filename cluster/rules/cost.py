@@ -40,6 +40,8 @@ BYTES_PER_STEP = 128
 """How much of a string is searched or converted in the time of one step."""
 FREE_RULE_STEPS = 64
 """What a rule may evaluate without a charge. Delivering the reading to a subscription costs about as much."""
+ADVISED_STEPS = 50_000
+"""Without `worst_case_steps`, the cost above which the verdict warns."""
 _UNKNOWN_PATTERN_PASSES = 4  # for a pattern that comes from a `$name`
 _SELECTIONS_MAX = 16
 _SELECTING_TESTS_MAX = 4  # each can double the conjunctions
@@ -55,7 +57,7 @@ class CostLimits(Protocol):
     @property
     def computed_steps(self) -> int: ...
     @property
-    def worst_case_steps(self) -> int: ...
+    def worst_case_steps(self) -> int | None: ...
     @property
     def string_bytes(self) -> int: ...
 
@@ -200,6 +202,12 @@ class CostAccount:
         rules = sum(max(selected.values()) for selected in self._rules.values())
         return self._computed, self._searched * self._pass_steps + rules
 
+    @property
+    def excess_percent(self) -> int:
+        """The worst case as a percentage of ADVISED_STEPS if it exceeds them and no limit is set, and otherwise 0."""
+        worst = self._totals()[1] if self._limits.worst_case_steps is None else 0
+        return 100 * worst // ADVISED_STEPS if worst > ADVISED_STEPS else 0
+
     def refusal(self, changes: list[tuple[Cost, Cost]], subject: str) -> tuple[str, int] | None:
         """Return why replacing these costs, each given as (former, new), exceeds a limit, and that limit; or None.
 
@@ -217,7 +225,7 @@ class CostAccount:
                 f"client_limits.computed_steps is {limit:,}: remove some, raise the limit, or share an expression by "
                 "writing a - b > 2 instead of a > b + 2"
             ), limit
-        if worst > max(worst_before, limit := self._limits.worst_case_steps):
+        if (most := self._limits.worst_case_steps) is not None and worst > max(worst_before, limit := most):
             return (
                 f"the rules and text searches of this user's {subject} would take {worst:,} steps for the longest "
                 f"lists and strings, but client_limits.worst_case_steps is {limit:,}: remove some, raise the limit, or "

@@ -22,6 +22,7 @@ from cluster.health.verdict import (
     QUOTA_LIMIT_GAUGE,
     QUOTA_USED_GAUGE,
     RECENT_S,
+    RULE_COST,
     LimitUse,
 )
 from cluster.messages import Log
@@ -48,6 +49,7 @@ class LimitWatch:
         self._unchecked_users: list[str] = []
         """The users whose quotas the current pass has yet to check, last first."""
         self._reported_users: list[str] = []  # the users in the last report, who are checked every time
+        self._costliest_user = ""  # likewise; "" stands for the clients without a user
         self.memory_fill: Callable[[], float] = lambda: 0.0
         """Returns the used fraction of the machine's or container's memory. The shell sets it."""
         self._memory, self._memory_due_ms = 0.0, 0  # the last result of `memory_fill`, and when to call it again
@@ -58,13 +60,14 @@ class LimitWatch:
         self._refused_ms = {key: at_ms for key, at_ms in self._refused_ms.items() if now_ms - at_ms < 1000 * RECENT_S}
         has_dropped = self._has_risen("dropped", self._parts.counters["dropped_quota"])
         uses = [*self._shared_limits(has_dropped), *self._queues(has_dropped), *self._rules()]
+        users = self._users_to_check()
         self.gauges = {
             "limit_used_percent": max([use.percent for use in uses if use.setting != MEMORY]),
             "memory_used_percent": int(100 * self._memory),
-        } | self._quota_gauges()
+        } | self._quota_gauges(users)
         if self._parts.connections.possible:
             self.gauges["connections_possible"] = self._parts.connections.possible
-        self._warn(uses, now_ms)
+        self._warn([*uses, self._highest_cost(users)], now_ms)
 
     def _warn(self, uses: list[LimitUse], now_ms: int) -> None:
         """Report the worst use of each kind of limit that is nearly reached, in the gauges and in the log."""
@@ -80,12 +83,26 @@ class LimitWatch:
                 self._logged_ms[warning] = now_ms
                 self._parts.out.append(Log(f"{use.text}; {use.advice}"))
 
-    def _quota_gauges(self) -> dict[str, int]:
-        """Return the fullest quotas, from 1 % on. Each device may be a user, so the unreported users take turns."""
-        parts, accounts = self._parts, self._parts.receive_permissions.filter_quotas.accounts
+    def _users_to_check(self) -> list[str]:
+        """Each device may be a user, so the unreported users take turns."""
+        accounts = self._parts.receive_permissions.filter_quotas.accounts
         waiting = self._unchecked_users = self._unchecked_users or list(accounts)
+        users = list(dict.fromkeys(self._reported_users + waiting[-USERS_PER_CHECK:]))
+        del waiting[-USERS_PER_CHECK:]
+        return users
+
+    def _highest_cost(self, users: list[str]) -> LimitUse:
+        quotas = self._parts.receive_permissions.filter_quotas
+        known = [one for one in (self._costliest_user, *users) if one in quotas.accounts]
+        percent, user = max((quotas.account(one).costs.excess_percent, one) for one in ("", *known))
+        self._costliest_user = user
+        return LimitUse(RULE_COST, f"user {user!r}" if user else "the clients without a user", percent)
+
+    def _quota_gauges(self, users: list[str]) -> dict[str, int]:
+        """Return the fullest quotas, from 1 % on."""
+        parts, accounts = self._parts, self._parts.receive_permissions.filter_quotas.accounts
         quotas = [(*one, "") for one in parts.retained.store.result_quotas()]  # (name, used, limit, user)
-        for user in dict.fromkeys(self._reported_users + waiting[-USERS_PER_CHECK:]):
+        for user in users:
             if (account := accounts.get(user)) is not None:
                 held = {
                     "connections": parts.login.connections_of(user),
@@ -95,7 +112,6 @@ class LimitWatch:
                 }
                 for key, used in held.items():
                     quotas.append((f"limits.{key}:user {user!r}", used, getattr(account.limits, key), user))
-        del waiting[-USERS_PER_CHECK:]
         # Devices that each use the one connection of their role must not crowd out a fleet with a common login.
         ranked = [
             (used > 1, used / limit, name, used, limit, user)

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 
 import pytest
 
 from cluster.config import ClientLimits, Config
 from cluster.errors import FilterError, RefusedError
+from cluster.health.verdict import faults_in, warnings_in
 from cluster.testing import LocalCluster
 from tests.support.conversation import simulated
 from tests.support.rules.conditions import rest
 
 LARGE = f"n > 0 or text == '{'x' * 400}'"
 """A filter sized so that two fit in the quota."""
+LIMITED = Config(client_limits=ClientLimits(worst_case_steps=50_000))
 
 
 def users(limit=1000):
@@ -175,7 +178,7 @@ async def accepted(subscribe, text, most=120):
 @simulated
 async def test_rules_and_searches_are_charged_for_the_longest_lists_and_strings(text, count, is_condition):
     names = map("c{}".format, itertools.count())
-    async with LocalCluster() as cluster, cluster.connect() as client:
+    async with LocalCluster(config=LIMITED) as cluster, cluster.connect() as client:
         subscribe = (lambda text: client.define(next(names), text)) if is_condition else client.subscribe
         assert len(await accepted(subscribe, text)) == count
 
@@ -183,7 +186,7 @@ async def test_rules_and_searches_are_charged_for_the_longest_lists_and_strings(
 @simulated
 async def test_a_rule_is_charged_to_its_user_until_it_ends():
     text = "true then when any(cells) == {n} per all"
-    async with LocalCluster(users=users()) as cluster, connect(cluster, "bo") as other:
+    async with LocalCluster(config=LIMITED, users=users()) as cluster, connect(cluster, "bo") as other:
         async with connect(cluster, "ana/1") as first, connect(cluster, "ana/2") as second:
             streams = await accepted(first.subscribe, text)
             assert not await accepted(second.subscribe, text)
@@ -194,3 +197,27 @@ async def test_a_rule_is_charged_to_its_user_until_it_ends():
             assert len(await accepted(second.subscribe, text)) == 2
         async with connect(cluster, "ana/3") as third:
             assert len(await accepted(third.subscribe, text)) == len(streams)
+
+
+@pytest.mark.parametrize(
+    ("user", "is_condition", "subject"),
+    [
+        ("", False, "the clients without a user"),
+        ("ana", False, "user 'ana'"),
+        ("", True, "the conditions and shared rules"),
+    ],
+)
+@simulated
+async def test_without_the_setting_costly_rules_are_accepted_with_a_warning(user, is_condition, subject):
+    names, text = map("c{}".format, itertools.count()), "true then when any(cells) == {n} per all"
+    async with (
+        LocalCluster(users=users(10**6) if user else None) as cluster,
+        connect(cluster, user) if user else cluster.connect() as client,
+    ):
+        subscribe = (lambda text: client.define(next(names), text)) if is_condition else client.subscribe
+        for count, warned in ((52, []), (8, [True])):
+            assert len(await accepted(subscribe, text, most=count)) == count
+            await asyncio.sleep(5)
+            status = await cluster.admin.status()
+            assert [f"searches is reached by {subject}" in one.text for one in warnings_in(status)] == warned
+            assert not faults_in(status)
