@@ -56,7 +56,8 @@ _SCHEMA: Final = {
 }
 """The type, name and number of each field that the decoder uses. Strings are bytes, to tolerate invalid UTF-8."""
 _GOOD: Final = 192
-"""The property `Quality` of a usable value, and its default. The specification also has 0 (bad) and 500 (stale)."""
+"""The default of the property `Quality`. As in OPC, a code with both of these bits is good, such as 216."""
+_STALE: Final = 500  # Sparkplug's own code, which has those bits too
 _OTHER_ATTRIBUTES: Final = len(SOURCE_NAMES) + 1  # 1 is for the content
 _SIGNED_BITS: Final = {1: 8, 2: 16, 3: 32, 4: 64}
 """The width of each signed data type. Sparkplug sends these in unsigned fields, as two's complement."""
@@ -243,7 +244,7 @@ class SparkplugDecoder:
                     _flatten_metrics(metric.template_value.metrics, f"{name}.", members)
                     check_count(len(metrics) + len(members), METRICS_MAX)
                     metrics += members  # this loop visits them too
-            elif checks_quality and metric.HasField("properties") and (quality := _quality(metric)) != _GOOD:
+            elif checks_quality and metric.HasField("properties") and not _is_good(quality := _quality(metric)):
                 left_out.append((name, f"of bad quality ({quality}), and reads as null"))
                 named.append((name, metric, None))
             else:
@@ -348,6 +349,10 @@ def _declarations(metrics: list[tuple[str, Any]], topic_bytes: int) -> _Declared
     names = {metric.alias: name for name, metric in metrics if name and metric.HasField("alias")}
     types = {name: metric.datatype for name, metric in metrics if name}
     return _Declared(names, types, topic_bytes + 4 * _ENTRY_BYTES + sum(_ENTRY_BYTES + len(one) for one, _ in metrics))
+
+
+def _is_good(quality: object) -> bool:
+    return isinstance(quality, int | float) and quality != _STALE and quality >= 0 and quality % 256 >= _GOOD
 
 
 def _quality(metric: Any) -> int:

@@ -211,7 +211,7 @@ def with_quality(code, name="Temp"):
 
 
 @pytest.mark.parametrize("split", [False, True])
-@pytest.mark.parametrize(("code", "value"), [(0, None), (500, None), (192, 90)])
+@pytest.mark.parametrize(("code", "value"), [(0, None), (64, None), (500, None), (192, 90), (200, 90), (216, 90)])
 def test_a_value_of_bad_quality_is_null_and_reported(code, value, split):
     reader, payload = PayloadReader((PayloadRule("#", split=split),)), sparkplug(with_quality(code))
     (found,) = reader.readings("spBv1.0/g/NDATA/n", payload)
