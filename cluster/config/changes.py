@@ -72,6 +72,8 @@ def values_by_key(document: Mapping[str, Any]) -> dict[str, Any]:
         elif isinstance(value, dict) and (depth or _CERTIFICATE.fullmatch(f"{key}.key")):
             for name, inner in value.items():
                 yield from flatten(f"{key}.{name}", inner, 0)
+        elif key == "mqtt.devices" and isinstance(value, dict):  # an earlier release has no `second_key`
+            yield key, {name: inner for name, inner in value.items() if inner or name != "second_key"}
         elif (key, value) not in _LATER_DEFAULTS:
             yield key, value
 

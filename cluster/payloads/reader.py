@@ -560,8 +560,7 @@ class PayloadReader:
                         break
             mapping.convert_numbers(found)
         if (devices := self.devices) is not None:
-            sources = (message.fixed, levels, added, found)  # where the device's identifier is sought, in order
-            added |= devices.row(next((one[devices.key] for one in sources if devices.key in one), None))
+            added |= devices.row(message.fixed, levels, added, found)
         if added:
             collector.put_first(added)
 

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from cluster.config import Config
 from cluster.config.listeners import MqttDevices
 from cluster.errors import ConfigError
+from cluster.helpers.log_once import warn_once
 from cluster.helpers.quantities import plural
 from cluster.language.normal import Value
 from cluster.payloads.degrees import DEGREES_MAX, degrees_of
@@ -33,7 +34,7 @@ _STANDARD_NAMES: Final = {
 }
 """Maps well-known column names, in lower case, to attribute names."""
 _NO_KEY = re.compile(r"(?:no|nr|num|n[°º]|#|row|index|fid|objectid|lat|lon|altitude)\.?", re.IGNORECASE)
-"""Matches the names of row numbers and coordinates, by which no message identifies its device."""
+"""Matches the names of row numbers and coordinates, by which few messages identify their device."""
 
 
 def with_devices(config: Config) -> Config:
@@ -43,13 +44,13 @@ def with_devices(config: Config) -> Config:
     if devices is None or not devices.file:
         return config
     try:
-        key, rows = _read(devices, config.client_limits.string_bytes)
+        devices = _read(devices, config.client_limits.string_bytes)
     except ReadingsError as error:
         # The table reader suggests the options of `kittiwake replay`.
         text = re.sub(r"--decimal (.)", r'mqtt.devices.decimal: "\1"', str(error))
         text = re.sub(r"(, or say that these are names:|;) --names-in-line.*", "", text)
         raise ConfigError(f"mqtt.devices: {text}") from error
-    return replace(config, mqtt=replace(config.mqtt, devices=replace(devices, key=key, rows=rows)))
+    return replace(config, mqtt=replace(config.mqtt, devices=devices))
 
 
 def describe_devices(config: Config) -> list[str]:
@@ -64,8 +65,8 @@ def describe_devices(config: Config) -> list[str]:
     ]
 
 
-def _read(devices: MqttDevices, string_bytes: int) -> tuple[str, dict[str, dict[str, Value]]]:
-    """Return the attribute that identifies a device, and each device's other attributes."""
+def _read(devices: MqttDevices, string_bytes: int) -> MqttDevices:
+    """Return the settings with the attributes that identify a device, and with each device's other attributes."""
     path = devices.file
     # The first pass only finds the columns, so an ambiguous number must not fail it.
     form = CsvFile(path, TableOptions(decimal=".", keep_totals=True)).form
@@ -73,8 +74,19 @@ def _read(devices: MqttDevices, string_bytes: int) -> tuple[str, dict[str, dict[
     names = _attribute_names(path, columns)
     # Any other first column stays the key, because a table such as `dev_eui,station` gives devices their names.
     known = [name for name in ("topic", "device", "station") if name in names.values()]
-    default = known[0] if known and _NO_KEY.fullmatch(names[columns[0]]) else names[columns[0]]
-    key = _STANDARD_NAMES.get(devices.key.lower(), devices.key) or default
+    first = names[columns[0]]
+    key, second_key = (_STANDARD_NAMES.get(one.lower(), one) for one in (devices.key, devices.second_key))
+    if second_key and second_key not in names.values():
+        raise ReadingsError(f"{path}: has no column {second_key}, which mqtt.devices.second_key names")
+    if not key and known and _NO_KEY.fullmatch(first):
+        if first in DEGREES_MAX or known[0] == "topic":
+            key = known[0]
+        else:  # some devices do send their row's number, and then the other column need not be unique
+            try:
+                return _read(replace(devices, key=known[0], second_key=second_key or first), string_bytes)
+            except ReadingsError as error:
+                warn_once(f"mqtt.devices: the key is the first column, {first}, because of {error}")
+    key = key or first
     if key not in names.values() or key in DEGREES_MAX or len(columns) < 2:
         raise ReadingsError(
             f"{path}: needs a column that identifies the device, and others with its attributes; found "
@@ -100,7 +112,7 @@ def _read(devices: MqttDevices, string_bytes: int) -> tuple[str, dict[str, dict[
         raise ReadingsError(str(problem))
     if not rows:
         raise ReadingsError(f"{path}: lists no device")
-    return key, rows
+    return replace(devices, key=key, second_key=second_key, rows=rows)
 
 
 def _attribute_names(path: str, columns: list[str]) -> dict[str, str]:

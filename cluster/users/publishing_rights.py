@@ -289,7 +289,7 @@ class PublishingRights:
             return stated
         # A name also stands for the first of its paths that has a value, unless the device table provides the name.
         levels = meaning.attributes if self._topic is None else {}
-        row = payloads.devices.row(values.get(payloads.devices.key)) if payloads.devices is not None else {}
+        row = payloads.devices.row(values) if payloads.devices is not None else {}
         mapped: Stated = {}
         for name in names:
             found = stated.get(name, [])

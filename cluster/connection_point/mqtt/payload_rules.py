@@ -21,6 +21,8 @@ def payload_reader(config: Config) -> PayloadReader:
     if isinstance(devices, str) or (devices is not None and not (devices.key and devices.rows)):
         raise ConfigError("mqtt.devices needs a file, or a key and rows")
     table = None if devices is None else DeviceTable(devices.key, devices.rows)
+    if table is not None and devices is not None and devices.second_key:
+        table = table.with_second_key(devices.second_key)
     publication_bytes = MqttSettings(packet_bytes=mqtt_limits(config).packet_bytes).publication_bytes
     return PayloadReader(rules, limits.attributes, limits.string_bytes, publication_bytes, table)
 

@@ -74,6 +74,20 @@ def test_a_row_number_or_a_coordinate_is_no_key(load, table):
     assert load(table).attributes("air/shed", b"1").items() >= {"lat": 1, "lon": 2}.items()
 
 
+@pytest.mark.parametrize(("cells", "station"), [(("shed", "roof"), "roof"), ((7, 8), 8), (("roof", "roof"), "roof")])
+def test_a_message_with_a_row_number_finds_its_row(load, cells, station):
+    reader = load("index,station,lat,lon\n1,{},1,2\n2,{},3,4\n".format(*cells))
+    for payload in (b'{"index":2}', b'{"index":2,"station":"unlisted"}'):
+        assert reader.attributes("t", payload) == {"index": 2, "station": station, "lat": 3, "lon": 4, "topic": "t"}
+
+
+def test_a_listed_station_precedes_the_row_number_and_a_given_key_is_the_only_one(load):
+    table = "index,station,lat,lon\n1,shed,1,2\n2,roof,3,4\n"
+    assert load(table).attributes("air/shed", b'{"index":2}')["lat"] == 1
+    assert "lat" not in load(table, "{file: s.csv, key: station}").attributes("t", b'{"index":2}')
+    assert "lat" not in load(table + "2,van,5,6\n").attributes("t", b'{"index":2}')
+
+
 def test_any_other_first_column_gives_devices_their_stations(load):
     assert load("id,station\n1,shed\n2,roof\n").attributes("t", b'{"id":2}')["station"] == "roof"
 
