@@ -1,4 +1,4 @@
-"""Logs the SDK's hints that concern the whole program, and not one client.
+"""Logs the hints that concern the whole program, and not one client.
 
 They are not Python warnings, because a program that runs with `-W error` would fail.
 """

@@ -19,6 +19,7 @@ from cluster.config.advice import PATTERNS, choices_of, fields_of, what_to_write
 from cluster.config.limit_alarms import LimitAlarm
 from cluster.config.limits import Limits, load_limits
 from cluster.errors import ConfigError
+from cluster.helpers import log_once
 from cluster.helpers.installation import CONFIGS
 from cluster.helpers.yaml_lines import Lines
 from cluster.uplink.privacy.settings import PrivacySettings
@@ -159,7 +160,7 @@ def test_a_value_means_what_it_says(written, plain):
         ("flow: {queue_bytes: 5s}", "write a whole number of bytes (at least 1), or a size such as 64MiB"),
         ("flow: {gather_ms: 1s}", "milliseconds (at least 0 and at most 30), or a duration such as 10ms"),
         ("processes: {busy_cores: 80}", "write a number (above 0 and at most 1), or a percentage such as 60%"),
-        ("rebalancing: {clients_per_s: 1m}", "rebalancing.clients_per_s: write a whole number (at least 1)"),
+        ("rebalancing: {clients_per_s: 1k}", "rebalancing.clients_per_s: write a whole number (at least 1)"),
         ("layers: {matchers: 50%}", "write a whole number (at least 1 and at most 2047)"),
         ("store: {url: 'mysql://a:secret@b'}", "such as postgresql://kittiwake@db.example/kittiwake"),
         ("web: {noun: {de: [a, b]}}", "web.noun.de: as the key, write en or es"),
@@ -177,3 +178,17 @@ def test_the_message_says_what_to_write(text, message):
         read(text)
     assert str(caught.value).endswith(message)
     assert "secret" not in str(caught.value)
+
+
+def test_a_duration_as_a_rate_is_read_as_its_seconds_with_a_warning(tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr(log_once, "_logged", set())
+    (path := tmp_path / "c.yaml").write_text("rebalancing: {clients_per_s: 1m}")
+    assert load_config(path).rebalancing.clients_per_s == 60
+    limits = "{publications_per_s: 1m, bytes_per_s: '1:30', filter_ms_per_s: 30ms}"
+    path = tmp_path / "users.yaml"
+    path.write_text(f"roles: {{r: {{limits: {limits}}}}}\nusers: {{ana: {{role: r, disabled: true}}}}")
+    path.chmod(0o600)
+    found = read_users(path).roles["r"].limits
+    assert (found.publications_per_s, found.bytes_per_s, found.filter_ms_per_s) == (60, 90, 30)
+    assert len(caplog.messages) == 3
+    assert "users.yaml:1: roles.r.limits.publications_per_s: a rate is no duration; 1m is read as 60" in caplog.text
