@@ -16,6 +16,14 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 SDK = "cluster/sdk"
 """The folder whose files are installed directly in `kittiwake`."""
 ALIASES = "_kittiwake_aliases"
+WITHOUT_PTH = f"""
+
+try:  # Python reads no `.pth` file in the folder of `pip install --target`
+    __import__("{ALIASES}").install({{}})
+except ImportError:  # only this package has been copied
+    pass
+"""
+"""The code that a wheel's `kittiwake/__init__.py` ends with."""
 
 
 class RelocationHook(BuildHookInterface):
@@ -29,6 +37,8 @@ class RelocationHook(BuildHookInterface):
         else:
             self._relocate(root, packages, staged / "kittiwake")
             aliases = {name: f"kittiwake.{name}" for name in packages}
+            with (staged / "kittiwake/__init__.py").open("a", newline="\n") as file:
+                file.write(WITHOUT_PTH.format(aliases))
         (staged / f"{ALIASES}.py").write_bytes((root / "configs/packaging/aliases.py").read_bytes())
         (staged / f"{ALIASES}.pth").write_bytes(f"import {ALIASES}; {ALIASES}.install({aliases})\n".encode())
         build_data["force_include"] |= {str(path): path.name for path in staged.iterdir()}

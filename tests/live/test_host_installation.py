@@ -11,13 +11,14 @@ import sys
 import threading
 import zipfile
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 
 import pytest
 
 from bench.common.process import free_ports
 from cluster.language import FilterLimits
 from tests.live.host_files import add_namesakes, importers
-from tests.support.installed import Account, install, public_folder
+from tests.support.installed import Account, install, public_folder, site_packages
 from tests.support.manual import ROOT
 from tests.support.outside import needs_programs
 from tests.support.processes import PATIENT, printed
@@ -128,6 +129,23 @@ def test_the_former_names_are_the_same_modules_and_pickles_travel_between_wheel_
     assert b"kittiwake.cluster." in returned
     assert pickle.loads(returned) == FilterLimits()
     assert account.printed(["python", "-m", "actors.cli", "--version"]).startswith("kittiwake, version")
+
+
+IN_A_FOLDER = """
+import pickle, sys, kittiwake
+from cluster import connect
+print(kittiwake.__file__, connect is kittiwake.connect, type(pickle.loads(bytes.fromhex(sys.argv[1]))).__module__)
+"""
+
+
+def test_importing_the_package_provides_the_former_names_without_the_pth_file(wheel, tmp_path):
+    """`pip install --target` leaves the same files, in a folder whose `.pth` files Python does not read."""
+    shutil.unpack_archive(wheel, tmp_path, "zip")
+    environment = {"PYTHONPATH": os.pathsep.join([str(tmp_path), str(site_packages(Path(sys.prefix)))])}
+    command = [sys.executable, "-S", "-c", IN_A_FOLDER, pickle.dumps(FilterLimits()).hex()]
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+    expected = [str(tmp_path / "kittiwake/__init__.py"), "True", f"kittiwake.{FilterLimits.__module__}"]
+    assert done.stdout.split() == expected, done.stderr
 
 
 OWN_MODULES = """
