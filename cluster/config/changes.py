@@ -43,6 +43,7 @@ _LATER_DEFAULTS = [
     ("hide_empty", False),
     ("client_limits.worst_case_steps", None),
     ("durable.await_readers", True),
+    ("mqtt.persistent_policy", "drop_oldest"),
     ("transitions.wave_floor_bytes", Transitions().wave_floor_bytes),
     ("folding.divide_keys", FoldingSettings().divide_keys),
     *((f"processes.{name}", value) for name, value in msgspec.structs.asdict(ProcessSettings()).items()),

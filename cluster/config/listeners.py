@@ -201,6 +201,9 @@ class MqttSettings(Settings, frozen=True):
     a reconnect, and then cannot publish any more.
     in_flight_messages: Maximum unacknowledged QoS 1 and 2 messages sent to one subscriber. An MQTT 5 client's Receive
     Maximum can lower it.
+    persistent_policy: What happens when the subscriber of a persistent session is too slow. `drop_oldest` drops its
+    oldest queued messages at the quota. `block` slows the publishers, and disconnects a subscriber that acknowledges
+    nothing for `flow.stall_ms`. A role can override it.
     """
 
     enabled: bool = True
@@ -217,3 +220,4 @@ class MqttSettings(Settings, frozen=True):
     will_hold_s: Annotated[int, Meta(ge=0, le=600)] = 30
     topic_aliases: Annotated[int, Meta(ge=0, le=100)] = 0
     in_flight_messages: Annotated[int, Meta(ge=1, le=RESERVED_IDS_MAX)] = 1000
+    persistent_policy: Literal["drop_oldest", "block"] = "drop_oldest"

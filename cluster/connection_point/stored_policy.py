@@ -41,10 +41,10 @@ class StoredPolicy(NamedTuple):
     partition: Partition | None = None
     part_buckets: int | None = None
 
-    @property
-    def shown(self) -> str:
-        """The text for operators, who see `wakes` separately."""
-        return self.text if self.wakes else self.text.removesuffix(PASSIVE)
+    def shown(self, *, blocks_all: bool) -> str:
+        """Return the text for operators, who see `wakes` separately. `blocks_all` is that of the session."""
+        text = self.text if self.wakes else self.text.removesuffix(PASSIVE)
+        return BLOCK if blocks_all and text == DROP_OLDEST else text
 
 
 _COMMON = {BLOCK: StoredPolicy(BLOCK, blocks=True), DROP_OLDEST: StoredPolicy(DROP_OLDEST)}  # shared to save memory

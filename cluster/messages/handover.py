@@ -21,6 +21,8 @@ class DurableOffer(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False
     """The client's context: the values of the `$name` variables in its subscriptions' filters."""
     guest: tuple[str, str, bytes] | None = None
     """The fields of the client's `GuestLogin`, by which the offline session follows changes of its role."""
+    blocks_all: bool = False
+    """Whether all subscriptions have the policy `block`, as the operator can choose for an MQTT session."""
 
 
 class MqttOffer(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):

@@ -45,7 +45,10 @@ from cluster.wire.frames import INITIAL_NONE, INITIAL_VALID, SHARED_POLICY, Refu
 FETCHER_BIT = 1
 """Set in the number of a temporary subscription that only fetches retained messages."""
 POLICY = "drop_oldest"
-"""The queue overflow policy for MQTT subscribers. It drops messages, so that a slow one cannot block publishers."""
+"""The stored policy of MQTT subscriptions. It drops messages, so that a slow subscriber cannot block publishers.
+
+The setting `persistent_policy` overrides it for a whole session (`Settlement.blocks_all`).
+"""
 
 _REASONS = {
     FilterError.code: Reason.TOPIC_FILTER_INVALID,

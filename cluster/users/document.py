@@ -119,6 +119,8 @@ class Role(Settings, frozen=True, omit_defaults=True):
     subscription wants them), or `filter` (also a merged filter of what is wanted, which edges and links need).
     acknowledge: true lets the users acknowledge the alarms that they receive, and mute their own. A role with `define`
     may always do so.
+    persistent_policy: The slow-consumer policy of the users' persistent MQTT sessions, from their next login:
+    `drop_oldest` or `block`. null uses `mqtt.persistent_policy`.
     """
 
     set: dict[str, Value] = msgspec.field(default_factory=dict)
@@ -130,6 +132,7 @@ class Role(Settings, frozen=True, omit_defaults=True):
     past: Annotated[str, msgspec.Meta(pattern=r"^(none|all|[0-9]{1,9}[smhdw])$")] = "none"
     interest: Literal["none", "wanted", "filter"] = "wanted"
     acknowledge: bool = False
+    persistent_policy: Literal["drop_oldest", "block"] | None = None
 
     @property
     def user_attributes(self) -> list[str]:

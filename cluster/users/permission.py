@@ -85,7 +85,7 @@ class Permission:
         *("_given", "_markers", "receive_form", "_receive_tree", "_rights", "limits", "publishes", "receives", "role"),
         *("_scope", "attributes", "carries", "client", "defines", "names_conditions", "past", "results"),
         *("identity", "interest", "publish_form", "set_values", "unrestricted_publish", "unrestricted_receive", "user"),
-        *("_template", "acknowledges"),
+        *("_template", "acknowledges", "persistent_policy"),
     )
 
     def __init__(
@@ -115,6 +115,7 @@ class Permission:
         )
         self.carries = given.carry
         self.past = given.past
+        self.persistent_policy = given.persistent_policy
         self.interest, self.publish_form, self.set_values = given.interest, publish, values
         self.defines = given.define
         self.acknowledges = given.acknowledge or given.define != NONE

@@ -15,6 +15,7 @@ cannot show a field that changed its meaning, or a type stored inside a `bytes` 
 from __future__ import annotations
 
 import contextlib
+import re
 import sqlite3
 import tempfile
 from pathlib import Path
@@ -155,8 +156,8 @@ def formats():
     sealed = [line for lines in checked for line in lines if line not in coordinator + sessions + outbox]
     outbox += describe_types(state=OutboxState, times=Times, entry=Entry, numbered=Numbered, interest=NormalForm)
     outbox += describe_types(summaries=Page)
-    # Earlier releases ignore the last three fields of a session's state, so each is a format of its own.
-    state, drop_totals, shared_matches, expects_reader = describe_types(state=SavedState)[0].rsplit("\n", 3)
+    # Earlier releases ignore the last four fields of a session's state, so each is a format of its own.
+    state, drop_totals, shared_matches, expects_reader, blocks_all = describe_types(state=SavedState)[0].rsplit("\n", 4)
     sessions += [state, *describe_types(notification=StoredNotification, filter=NormalForm, rule=RuleStatus)]
     sessions += describe_types(birth=SavedBirth, cut=DivisionCut)
     output = describe_columns(schema.SCHEMA) + describe_types(manifest=manifest.Line, write_ahead=write_ahead.Record)
@@ -169,7 +170,10 @@ def formats():
         Format("signals", recording.VERSION, describe_columns(recording.SCHEMA)),
     ]
     state, deleted_sessions, map_quantities = describe_types(state=StoredState)[0].rsplit("\n", 2)  # likewise
-    coordinator += [state, *describe_types(operation=Operation, users=UsersDocument, autoscaler=Memory)]
+    operation, users, memory = describe_types(operation=Operation, users=UsersDocument, autoscaler=Memory)
+    # This key of a role is stored only while the users file has it, which an earlier release refuses anyway.
+    (role_policy,) = re.findall(r"\n +persistent_policy\?: none \| one of \[.*?\]", users)
+    coordinator += [state, operation, users.replace(role_policy, ""), memory]
     coordinator += [f"{other.name}: format {other.number}" for other in others]
     scripts = postgres_sessions.SCHEMA, postgres_coordinator.TABLES, lease.TABLES, store_disk.TABLES
     tables = [" ".join(statement.split()) for script in scripts for statement in script.split(";") if statement.strip()]
@@ -184,6 +188,7 @@ def formats():
         Format("drop-totals", 1, [drop_totals.strip()]),
         Format("shared-matches", 1, [shared_matches.strip()]),
         Format("expected-readers", 1, [expects_reader.strip()]),
+        Format("blocking-sessions", 1, [blocks_all.strip(), role_policy.strip()]),
         Format("deleted-sessions", 1, [deleted_sessions.strip()]),
         Format("map-quantities", 1, [map_quantities.strip()]),
         Format("checksums", 1, sealed),

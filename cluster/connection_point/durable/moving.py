@@ -89,6 +89,7 @@ def take_over(
     state = decode_state(encoded)
     given = set(state.shared_matches or ())
     is_condition = session.client_id.startswith(PUBLISHER_PREFIX)  # a new part has had no reader yet
+    session.settlement.blocks_all = state.blocks_all
     session.settlement.await_reader(is_expected=state.expects_reader or is_condition)
     session.instance, session.expires_s = state.instance, state.expires_s
     session.settlement.max_deliver = state.max_deliver

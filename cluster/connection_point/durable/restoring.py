@@ -37,6 +37,7 @@ def restore_session(
     session.losses.restore(state.unreported, state.reported)
     for held in saved.subscriptions:
         session.subscriptions[held.number] = HeldSubscription(held.filter, parse_policy(held.policy), held.normal_form)
+    session.settlement.blocks_all = state.blocks_all
     session.settlement.await_reader(is_expected=bool(state.window) or state.expects_reader)
     _restore_queues(session, saved, state)
     resume_retained(session, state)

@@ -518,6 +518,7 @@ class DurableSession(SessionQueue):
             reported=self.losses.reported,
             shared_matches=residence.shared_matches if is_cut else None,
             expects_reader=self.settlement.reader is Reader.EXPECTED,
+            blocks_all=self.settlement.blocks_all,
         )
 
     def on_disk(self, receipt: Any) -> None:

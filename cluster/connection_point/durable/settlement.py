@@ -12,7 +12,8 @@ stopped. A crash of the connection point counts no delivery.
 While the session has a `Reader`, notifications of `block` subscriptions are kept and their publishers wait, as in any
 session (`queue/outbox.py`). The session's quota limits the notifications that match only `drop_oldest` subscriptions,
 and all notifications while the reader is away. Beyond the quota, the oldest notification that is not in flight or about
-to be sent is dropped, counted, and reported to the client.
+to be sent is dropped, counted, and reported to the client. MQTT cannot request a policy, so the operator chooses
+`block` for a whole persistent session (`blocks_all`).
 
 A notification lists the subscriptions that it matches. To *narrow* it is to take some of them off that list, and to
 remove the notification if none is left. That does not count as a loss.
@@ -53,7 +54,7 @@ class Settlement:
 
     __slots__ = (
         "_client_id", "_droppable", "_journal", "_losses", "_progress", "_queue", "_searched_upto", "_subscriptions",
-        "changed", "max_deliver", "reader", "reports_handed", "waited_ms",
+        "blocks_all", "changed", "max_deliver", "reader", "reports_handed", "waited_ms",
     )  # fmt: skip
 
     def __init__(
@@ -72,6 +73,8 @@ class Settlement:
         """The number of deliveries after which an unacknowledged notification becomes a dead letter."""
         self.reports_handed = False
         """Whether the connected client reports which notifications it passes to its application."""
+        self.blocks_all = False
+        """Whether every subscription counts as `block`, whatever its stored policy. Each login sets it."""
         self.reader = Reader.AWAY
         self.waited_ms = 0
         """How long publishers have waited since the reader's last progress, except on its present connection."""
@@ -171,7 +174,7 @@ class Settlement:
 
     def await_reader(self, *, is_expected: bool) -> None:
         """Set the state of a session without a connection. Only one with a `block` subscription waits for a reader."""
-        is_expected = is_expected and any(one.policy.blocks for one in self._subscriptions.values())
+        is_expected = is_expected and any(self.blocks_all or one.policy.blocks for one in self._subscriptions.values())
         self.reader = Reader.EXPECTED if is_expected else Reader.AWAY
         self._droppable, self._searched_upto = NO_DEQUE, 0
 
@@ -205,7 +208,7 @@ class Settlement:
             return False
         for number in columns.unpack(columns.UINT32, numbers):
             subscription = self._subscriptions.get(number)
-            if subscription is not None and subscription.policy.blocks:
+            if subscription is not None and (self.blocks_all or subscription.policy.blocks):
                 return True
         return False
 
@@ -235,7 +238,7 @@ class Settlement:
     def _trim_after(self, position: int) -> None:
         """Drop unprotected notifications behind a blocking one. No publisher waits for them, so they would pile up."""
         queue, entries = self._queue, self._queue.entries
-        if all(one.policy.blocks for one in self._subscriptions.values()):
+        if self.blocks_all or all(one.policy.blocks for one in self._subscriptions.values()):
             return
         # Each notification is examined once, because this runs for every batch while the queue is full.
         new = takewhile(self._searched_upto.__lt__, reversed(entries))

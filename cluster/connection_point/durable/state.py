@@ -50,6 +50,7 @@ class SavedState(msgspec.Struct, array_like=True):
     reported: Unreported = {}  # the totals of the drops that were sent to `instance`, which may have missed the last
     shared_matches: list[Match] | None = None  # with `frozen_to`: `Residence.shared_matches`
     expects_reader: bool = False  # whether the state is `Reader.EXPECTED`
+    blocks_all: bool = False  # `Settlement.blocks_all`
 
     @property
     def recent_digests(self) -> bytes | None:

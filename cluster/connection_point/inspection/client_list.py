@@ -112,7 +112,12 @@ def _row(session: Session, slot: int, table: ClientTable, *, with_filters: bool)
 
 def _filters(session: Session) -> list[dict[str, Any]]:
     return [
-        {"number": number, "filter": _cut(held.filter), "policy": held.policy.shown, "wakes": held.policy.wakes}
+        {
+            "number": number,
+            "filter": _cut(held.filter),
+            "policy": held.policy.shown(blocks_all=session.blocks_all),
+            "wakes": held.policy.wakes,
+        }
         for number, held in islice(session.subscription_texts.items(), FILTERS_MAX)
     ]
 

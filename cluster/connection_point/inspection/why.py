@@ -92,7 +92,8 @@ def _subscriber(
     if number in session.subscriptions.held:
         change = session.subscriptions.held[number]
         asked, held = session.subscriptions.asked.get(number), session.subscription_texts.get(number)
-        policy, wakes = (None, True) if held is None else (held.policy.shown, held.policy.wakes)
+        policy = None if held is None else held.policy.shown(blocks_all=session.blocks_all)
+        wakes = held is None or held.policy.wakes
         subscription: SubscriptionFacts = {
             "id": subscription_id(session.key, number),
             "number": number,

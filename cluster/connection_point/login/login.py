@@ -38,6 +38,7 @@ from cluster.connection_point.state.resident_sessions import ResidentSessions
 from cluster.connection_point.state.table import ClientTable
 from cluster.connection_point.state.traces import describe, trace_event
 from cluster.connection_point.subscribing.receive_permissions import ReceivePermissions
+from cluster.language.queue_policy import BLOCK
 from cluster.messages import (
     CONNECTION_POINT,
     COORDINATOR_PEER,
@@ -108,6 +109,7 @@ class Login:
         self._takeovers = takeovers
         self._clock = clock
         self._flow = config.flow
+        self._persistent_policy = config.mqtt.persistent_policy
         self.is_shared = config.client_port.is_shared
         """Whether ports are shared. The shell sets this if it shares them by default, which not every system can."""
         self._home_wait_ms = min(HOME_WAIT_MS, config.client_limits.login_ms * 4 // 5)  # ends before the timeout
@@ -296,6 +298,9 @@ class Login:
         self._order.observe(session.login_us)
         if connection.is_mqtt and session.durable and (stored := session.durable.mqtt) and stored.will is None:
             stored.instance = hello.instance  # now, because it would cost a second write after CONNACK
+        if session.durable is not None:
+            policy = connection.permission.persistent_policy or self._persistent_policy
+            session.durable.settlement.blocks_all = connection.is_mqtt and policy == BLOCK
         session.knows_past = hello.past
         session.supports_rules = hello.durable_folds if hello.durable else hello.folds
         session.knows_shared_rules = hello.shared_rules

@@ -66,7 +66,8 @@ class DurableCargo(Cargo):
         durable, login = self._durable, self.session.guest
         subscriptions = [(number, *held.encoded()) for number, held in sorted(durable.subscriptions.items())]
         guest = None if login is None else (login.role, login.source, login.terms)
-        return DurableOffer(moving.position_after_move(durable), subscriptions, dict(durable.context), guest)
+        after = moving.position_after_move(durable)
+        return DurableOffer(after, subscriptions, dict(durable.context), guest, durable.settlement.blocks_all)
 
     def must_stay(self) -> bool:
         session, connection = self.session, self._release.connection_of(self.session)

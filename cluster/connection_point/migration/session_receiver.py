@@ -202,6 +202,7 @@ class SessionReceiver:
         number = self._sessions.number()
         durable = self._resident_sessions.arrive(number, client_id)
         durable.context.update(offer.context)
+        durable.settlement.blocks_all = offer.blocks_all
         subscriptions = {
             subscription: HeldSubscription(text, parse_policy(policy), form)
             for subscription, text, policy, form in offer.subscriptions

@@ -385,6 +385,11 @@ class Session:
         self.arrival, self.queue.marks = arrival, SessionMarks()
 
     @property
+    def blocks_all(self) -> bool:
+        """Whether the operator has chosen the policy `block` for this persistent MQTT session."""
+        return self.durable is not None and self.durable.settlement.blocks_all
+
+    @property
     def as_durable(self) -> DurableSession:
         """The durable queue of a session that is known to have one."""
         assert self.durable is not None, f"{self.client_id} is not durable"

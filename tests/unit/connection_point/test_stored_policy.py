@@ -16,7 +16,7 @@ def requested(text, *, wakes=True):
 def test_a_suffix_stores_that_a_subscription_wakes_no_sources(text):
     waking, passive = requested(text), requested(text, wakes=False)
     assert (waking.text, waking.wakes) == (text, True)
-    assert (passive.text, passive.wakes, passive.shown) == (f"{text} wakes=false", False, text)
+    assert (passive.text, passive.wakes, passive.shown(blocks_all=False)) == (f"{text} wakes=false", False, text)
 
 
 def test_the_name_of_a_shared_group_is_no_option():
