@@ -26,7 +26,7 @@ from actors.startup.run_files import listed_directories, running, running_at
 from actors.startup.services import notify_ready
 from cluster.config import LOCAL_OUTPUT, Config, OutputSettings, load_config
 from cluster.errors import KittiwakeError
-from cluster.health.verdict import Fault, certificate_faults, faults_in, faults_of, verdict_lines
+from cluster.health.verdict import SLOWED, Fault, certificate_faults, faults_in, faults_of, verdict_lines, warnings_in
 from cluster.helpers.quantities import plural
 from cluster.uplink.settings import BrokerSettings
 
@@ -176,11 +176,11 @@ def _uplink_directory(config_path: str | None) -> Path:
     return edges[0] if len(edges) == 1 else chosen_config(config_path).directory
 
 
-def _broker_faults(directory: Path) -> list[Fault]:
-    """Return the faults of the pipeline, and those of the broker that keep readings from the uplink."""
+def _broker_findings(directory: Path) -> tuple[list[Fault], list[Fault]]:
+    """Return the faults of the pipeline, and the broker's faults and warnings that keep readings from the uplink."""
     from actors.clients.admin_client import read_status
 
-    async def read(config: Config) -> list[Fault]:
+    async def read(config: Config) -> tuple[list[Fault], list[Fault]]:
         try:
             status = await read_status(config)
         except KittiwakeError as error:
@@ -188,13 +188,15 @@ def _broker_faults(directory: Path) -> list[Fault]:
                 raise
             # The uplink works on while a coordinator is replaced, but one that is silent is stalled.
             is_silent = isinstance(error.__cause__, TimeoutError)
-            return [Fault("broker", "latency", "stalled", str(error), "see its log")] if is_silent else []
+            return [Fault("broker", "latency", "stalled", str(error), "see its log")] if is_silent else [], []
         faults = faults_in(status)
         chosen = [one for one in faults if one.kind == "pipeline" or (one.kind, one.cause) == ("broker", "stalled")]
-        return [*chosen, *certificate_faults(status)]
+        return [*chosen, *certificate_faults(status)], [
+            one for one in warnings_in(status) if one.text.startswith(SLOWED)
+        ]
 
     broker = running_at(directory.absolute())
-    return [] if broker is None else run(lambda _: read(broker.config))
+    return ([], []) if broker is None else run(lambda _: read(broker.config))
 
 
 @edge.command(short_help="Show the uplink, the outbox and the counters.")
@@ -207,15 +209,18 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, max_cut: 
 
     Exit code 1 if no uplink runs, if waiting readings have made no progress for a minute, if it has been cut for longer
     than --max-cut, if a reading was dropped or refused within a day, or if there is a problem such as a full disk or
-    invalid privacy rules, if messages wait inside the broker for 10 seconds, or if the pipeline is unhealthy.
+    invalid privacy rules, if messages wait inside the broker or its overload slows many publishers for 10 seconds, or
+    if the pipeline is unhealthy.
     """
     from actors.edge.control import uplink_report
 
     directory = _uplink_directory(config_path)
     uplink = uplink_report(directory)
-    faults = faults_of(uplink.flows("uplink"), max_cut) + _broker_faults(directory)
-    document = msgspec.json.format(msgspec.json.encode(msgspec.structs.asdict(uplink) | {"health": faults}))
-    click.echo(document if as_json else "\n".join([*uplink.lines(), *verdict_lines(faults)]))
+    faults, warnings = _broker_findings(directory)
+    faults = faults_of(uplink.flows("uplink"), max_cut) + faults
+    verdict = {"health": faults, "warnings": warnings}
+    document = msgspec.json.format(msgspec.json.encode(msgspec.structs.asdict(uplink) | verdict))
+    click.echo(document if as_json else "\n".join([*uplink.lines(), *verdict_lines(faults, warnings)]))
     ctx.exit(1 if faults else 0)
 
 

@@ -54,9 +54,10 @@ def status(ctx: click.Context, config_path: str | None, as_json: bool, verbose: 
 
     Exit code 0 if the cluster is healthy. Exit code 1 if it is not running or not serving, if a process is lost or
     waiting for disk space or for the store, if a full limit has refused something or data were lost recently, if
-    messages wait inside the broker for 10 seconds, or if a sink, condition, uplink, link or table with waiting data has
-    made no progress for a minute. The last lines give each cause and the next step. They also warn of limits that are
-    nearly or fully used, and of files that the replacement of a crashed process could not use.
+    messages wait inside the broker or its overload slows many publishers for 10 seconds, or if a sink, condition,
+    uplink, link or table with waiting data has made no progress for a minute. The last lines give each cause and the
+    next step. They also warn of slowed publishers, of limits that are nearly or fully used, and of files that the
+    replacement of a crashed process could not use.
 
     \b
     kittiwake status

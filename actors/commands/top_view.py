@@ -23,6 +23,7 @@ from actors.monitoring.status_text import (
     use_of,
     worker_uses,
 )
+from cluster.health.verdict import latency_caveat
 from cluster.helpers.quantities import duration_text, plural, size_text
 from cluster.messages import CONNECTION_POINT, MATCHER
 from cluster.messages.documents import ClusterStatus, Document, MemberStatus, OperationStatus
@@ -132,6 +133,8 @@ def _summary(view: TopView, width: int) -> list[list[Segment]]:
         while len(parts) > 1 and len(GAP.join(parts)) > width:
             parts.pop()
         lines.append([(GAP.join(parts), "")])
+        if caveat := latency_caveat(status):
+            lines.append([(f"not in the latency: {caveat}", "yellow")])
         waits = {"PUBACK": measures.get("publish_ack_ms"), "queue age": measures.get("queue_age_ms")}
         if parts := [f"{name} {_quantiles(one)}" for name, one in waits.items() if one and one["count"]]:
             lines.append([(GAP.join(parts), "")])

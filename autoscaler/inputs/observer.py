@@ -8,13 +8,26 @@ If no new report arrives, the previous values are reused. After STALE intervals 
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
 import msgspec
 
-from autoscaler.inputs.signals import LAYERS, OVERLOADED, Histogram, NodeSignals, Signals, SliceSignals, Spread, added
+from autoscaler.inputs.signals import (
+    BUCKETS,
+    DELAY_BOUNDS_MS,
+    LAYERS,
+    OVERLOADED,
+    Histogram,
+    NodeSignals,
+    Signals,
+    SliceSignals,
+    Spread,
+    added,
+)
+from cluster.health.verdict import NOTICED_SOCKET_WAIT_US
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Report
 from cluster.metrics.aggregates import PROCESSED_COUNTERS, backlogs, load_of, rate
 from cluster.metrics.observed import Observed
@@ -70,7 +83,7 @@ class Observer:
         self._latest = {peer: latest for peer, latest in self._latest.items() if peer in observed.slices}
         for peer, one in observed.slices.items():
             if one.report is not None:
-                self._record(peer, one.incarnation, one.report, now_ms)
+                self._record(peer, one.incarnation, one.report, now_ms, one.socket_wait_us)
         slices = self._slices(observed, now_ms)
         serving = [latest for peer, latest in self._latest.items() if peer.layer == CONNECTION_POINT]
 
@@ -100,17 +113,24 @@ class Observer:
             latest.fresh = False
         return signals
 
-    def _record(self, peer: Peer, incarnation: int, report: Report, now_ms: int) -> None:
+    def _record(self, peer: Peer, incarnation: int, report: Report, now_ms: int, socket_wait_us: int) -> None:
         latest = self._latest.get(peer)
         if latest is not None and latest.incarnation == incarnation and latest.report.at_ms == report.at_ms:
             return
         earlier = latest.report if latest is not None and latest.incarnation == incarnation else None
+        histograms = {key: _new_bucket_counts(earlier, report, key) for key in report.histograms}
+        # The time to PUBACK includes the wait in the sockets. Without PUBACKs, as with QoS 0, that wait stands in.
+        if socket_wait_us >= NOTICED_SOCKET_WAIT_US and not any(histograms.get("publish_ack") or ()):
+            bucket = bisect_left(DELAY_BOUNDS_MS, socket_wait_us / 1000)
+            before = (earlier or report).counters.get("accepted", 0)
+            count = max(report.counters.get("accepted", 0) - before, 0)
+            histograms["publish_ack"] = tuple(count * (place == bucket) for place in range(BUCKETS))
         self._latest[peer] = _LatestReport(
             incarnation,
             report,
             now_ms,
             _signals_of(peer, earlier, report),
-            {key: _new_bucket_counts(earlier, report, key) for key in report.histograms},
+            histograms,
             _load(earlier, report),
             fresh=True,
         )

@@ -56,6 +56,7 @@
     pipeline           keeps the latest report of the pipeline's process
     start_gate         makes publishers wait until the receivers of a starting cluster are ready
     waits              finds out how long messages wait inside the broker
+    slowing            reports why publishers are slowed
     health             collects the facts for the health verdict
     requests           dispatches operator requests
 

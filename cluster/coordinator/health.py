@@ -15,6 +15,7 @@ from cluster.config.ports import ports_of_slot_zero
 from cluster.coordinator.pipeline import PipelineReports
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SILENT_MS, SinkReports
+from cluster.coordinator.slowing import SlowingWatch
 from cluster.coordinator.start_gate import StartGate
 from cluster.coordinator.unread_queues import UnreadQueues
 from cluster.coordinator.waits import WaitWatch
@@ -52,6 +53,7 @@ class HealthWatch:
         self._unread = unread
         self.pipeline = pipeline
         self.waits = WaitWatch(shared, config.timing.role_heartbeat_ms)
+        self.slowing = SlowingWatch(shared, self.waits)
         self._shared = shared
         self._config = config
         self._sinks = sinks
@@ -98,6 +100,7 @@ class HealthWatch:
 
     def tick(self) -> None:
         self.waits.tick()
+        self.slowing.tick()
         shared = self._shared
         idle = (name for name, one in shared.stored.conditions.items() if one.state not in ("running", "paused"))
         self._idle_ms = {name: self._idle_ms.get(name, shared.now_ms) for name in idle}
@@ -111,6 +114,7 @@ class HealthWatch:
             *self._closed_ports(),
             *certificate_faults(status),
             *self.waits.faults,
+            *self.slowing.findings(are_faults=True),
             *faults_of(self._flows()),
             *self._unread.faults(),
             *self.paused_conditions(of_tenants=False),

@@ -468,7 +468,8 @@ class Coordinator:
             document["environment"] = self.environment
         document["health"] = msgspec.to_builtins(self.health.faults(document))
         of_conditions = self.health.paused_conditions(of_tenants=True) + self.health.costly_conditions()
-        document["warnings"] = msgspec.to_builtins([*warnings_in(document), *of_conditions, *self._unread.warnings()])
+        warnings = [*warnings_in(document), *of_conditions, *self._unread.warnings()]
+        document["warnings"] = msgspec.to_builtins(warnings + self.health.slowing.findings(are_faults=False))
         return document
 
     def faults(self) -> list[Fault]:
@@ -482,7 +483,8 @@ class Coordinator:
 
     def gauges(self) -> dict[str, int]:
         """Return the coordinator's counters and gauges, keyed as in `metrics/catalogue.py`."""
-        return self._measures.gauges() | {"unusable_files": self.health.count_unusable_files()}
+        health = self.health
+        return self._measures.gauges() | health.slowing.gauges() | {"unusable_files": health.count_unusable_files()}
 
     def histograms(self) -> dict[str, list[int]]:
         """Return the state of each of the coordinator's histograms, by metric key."""

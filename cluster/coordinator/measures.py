@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.shared import SharedState
+from cluster.health.verdict import SOCKET_WAIT_GAUGE
 from cluster.messages import DATA_LAYERS, Peer
 from cluster.metrics.observed import Observed, Slice
 
@@ -27,7 +28,8 @@ class ClusterMeasures:
                 incarnation, measured = (0, None) if record is None else (record.incarnation, record.measured)
                 sharing = 1 if record is None else len(shared.in_process_of(member.peer))
                 process = record.process if record else ""
-                slices[member.peer] = Slice(incarnation, measured, member.host, sharing, process)
+                wait_us = 0 if record is None else record.counters.get(SOCKET_WAIT_GAUGE, 0)
+                slices[member.peer] = Slice(incarnation, measured, member.host, sharing, process, wait_us)
         return Observed(
             shared.now_ms,
             0 if view is None else view.epoch,

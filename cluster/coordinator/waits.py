@@ -47,13 +47,17 @@ class WaitWatch:
     def __init__(self, shared: SharedState, heartbeat_ms: int) -> None:
         self._shared = shared
         self._heartbeat_ms = max(heartbeat_ms, IDLE_HEARTBEAT_MS)
-        self._now_ms = self._ticked_ms = self._checked_ms = 0
+        self._now_ms = self._ticked_ms = self.checked_ms = 0
         self._heard_ms: dict[tuple[Peer, int], int] = {}
         """By slice and incarnation. Unlike `SliceRecord.heard_ms`, it does not excuse the wait for a core."""
         self._is_notifying = False
         self._before_recovery_ms = 0
         self._fault_until_ms = 0
         self.faults: list[Fault] = []
+        self.longest: Wait | None = None  # the wait that explains the others, at the latest check
+
+    def name_of(self, peer: Peer) -> str:
+        return next((f"worker {one[0].slot}" for one in self._shared.workers() if peer in one), str(peer))
 
     def heard(self, peer: Peer) -> None:
         self._heard_ms[peer, self._shared.records[peer].incarnation] = self._now_ms
@@ -62,9 +66,9 @@ class WaitWatch:
         shared = self._shared
         self._now_ms += min(shared.now_ms - self._ticked_ms, STEP_MS_MAX)
         self._ticked_ms = shared.now_ms
-        if self._now_ms - self._checked_ms < CHECK_MS or shared.state is not State.SERVING:
+        if self._now_ms - self.checked_ms < CHECK_MS or shared.state is not State.SERVING:
             return
-        self._checked_ms = self._now_ms
+        self.checked_ms = self._now_ms
         waits = list(self._waits()) if shared.recovery is None else []  # a recovery is a fault of its own
         self._update_verdict(waits)
         self._notify_rules([one for one in waits if one.place in BEFORE_RULES])
@@ -91,10 +95,11 @@ class WaitWatch:
         records = self._shared.records
         # One pause of a worker shows at all its four slices, and must count only once.
         total_ms = _along_path_ms(_longest_by(lambda one: records[one.peer].process or one.peer, waits))
-        if total_ms >= 1000 * LATE_S:
-            # A process that does not run explains the queues in front of it, which are about as old.
-            _, place, peer = max(waits, key=lambda one: one.length_ms * (2 if one.place == "process" else 1))
-            name = next((f"worker {one[0].slot}" for one in self._shared.workers() if peer in one), str(peer))
+        # A process that does not run explains the queues in front of it, which are about as old.
+        self.longest = max(waits, key=lambda one: one.length_ms * (2 if one.place == "process" else 1), default=None)
+        if self.longest is not None and total_ms >= 1000 * LATE_S:
+            _, place, peer = self.longest
+            name = self.name_of(peer)
             fault = latency_fault(total_ms / 1000, place, name, is_starved=STARVED_GAUGE in records[peer].counters)
             self.faults, self._fault_until_ms = [fault], self._now_ms + FAULT_MS
         elif self._now_ms >= self._fault_until_ms or self._shared.recovery is not None:

@@ -4,6 +4,7 @@ The system is healthy while data reach their destinations. It is unhealthy when 
 waiting data have made no progress for STALL_S, when messages wait inside the broker for LATE_S, or when something needs
 an operator. The verdict is a list of faults, which is empty if all is well. A limit that is nearly or fully used gives
 a warning, which leaves the system healthy, until it refuses something. So does a file that only a replacement needs.
+Slowed publishers give a warning or a fault (`cluster/coordinator/slowing.py`).
 
 Liveness and readiness probes do not use the verdict, because restarting a broker does not repair a dead webhook.
 """
@@ -312,6 +313,35 @@ def latency_fault(wait_s: float, place: str, process: str, *, is_starved: bool) 
         cause, advice = "{} is short of CPU time", "stop other work on its machine, or add cores or machines"
     text = f"messages have waited {duration_text(wait_s)} inside the broker; likely cause: {cause.format(process)}"
     return Fault("broker", "latency", "stalled", text, advice)
+
+
+SLOWING_LIMITS = {
+    "process": ("the CPU time of {}", _ADD_CAPACITY),
+    "disk": ("the disk or store of {}", _CHECK_STORAGE),
+    "subscriber": (
+        "the subscriber {}, whose policy is `block`",
+        "make it read faster, narrow its filter, or give it a policy that drops",
+    ),
+}
+"""What can make the broker slow its publishers, each with its description and the next step."""
+SLOWED = "publishers have been slowed for"
+NOTICED_SOCKET_WAIT_US = 100_000
+
+
+def slowing_finding(limit: str, names: str, length_s: float, *, is_fault: bool) -> Fault:
+    """Return the warning or fault about slowed publishers. The fault has the name and effects of `latency_fault`."""
+    description, advice = SLOWING_LIMITS[limit]
+    text = f"{SLOWED} {duration_text(length_s)}; the limit is {description.format(names)}"
+    return Fault("broker", "latency", "stalled" if is_fault else "problem", text, advice)
+
+
+def latency_caveat(status: Mapping[str, Any]) -> str:
+    """Describe the wait that the measured latency omits, which starts when a message is read; "" if it is short."""
+    wait_us = max((row.get("counters", {}).get(SOCKET_WAIT_GAUGE, 0) for row in status.get("members", [])), default=0)
+    if wait_us >= NOTICED_SOCKET_WAIT_US:
+        return f"backlogs first wait {wait_us / 1e6:.1f} s in their sockets"
+    findings = (*status.get("health", ()), *status.get("warnings", ()))
+    return "publishers are slowed, and wait first" if any(one["text"].startswith(SLOWED) for one in findings) else ""
 
 
 def _reporting(status: Mapping[str, Any], prefix: str) -> Iterator[tuple[str, Mapping[str, Any]]]:

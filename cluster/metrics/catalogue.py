@@ -312,6 +312,22 @@ DELAYS = (
         "The longest wait for a write to the session store in the last metrics interval.",
         "session_write_us",
     ),
+    _gauge(
+        "slowed_by",
+        COORDINATOR,
+        "1 while this limit makes the broker slow its publishers, and for 15 s afterwards, else 0.",
+        {limit: f"slowed_by_{limit}" for limit in ("process", "disk", "subscriber")},
+        labels=("limit",),
+    ),
+    _gauge("slowed_publishers", COORDINATOR, "Publishers that the broker makes wait now.", labels=()),
+    _gauge(
+        "socket_wait_seconds",
+        COORDINATOR,
+        "How long the bytes of a device with a backlog wait to be read, at the slowest connection point. The "
+        "notification latency does not include this wait.",
+        "socket_wait_us",
+        labels=(),
+    ),
     _histogram(
         "publication_age",
         (ACCESS_POINT, MATCHER, EXIT_POINT),

@@ -22,6 +22,8 @@ class Slice:
     """The number of slices in its process. Each reports the CPU time and the memory of the whole process."""
     process: str = ""
     """The name of its process, if that is shared."""
+    socket_wait_us: int = 0
+    """How long the bytes of a device with a backlog wait to be read."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@ from configs.grafana.boards import Board, Panel, Query, Row
 from configs.grafana.promql import MARKS, buckets, greatest, quantiles, rate, recorded, total
 
 OBJECTIVE_S = 0.1
+PLUS_SOCKET_WAIT = f" + on () group_left () ({greatest('socket_wait_seconds')} or vector(0))"
 
 SERVICE = Row(
     "Service level",
@@ -24,8 +25,9 @@ SERVICE = Row(
         ),
         Panel(
             "Latency, p99",
-            "p99 latency over the last minute, estimated from histogram buckets to within a third.",
-            (Query(recorded("cluster:kittiwake_notification_delay_seconds:p99_1m")),),
+            "p99 latency over the last minute, estimated from histogram buckets to within a third, plus the time for "
+            "which backlogs now wait in their sockets.",
+            (Query(recorded("cluster:kittiwake_notification_delay_seconds:p99_1m") + PLUS_SOCKET_WAIT),),
             unit="s",
             kind="number",
             width=4,
@@ -92,6 +94,28 @@ SERVICE = Row(
             (Query(buckets("notification_delay_seconds"), "{{le}}"),),
             unit="s",
             kind="heatmap",
+        ),
+        Panel(
+            "Publishers slowed, by limit",
+            "1 while a process, a disk or a subscriber makes publishers wait. `kittiwake status` names it.",
+            (Query(greatest("slowed_by", by="limit"), "{{limit}}"),),
+            unit="none",
+            kind="stacked_steps",
+            width=8,
+            decimals=0,
+        ),
+        Panel(
+            "Slowed publishers",
+            "Publishers that the broker makes wait.",
+            (Query(greatest("slowed_publishers"), "publishers"),),
+            width=8,
+        ),
+        Panel(
+            "Wait in the sockets",
+            "How long a device's backlog waits to be read. The notification latency starts after this wait.",
+            (Query(greatest("socket_wait_seconds"), "longest"),),
+            unit="s",
+            width=8,
         ),
     ),
 )

@@ -15,7 +15,7 @@ groups:
           description: >-
             Its data wait, and are lost once its queue or outbox is full. `kittiwake status`, or for a link `kittiwake
             link status`, shows the error and the next step. Usually the destination or the network is down.
-            For `broker latency`, a process or its disk is slow.
+            For `broker latency`, a process or its disk is slow, and messages or many publishers wait.
       # The broker reports a loss for 15 minutes, or for a day if it was in an uplink or link.
       - alert: KittiwakeDataLost
         expr: kittiwake_health_faults{cause="lost"} > 0
@@ -35,6 +35,17 @@ groups:
           description: >-
             Examples are a paused sink, a full disk and invalid privacy rules. `kittiwake status`, or for a link
             `kittiwake link status`, shows the problem and the next step.
+      # The delay outlasts a burst, and the 15 s for which the broker reports a limit after its end.
+      - alert: KittiwakePublishersSlowed
+        expr: kittiwake_slowed_by == 1
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "publishers are slowed, and the limit is a {{ $labels.limit }}"
+          description: >-
+            Their messages wait at the devices and in the sockets, which the notification latency does not show.
+            `kittiwake status` names the process, disk or subscriber. Add capacity, use a faster disk, or make the
+            subscriber with the policy `block` read faster.
       # The delay outlasts a renewal that replaces a certificate and its key one after the other.
       - alert: KittiwakeFileUnusable
         expr: kittiwake_unusable_files > 0
@@ -92,6 +103,16 @@ groups:
           description: >-
             The objective allows 1 %. Compare each layer's utilisation with the targets in the scaling policy. On the
             Layers dashboard, check whether the matching time has grown with the number of subscriptions.
+      # The two rules above count from when a message is read. The threshold is the latency objective.
+      - alert: KittiwakeSocketWaitHigh
+        expr: kittiwake_socket_wait_seconds > 0.1 unless on (cluster) kittiwake_slowed_by == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "backlogs wait {{ $value | humanizeDuration }} in their sockets before they are read"
+          description: >-
+            The notification latency does not include this wait. A connection point is close to its capacity. `kittiwake
+            top` shows the load; add capacity with `kittiwake scale`.
       # The threshold is five times the latency objective, because a subscription waits for two matchers during scaling.
       - alert: KittiwakeSubscribeSlow
         expr: cluster:kittiwake_subscribe_ack_seconds:p99_5m > 0.5

@@ -23,6 +23,23 @@ tests:
         exp_samples: [{labels: '{alertname="KittiwakeNeedsAttention", name="chat"}', value: 1}]
       - {expr: 'ALERTS', eval_time: 25m, exp_samples: []}
 
+  - name: a burst passes, a disk slows the publishers, and then backlogs only wait in their sockets
+    interval: 1m
+    input_series:
+      - {series: 'kittiwake_slices{layer="matcher"}', values: '1x90'}
+      - {series: 'kittiwake_slowed_by{limit="process"}', values: '0 1 0x30'}
+      - {series: 'kittiwake_slowed_by{limit="disk"}', values: '0x4 1x9 0x20'}
+      - {series: 'kittiwake_socket_wait_seconds', values: '0x4 2x9 0.3x9 0.05x10'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 2m, exp_samples: []}
+      - expr: 'count by (alertname, limit) (ALERTS{alertstate="firing"})'
+        eval_time: 12m
+        exp_samples: [{labels: '{alertname="KittiwakePublishersSlowed", limit="disk"}', value: 1}]
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 22m
+        exp_samples: [{labels: '{alertname="KittiwakeSocketWaitHigh"}', value: 1}]
+      - {expr: 'ALERTS', eval_time: 27m, exp_samples: []}
+
   - name: a limit is nearly reached
     interval: 1m
     input_series:

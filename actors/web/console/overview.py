@@ -18,7 +18,7 @@ from actors.monitoring.status_text import (
     worker_uses,
 )
 from actors.web.console.rates import WINDOW_S, Rates, Totals, rates_of, totals_of
-from cluster.health.verdict import faults_in, warnings_in
+from cluster.health.verdict import faults_in, latency_caveat, warnings_in
 from cluster.helpers.quantities import duration_text, plural
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS, MATCHER
 from cluster.messages.documents import ClientList, ClusterStatus, Document, MatcherGrid, OperationStatus
@@ -112,6 +112,7 @@ def cluster_screen(
         "publications_per_s": now.publications_per_s,
         "notifications_per_s": now.notifications_per_s,
         "delay_ms": measures["notification_delay_ms"],
+        "latency_caveat": latency_caveat(status),
         "clients": status["sessions"],
         "durable_sessions": status["durable_sessions"],
         "books": measures["books"],

@@ -256,3 +256,15 @@ def test_no_node_is_reported_if_one_lacks_measurements() -> None:
 def test_a_node_is_never_busier_than_it_has_cores() -> None:
     (one, _) = nodes_of(FIRST, SECOND | {DOOR: on(1, 9000, 3000), ACCESS: on(1, 9100, 3000)})
     assert (one.busy, one.slices) == (2, 2)
+
+
+@pytest.mark.parametrize(
+    ("wait_us", "pubacks", "counts"), [(900_000, 0, {"b18": 500}), (900_000, 7, {"b3": 7}), (5000, 0, {})]
+)
+def test_the_wait_in_the_sockets_stands_in_for_missing_pubacks(wait_us, pubacks, counts) -> None:
+    observer = Observer(1000)
+    for second in (1, 2):
+        histograms = {"publish_ack": histogram(b3=pubacks * second)}
+        one = Report(1000 * second, {"accepted": 500 * second}, histograms, [], None)
+        signals = observer.signals(Observed(1000 * second, 4, SIZES, False, {DOOR: Slice(1, one, "", 1, "", wait_us)}))
+    assert signals.publish_ack == tuple(histogram(**counts)[:-1])

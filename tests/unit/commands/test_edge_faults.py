@@ -2,11 +2,13 @@
 
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from actors.commands import edge
 from cluster.config import Config
 from cluster.errors import KittiwakeError
+from cluster.health.verdict import Fault, slowing_finding
 
 
 @pytest.mark.parametrize(("cause", "found"), [(TimeoutError(), ["stalled"]), (ConnectionRefusedError(), [])])
@@ -16,4 +18,15 @@ def test_a_silent_broker_is_stalled_and_one_that_is_being_replaced_is_not(monkey
 
     monkeypatch.setattr("actors.clients.admin_client.read_status", read_status)
     monkeypatch.setattr(edge, "running_at", lambda _: SimpleNamespace(config=Config()))
-    assert [one.cause for one in edge._broker_faults(tmp_path)] == found
+    assert [one.cause for one in edge._broker_findings(tmp_path)[0]] == found
+
+
+def test_slowed_publishers_are_the_only_warning_of_the_broker(monkeypatch, tmp_path):
+    slowed = slowing_finding("disk", "worker 0", 3, is_fault=False)
+
+    async def read_status(_):
+        return {"health": [], "warnings": msgspec.to_builtins([Fault("sink", "a", "problem", "", ""), slowed])}
+
+    monkeypatch.setattr("actors.clients.admin_client.read_status", read_status)
+    monkeypatch.setattr(edge, "running_at", lambda _: SimpleNamespace(config=Config()))
+    assert edge._broker_findings(tmp_path) == ([], [slowed])

@@ -25,13 +25,14 @@ export const refresh = () => overview.load();
 export function view() {
   if (!overview.data) return failureView(overview);
   const { publications_per_s, notifications_per_s, delay_ms, books, layers, losses, operation } = overview.data;
-  const { clients, durable_sessions, service_loads, workers } = overview.data;
+  const { clients, durable_sessions, service_loads, workers, latency_caveat } = overview.data;
+  const spread = delay_ms.count ? `99% within ${duration(delay_ms.p99)}` : "not measured just now";
   return html`
     ${failureView(overview)}
     <div class="columns four">
       ${figure("Publications per second", count(publications_per_s), `${count(books.in_flight)} in flight`)}
       ${figure("Notifications per second", count(notifications_per_s), `${plural(books.matched, "publication")} matched so far`)}
-      ${figure("Median latency", duration(delay_ms.p50), delay_ms.count ? `99% within ${duration(delay_ms.p99)}` : "not measured just now")}
+      ${figure("Median latency", duration(delay_ms.p50), latency_caveat ? `${spread}, but ${latency_caveat}` : spread)}
       ${figure("Clients", count(clients), plural(durable_sessions, "durable session"))}
     </div>
     <div class="card">
