@@ -272,7 +272,7 @@ class Parts:
             stored_wills=stored_wills,
         )
         run_tokens = self.run_tokens = RunTokens(table, out, journal)
-        self.deletions = Deletions(counters, RefusalLog(clock, out))
+        self.deletions = Deletions(counters, connections.loss_log)
         reader_wait_ms = connections.stall_ms if config.durable.await_readers else lambda _: 0
         durable_sessions = self.durable_sessions = DurableSessions(
             tokens=run_tokens,
@@ -315,6 +315,7 @@ class Parts:
             clock, membership, table, counters, connections, publication_intake, wills, clocks
         )
         departure.has_duties = lambda: wills.is_busy
+        departure.before_leaving = connections.loss_log.flush
         self.memory_receiver = MemoryReceiver(membership, table, channel, connections, resumption, changes, retained)
         self.client_moves = ClientMoves(
             clock=clock,

@@ -309,6 +309,7 @@ class PeerMessages:
                     if is_leaving and connection.is_mqtt:
                         parts.held_wills.hold(connection)
                     parts.connections.refuse(connection, Bye("shutdown", "the cluster stops"))
+                parts.connections.loss_log.flush()
 
     def discard_finished(self) -> None:
         """Delete the watermarks of finished publishers, unless a receiver may need them to find its duplicates."""

@@ -424,8 +424,6 @@ class MqttConnection:
             self._delivering.skipped(frame)
         elif isinstance(frame, Dropped) and frame.reason == "incomplete":
             self.link.log("past incomplete", "a subscription with 'partial' has skipped a gap in the stored past")
-        elif isinstance(frame, Dropped) and frame.reason != "closed":  # MQTT has no packet that reports a loss
-            self.link.log("messages dropped", f"{frame.notifications} did not fit in the client's queue")
         elif isinstance(frame, Ping):
             self.link.to_broker.append(Pong())
         elif isinstance(frame, Suspend):

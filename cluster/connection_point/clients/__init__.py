@@ -7,6 +7,7 @@ notice_board   carries notices about logins and wills to all connection points
 clock_sync     orders a device's rows across the exit points' logs
 admission      throttles accepting after failed connections
 refusal_log    a rate-limited log of refused clients
+loss_log       summarises dropped and deleted notifications in the log
 client_events  publishes connects and disconnects
 sweep          spreads periodic work over the ticks of a second
 drop_reports   reports dropped notifications to the client

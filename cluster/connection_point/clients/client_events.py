@@ -18,11 +18,10 @@ import msgspec
 
 from cluster.conditions.definition import UNRESTRICTED
 from cluster.config import Config
+from cluster.connection_point.clients.loss_log import LossLog
 from cluster.connection_point.clients.refusal_log import REASON_MAX
 from cluster.connection_point.state.clock import Clock
-from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Connection
-from cluster.messages import Log
 from cluster.mqtt.topics import CLIENT_TOPICS, OWN_TOPIC, topic_of_client
 from cluster.wire.frames import Facts
 from cluster.wire.results import CLIENT_EVENTS, fact_attributes, reserved_names
@@ -37,11 +36,11 @@ PublishBatch = Callable[[int, int, list[bytes], Callable[[], None]], None]
 class ClientEvents:
     """The queue of a connection point's unpublished client events."""
 
-    def __init__(self, config: Config, clock: Clock, out: Output) -> None:
+    def __init__(self, config: Config, clock: Clock, log: LossLog) -> None:
         self._is_enabled = config.log.client_events
         self._limits = config.client_limits
         self._clock = clock
-        self._out = out
+        self._log = log
         self.queued: deque[bytes] = deque()
         self._dropped = 0  # events dropped since the last `dropped` event
         self._instance = self._published = 0  # this publisher's instance (0 until its first batch) and last sequence
@@ -55,6 +54,8 @@ class ClientEvents:
             return
         if len(self.queued) >= QUEUED_MAX:
             self._dropped += 1
+            reason = "1 did not fit in their queue, because a subscriber or the cluster is slow"
+            self._log.add("client events were dropped", session.client_id, 1, connection.address, reason)
             return
         attributes: dict[str, Any] = {
             "topic": f"{CLIENT_TOPICS}{what}/{topic_of_client(session.client_id).removeprefix(OWN_TOPIC)}",
@@ -87,7 +88,6 @@ class ClientEvents:
             return
         batch = [self.queued.popleft() for _ in range(min(len(self.queued), BATCH_EVENTS))]
         if self._dropped:
-            self._out.append(Log(f"{self._dropped} client events were dropped: a subscriber or the cluster is slow"))
             notice = {"topic": f"{CLIENT_TOPICS}dropped", "count": self._dropped}
             self._queue(Facts(0, "dropped", None, self._clock.time_us), notice)
             self._dropped = 0

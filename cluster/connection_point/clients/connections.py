@@ -16,6 +16,7 @@ from cluster.config.mqtt_limits import mqtt_limits
 from cluster.connection_point.clients.admission import BROKEN, FAILED, Admission
 from cluster.connection_point.clients.client_events import ClientEvents
 from cluster.connection_point.clients.drop_reports import DropReports
+from cluster.connection_point.clients.loss_log import LossLog
 from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.clients.sweep import PASS_MS, Sweep
 from cluster.connection_point.state.clock import Clock
@@ -83,7 +84,8 @@ class Connections:
         self._sweep = Sweep(self._table.connections, min(PASS_MS, self.ping_ms))
         self._admission = Admission(self._limits.failures_per_second)
         self.refusal_log = RefusalLog(clock, out)
-        self.events = ClientEvents(config, clock, out)
+        self.loss_log = LossLog(clock, out)
+        self.events = ClientEvents(config, clock, self.loss_log)
         self.traces = Traces(clock, table.connections)
         self._mqtt_login_ms = mqtt_limits(config).login_ms
         self.frame_bytes = self._limits.frame_bytes
@@ -251,6 +253,9 @@ class Connections:
             if not connection.is_outdated:
                 self.events.record("disconnected", connection, code=code, reason=reason)
             trace_event(connection, "disconnected", f"{code}: {reason}")
+        if connection.is_mqtt and connection.session is not None and (drops := connection.session.outbox.drops):
+            unreported = sum(one.notifications for one in drops.take().values())
+            self.loss_log.add_overflow(connection.client_id, unreported, connection.address)
         self._waiting.pop(connection.number, None)
         self._counters["connections"] = len(self._table.connections)
         self._removed.append(connection)
@@ -320,6 +325,7 @@ class Connections:
         """Close the connections that have timed out, and ping the others. `former_ms` is the previous Tick's time."""
         now_ms, heartbeat_ms = self._clock.now_ms, self._timing.client_heartbeat_ms
         self.refusal_log.tick()
+        self.loss_log.tick()
         self.traces.tick()
         while self._removed:
             self._removed.pop().endpoint = ClosedEndpoint()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from cluster.connection_point.clients.refusal_log import RefusalLog
+from cluster.connection_point.clients.loss_log import LossLog
 from cluster.connection_point.state.counters import DELETED_FOR, Counters
 from cluster.messages.sessions import Deletion
 
@@ -19,11 +19,12 @@ _CAUSES: Final[dict[Deletion, str]] = {
 
 
 class Deletions:
-    def __init__(self, counters: Counters, log: RefusalLog) -> None:
+    def __init__(self, counters: Counters, log: LossLog) -> None:
         self._counters = counters
-        self.log = log
+        self._log = log
 
     def report(self, client_id: str, unread: int, cause: Deletion) -> None:
         if unread:
             self._counters[DELETED_FOR[cause]] += unread
-            self.log.write_about(f"{unread:,} unread notifications deleted", client_id, "", _CAUSES[cause])
+            kind = "unread notifications deleted"
+            self._log.add(f"{kind} ({cause})", client_id, unread, "", _CAUSES[cause], heading=f"{unread:,} {kind}")

@@ -52,7 +52,7 @@ from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.plain_reading import MANY_PUBACKS, PUBACK_BYTES, PUBACK_HEAD
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
-from cluster.wire.frames import Bye, ClientFrame, HoldWill, Move, Relocate, ServerFrame, Welcome
+from cluster.wire.frames import Bye, ClientFrame, Dropped, HoldWill, Move, Relocate, ServerFrame, Welcome
 
 
 class MovedConnection(NamedTuple):
@@ -297,6 +297,9 @@ class MqttEndpoint(SocketEndpoint):
             )
         elif type(frame) is Move:
             self._has_moved = True
+        elif type(frame) is Dropped and frame.reason not in ("closed", "incomplete"):
+            client_id = self.connection.client_id or self._link.client_id
+            self._owner.connections.loss_log.add_overflow(client_id, frame.notifications, self.connection.address)
         self._protocol.handle_frame(frame)
         self._owner.pending[self._number] = self
 

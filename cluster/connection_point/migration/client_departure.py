@@ -64,6 +64,7 @@ class ClientDeparture:
         self._answers_until_ms = 0
         self.has_duties: Callable[[], bool] = bool  # `bool()` is False
         """Returns whether something other than a session must end before this connection point may leave."""
+        self.before_leaving: Callable[[], None] = lambda: None
 
     def move_clients(self, addresses: list[str], number: int, staying: tuple[int, ...]) -> None:
         """Start redirecting clients. The address list is rotated for each client to spread the load."""
@@ -143,4 +144,5 @@ class ClientDeparture:
         is_busy = self._table.sessions or self._table.due_wills or self._handovers.pending or self.has_duties()
         # `leave` is False while retained messages are still being handed over, or a disk write is pending.
         if self.is_closed and not is_busy and self._changes.settled and self._retained.handover.leave():
+            self.before_leaving()
             self._out.append(Send(COORDINATOR_PEER, Emptied(self._barrier.departure)))

@@ -15,6 +15,7 @@ from typing import Protocol
 
 from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.clients.connections import Connections
+from cluster.connection_point.clients.loss_log import DROPPED
 from cluster.connection_point.migration.handover import STEP_MS
 from cluster.connection_point.mqtt.held_wills import HeldWills
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
@@ -131,7 +132,7 @@ class ConnectionRelease:
         if session is not None and (unsent := backlog_of(connection)):
             count_drops(self._counters, {DROP_OLDEST: unsent})  # the policy of every MQTT subscription
             reason = f"{unsent} were still queued when it had to reconnect for a move"
-            self._connections.refusal_log.write_about("messages dropped", session.client_id, connection.address, reason)
+            self._connections.loss_log.add(DROPPED, session.client_id, unsent, connection.address, reason)
         if (protocol is not None and protocol.login.is_in) or (session is not None and session.greeting is None):
             connection.endpoint.send(Move([]))
         self._connections.refuse(connection, Bye("redirect", "the client moves to another connection point"))
