@@ -13,6 +13,8 @@ is the time from the scheduled send to the acknowledgement.
 
 The exit status is 1 if any publication is unacknowledged or delivered incorrectly. With `--bars` it is also 1 if
 goodput is below 90 %, memory grows by more than both 5 % and 16 MB, or recovery takes more than 30 s.
+
+With `--mqtt`, a fleet of MQTT devices offers the load instead. See `mqtt/command.py`.
 """
 
 from __future__ import annotations
@@ -245,6 +247,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--bars", action="store_true", help="also fail if a speed or memory target is missed")
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
+    parser.epilog = "For a fleet of MQTT devices, see --mqtt --help."
     options = parser.parse_args(arguments)
     if min(options.seconds, options.factor, options.calibrate, options.calm, options.after, options.clients) <= 0:
         raise SystemExit("bench.overload: every number must be positive")

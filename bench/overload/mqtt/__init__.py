@@ -1,0 +1,1 @@
+"""The overload benchmark with a fleet of MQTT devices. See `command.py`."""

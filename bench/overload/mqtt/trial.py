@@ -1,0 +1,193 @@
+"""Runs one case against one checkout: logins, a closed loop, the overload, and the drain."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from bench.common.brokers import RunningBroker, own_broker
+from bench.common.certificates import certificates
+from bench.common.measurements import quantiles_ms
+from bench.common.process import cpu_s, tree_cpu_s
+from bench.common.workers import Workers
+from bench.overload.mqtt import watch
+from bench.overload.mqtt.case import CONDITIONS, SILENT_S, Case
+from bench.overload.mqtt.fleet import Fleet
+from bench.overload.mqtt.ledger import audit, worst_lag_s
+from bench.overload.mqtt.network import Address, call, serve
+from bench.overload.mqtt.subscribers import Observations, Subscribers, Timings
+
+LOGINS_S = 90.0
+QUIET_S = 5.0
+"""The drain ends when nothing has been acknowledged or delivered for this long."""
+FLEET, SUBSCRIBERS = "fleet", "subscribers"
+
+
+async def measure(case: Case, checkout: Path, *, has_timeline: bool = False) -> dict[str, Any]:
+    """Start the checkout's broker, run the case, and return the results."""
+    with tempfile.TemporaryDirectory(prefix="kittiwake-overload-") as directory:
+        sections: dict[str, Any] = {"conditions": CONDITIONS, "timing": {}}
+        if not case.grow and not case.edge:
+            sections["processes"] = {"placement": "shared"}
+        authority = None
+        if case.tls:
+            files, authority = certificates(directory)
+            sections["client_port"] = {"port": 0, "tls": msgspec.to_builtins(files)}
+        async with own_broker("edge" if case.edge else "up", directory, None, checkout, **sections) as broker:
+            trial = Trial(case, broker, Address(broker.port, authority), has_timeline=has_timeline)
+            try:
+                return await trial.run(directory, checkout)
+            finally:
+                await trial.close()
+
+
+def latencies_ms(timings: Timings, begin: float, end: float) -> dict[str, float | None]:
+    """Return the latencies of the events that were due in a period."""
+    quantiles = quantiles_ms(np.array([done - due for due, done in timings if begin <= due < end]))
+    return {name: quantiles[name] for name in ("p50", "p99", "max")}
+
+
+class Trial:
+    """Drives the load generators' processes through the phases."""
+
+    def __init__(self, case: Case, broker: RunningBroker, address: Address, *, has_timeline: bool) -> None:
+        self._case, self._broker, self._address, self._has_timeline = case, broker, address, has_timeline
+        self._workers = Workers()
+        self._begin = self._end = self._sampled_at = 0.0
+        self._counts: dict[str, int] = {}
+
+    async def close(self) -> None:
+        for name in self._workers.pids:
+            with contextlib.suppress(OSError):  # the process has failed
+                self._workers.send(name, None)
+        await asyncio.to_thread(self._workers.close)
+
+    async def run(self, directory: str, checkout: Path) -> dict[str, Any]:
+        case, log = self._case, Path(directory, "stderr")
+        await self._start(SUBSCRIBERS, Subscribers)
+        await self._start(FLEET, Fleet)
+        log_lines = log.read_bytes().count(b"\n")
+        await self._call(SUBSCRIBERS, "start_probes", await self._call(FLEET, "start_alarms"))
+        capacity = case.capacity or await self._calibrate()
+        async with asyncio.TaskGroup() as tasks:
+            status = tasks.create_task(watch.verdict(self._broker, case.seconds / 2))
+            if case.grow:
+                growth = tasks.create_task(watch.ensure_growth(self._broker, directory, checkout, case.seconds))
+            costs = await self._overload(capacity * case.factor)
+            at_end = tasks.create_task(watch.verdict(self._broker))
+            drain_s = await self._drain()
+        results = {"capacity_per_s": round(capacity), "offered_per_s": round(capacity * case.factor)}
+        return (
+            results
+            | await self._results()
+            | costs
+            | {
+                "drain_s": round(drain_s, 1),
+                "status": status.result(),
+                "processes": at_end.result().get("processes"),
+                "lost_roles": at_end.result().get("lost_roles"),
+                "growth": growth.result() if case.grow else None,
+                "log_lines": log.read_bytes().count(b"\n") - log_lines,
+            }
+        )
+
+    async def _call(self, name: str, method: str, *arguments: Any) -> Any:
+        return await call(self._workers, name, method, *arguments)
+
+    async def _start(self, name: str, kind: type) -> None:
+        self._workers.start(name, serve, kind, self._address, self._case)
+        async with asyncio.timeout(LOGINS_S):
+            while not await self._call(name, "is_ready"):
+                await asyncio.sleep(0.1)
+
+    async def _calibrate(self) -> float:
+        """Return the acknowledged rate in a closed loop, whose first third warms up."""
+        await self._call(FLEET, "close_loop")
+        await asyncio.sleep(self._case.calibrate / 3)
+        before, began = await self._call(FLEET, "counts"), time.monotonic()
+        await asyncio.sleep(self._case.calibrate * 2 / 3)
+        after = await self._call(FLEET, "counts")
+        if after["acknowledged"] == before["acknowledged"]:
+            raise RuntimeError("the broker acknowledged nothing in the closed loop; raise --calibrate")
+        return float(after["acknowledged"] - before["acknowledged"]) / (time.monotonic() - began)
+
+    async def _overload(self, per_s: float) -> dict[str, Any]:
+        """Run the open loop, and return what it has cost."""
+        case, sizes = self._case, []
+        self._begin = await self._call(FLEET, "offer", per_s)
+        before, cpu_before = await self._sample(), self._cpu_s()
+        for second in range(1, math.ceil(case.seconds) + 1):
+            await asyncio.sleep(self._begin + min(second, case.seconds) - time.monotonic())
+            sizes.append(watch.sizes_of(self._broker, may_grow=case.grow))
+            await self._sample(rss_mb=round(sum(sizes[-1].values())))
+        self._end = await self._call(FLEET, "stop")
+        used = {name: seconds - cpu_before[name] for name, seconds in self._cpu_s().items()}
+        counter = "acknowledged" if case.qos else "delivered"
+        return {
+            "sent_per_s": round((self._counts["sent"] - before["sent"]) / case.seconds),
+            "rss_mb": watch.memory(sizes),
+            "cpu_us_per_message": round(1e6 * used["broker"] / max(self._counts[counter] - before[counter], 1), 1),
+            "cores": {name: round(seconds / case.seconds, 2) for name, seconds in used.items()},
+        }
+
+    def _cpu_s(self) -> dict[str, float]:
+        generators = {name: cpu_s(self._workers.pids[name]) for name in (FLEET, SUBSCRIBERS)}
+        return {"broker": tree_cpu_s(self._broker.root_pid)} | generators
+
+    async def _drain(self) -> float:
+        """Wait until everything has arrived or nothing moves, and return the time until the last progress."""
+        progress, progressed_at = None, self._end
+        while time.monotonic() < min(progressed_at + QUIET_S, self._end + self._case.drain):
+            await asyncio.sleep(1)
+            counts = await self._sample()
+            if progress != (progress := (counts["acknowledged"], counts["delivered"], counts["alarms"])):
+                progressed_at = time.monotonic()
+            elif not counts["in_flight"] and counts["delivered"] == counts["sent"]:
+                break
+        return progressed_at - self._end
+
+    async def _sample(self, **more: int) -> dict[str, int]:
+        """Return the generators' counters, and print a row of the timeline."""
+        fleet, now = await self._call(FLEET, "counts"), time.monotonic()
+        subscribers = await self._call(SUBSCRIBERS, "counts", self._sampled_at)
+        counts: dict[str, int] = fleet | subscribers
+        counts["disconnects"] += fleet["disconnects"]
+        if self._has_timeline and self._counts:
+            row = {name: counts[name] - self._counts[name] for name in ("sent", "acknowledged", "delivered")}
+            row["behind"] = counts["acknowledged" if self._case.qos else "sent"] - counts["delivered"]
+            row |= {name: count for name, count in counts.items() if name.endswith(("_ms", "disconnects"))} | more
+            cells = " ".join(f"{name}={count:<{4 if name.endswith('_ms') else 6}}" for name, count in row.items())
+            print(f"{now - self._begin:4.0f} s {cells.rstrip()}", file=sys.stderr, flush=True)
+        self._counts, self._sampled_at = counts, now
+        return counts
+
+    async def _results(self) -> dict[str, Any]:
+        case, begin, end = self._case, self._begin, self._end
+        devices, acknowledged = await self._call(FLEET, "ledger")
+        seen: Observations = await self._call(SUBSCRIBERS, "observations")
+        disconnects = self._counts["disconnects"]
+        results: dict[str, Any] = {
+            "acknowledged_per_s": round(acknowledged.rate(begin, end)) if case.qos else None,
+            "delivered_per_s": round(seen.delivered.rate(begin, end)),
+            **audit(devices, seen.received, is_shared=case.shared),
+            "misordered_acks": self._counts["misordered_acks"],
+            "lag_s": round(worst_lag_s(acknowledged, seen.delivered, begin), 2) if case.qos else None,
+            **({} if case.qos else {"lag_note": "QoS 0 has no acknowledgements; see alarm_in_bulk_ms"}),
+            **{f"{name}_ms": latencies_ms(timings, begin, end) for name, timings in seen.timings.items()},
+            "missed_alarms": sum(one.acknowledged for one in devices[case.devices :]) - len(seen.timings["alarm"]),
+            "disconnects": 0 if case.moves_disconnect else disconnects,
+            "reconnects_after_moves": disconnects if case.moves_disconnect else 0,
+            "false_wills": seen.wills,
+            # Later alarms are true, because the devices have stopped.
+            "false_silent_alarms": sum(arrival < end + SILENT_S / 2 for arrival in seen.silent_alarms),
+        }
+        return results
