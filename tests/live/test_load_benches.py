@@ -33,6 +33,15 @@ def test_overload_ends_and_everything_acknowledged_is_delivered() -> None:
 
 
 @pytest.mark.slow
+def test_a_mild_load_from_an_mqtt_fleet_balances_the_ledger() -> None:
+    small = "--devices", "20", "--subscribers", "2", "--capacity", "200", "--seconds", "2", "--edge", "--tls", "--json"
+    results = json.loads(printed([sys.executable, "-m", "bench.overload", "--mqtt", *small]))
+    assert results["owed"] > 500
+    assert (results["missed"], results["duplicates"], results["missed_controls"]) == (0, 0, [])
+    assert all(results[f"{name}_ms"]["max"] for name in ("alarm", "alarm_in_bulk", "ping", "login"))
+
+
+@pytest.mark.slow
 def test_a_rising_and_falling_load_loses_nothing() -> None:
     """Whether it splits depends on the free CPU time, so only the benchmark's verdict on that is checked."""
     small = "--step", "0.5", "--hold", "0.5", "--patience", "0", "--subscriptions", "500", "--json"

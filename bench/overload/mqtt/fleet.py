@@ -8,7 +8,7 @@ from array import array
 from bench.devices.clients import DUPLICATE, PUBACK, PUBLISH, mqtt_text
 from bench.overload.mqtt.case import ALARM_PERIOD_S, LIGHT_DEVICES, READING, Case, no2_of
 from bench.overload.mqtt.ledger import Curve, Sent
-from bench.overload.mqtt.network import PING, PINGRESP, Address, Client, Network
+from bench.overload.mqtt.network import PING, PINGRESP, WILL_WITH_QOS_1, Address, Client, Network
 
 TICK_S = 0.005
 VISIT_S = 0.1
@@ -19,7 +19,6 @@ CLOSED_LOOP_WINDOW = 20
 """A larger window would not raise the capacity, and would leave a long backlog."""
 PARALLEL_LOGINS = 50
 PACKET_IDS = 65_535
-WILL_FLAGS = 0x0C
 
 
 class Device(Client):
@@ -39,7 +38,7 @@ class Device(Client):
         self._topic = mqtt_text(f"devices/{self.name}")
 
     def login(self) -> bytes:
-        return self.connect_packet(WILL_FLAGS, will=mqtt_text(f"wills/{self.name}") + mqtt_text("gone"))
+        return self.connect_packet(WILL_WITH_QOS_1, will=mqtt_text(f"wills/{self.name}") + mqtt_text("gone"))
 
     def pump(self) -> None:
         """Send the readings that are due, as far as the window and the socket allow."""
@@ -62,7 +61,8 @@ class Device(Client):
     def _encode(self, numbers: range, flags: int) -> bytes:
         index, subscribers = self.index, self.fleet.case.subscribers
         size = len(self._topic) + 2 * self.qos + len(READING % (0, 0, 0, 21))
-        head, packets = bytes([PUBLISH | self.qos << 1 | flags, size]) + self._topic, []
+        head = bytes([PUBLISH | self.qos << 1 | flags, size]) + self._topic
+        packets: list[bytes] = []
         for number in numbers:
             degrees = 31 if self.is_light and not number % 2 else 21
             packet_id = (number % PACKET_IDS + 1).to_bytes(2) if self.qos else b""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import itertools
+import resource
 import select
 import socket
 import time
@@ -16,6 +17,8 @@ from bench.devices.clients import CONNACK, CONNECT, mqtt_packet, mqtt_text
 from bench.sweep.tls import TlsConnection
 
 PING, PINGRESP, DISCONNECT = b"\xc0\0", 0xD0, 0xE0
+CLEAN, WILL_WITH_QOS_1 = 0x02, 0x0C
+"""Flags of a CONNECT."""
 RECONNECT_S = 1.0
 EVENTS_PER_TURN = 64
 """A small number, so that timers run on time while all sockets are ready."""
@@ -67,6 +70,8 @@ class Network:
 
 def serve(kind: Callable[..., Network], *arguments: Any, pipe: Any) -> None:
     """The entry point of a load generator's process."""
+    _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     kind(*arguments).serve(pipe)
 
 
@@ -130,7 +135,7 @@ class Client:
         self.send(self.login())
 
     def login(self) -> bytes:
-        return self.connect_packet(flags=2)
+        return self.connect_packet(CLEAN)
 
     def connect_packet(self, flags: int, properties: bytes | None = None, will: bytes = b"") -> bytes:
         """Encode a CONNECT, with MQTT 5 if it has properties."""

@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 import time
 from array import array
-from typing import Any, NamedTuple
+from collections import defaultdict
+from typing import NamedTuple
 
-from bench.devices.clients import DUPLICATE, PUBLISH, SUBACK, SUBSCRIBE, mqtt_packet, mqtt_text
+from bench.devices.clients import DUPLICATE, PUBACK, PUBLISH, SUBACK, SUBSCRIBE, mqtt_packet, mqtt_text
 from bench.overload.mqtt.case import (
     DEVICE_AT,
     DEVICE_BASE,
@@ -18,12 +19,13 @@ from bench.overload.mqtt.case import (
     alarm_due_s,
 )
 from bench.overload.mqtt.ledger import NUMBER_BITS, Curve, Received
-from bench.overload.mqtt.network import DISCONNECT, PING, PINGRESP, Address, Client, Network
+from bench.overload.mqtt.network import CLEAN, DISCONNECT, PING, PINGRESP, WILL_WITH_QOS_1, Address, Client, Network
 from bench.sweep.devices import RANGE
 
 EVERYTHING = "devices/#"
 SAMPLE_S = 0.02
 PROBE_S = 1.0
+CONTROL = "control"
 SESSION_EXPIRY, RECEIVE_MAXIMUM = b"\x11" + (3600).to_bytes(4), b"\x21"
 
 Timings = list[tuple[float, float]]
@@ -34,9 +36,8 @@ class Observations(NamedTuple):
     received: list[Received]
     delivered: Curve
     timings: dict[str, Timings]
-    wills: int
-    silent_alarms: list[float]
-    """The arrival times."""
+    absences: dict[str, list[float]]
+    """The arrival times of each `will` and `silent` alarm, and of the `control_will` and `control_silent` alarm."""
 
 
 class Subscriber(Client):
@@ -53,7 +54,7 @@ class Subscriber(Client):
 
     def login(self) -> bytes:
         properties = RECEIVE_MAXIMUM + self._window.to_bytes(2) + (b"" if self._is_clean else SESSION_EXPIRY)
-        return self.connect_packet(2 * self._is_clean, properties)
+        return self.connect_packet(CLEAN * self._is_clean, properties)
 
     def on_connected(self, *, has_session: bool) -> None:
         if not has_session:
@@ -110,18 +111,45 @@ class BulkSubscriber(Subscriber):
 
 
 class AlarmSubscriber(Subscriber):
-    """Receives the results of one condition."""
+    """Receives the light devices' alarms."""
 
-    def __init__(self, owner: Subscribers, condition: str) -> None:
-        super().__init__(owner, condition, f"where/condition == '{condition}'/#")
+    def __init__(self, owner: Subscribers) -> None:
+        super().__init__(owner, "alarms", "where/condition == 'hot'/#")
         self._owner = owner
 
     def on_message(self, kind: int, data: bytes, begin: int, end: int) -> None:
-        result: dict[str, Any] = json.loads(data[begin:end])
-        if self.name == "hot":
-            self._owner.record_alarm("alarm", result["id"] - DEVICE_BASE, result["n"] - NUMBER_BASE)
-        elif "silent" in result.values():
-            self._owner.silent_alarms.append(self.network.now)
+        result = json.loads(data[begin:end])
+        self._owner.record_alarm("alarm", result["id"] - DEVICE_BASE, result["n"] - NUMBER_BASE)
+
+
+class AbsenceSubscriber(Subscriber):
+    """Records the wills or the `silent` alarms. Its name is the key in `absences`."""
+
+    def __init__(self, network: Network, name: str, topics: str, absences: dict[str, list[float]]) -> None:
+        super().__init__(network, name, topics)
+        self._absences = absences
+
+    def on_message(self, kind: int, data: bytes, begin: int, end: int) -> None:
+        payload = data[begin:end]
+        if self.name == "will" or "silent" in json.loads(payload).values():
+            self._absences[f"control_{self.name}" if CONTROL.encode() in payload else self.name].append(
+                self.network.now
+            )
+
+
+class ControlDevice(Client):
+    """Publishes one reading and drops its connection, to show that a will and a `silent` alarm would be noticed."""
+
+    def login(self) -> bytes:
+        return self.connect_packet(CLEAN | WILL_WITH_QOS_1, will=mqtt_text(f"wills/{CONTROL}") + mqtt_text(CONTROL))
+
+    def on_connected(self, *, has_session: bool) -> None:
+        reading = json.dumps({"id": CONTROL, "temperature": 21}).encode()
+        self.send(mqtt_packet(PUBLISH | 2, mqtt_text(CONTROL) + b"\0\1" + reading))
+
+    def on_packet(self, kind: int, data: bytes, begin: int, end: int) -> None:
+        if kind == PUBACK:
+            self.close()
 
 
 class Pinger(Client):
@@ -170,10 +198,14 @@ class Subscribers(Network):
         self._alarms_began, self._visitors = 0.0, 0
         self._seen: set[tuple[str, int, int]] = set()
         self._curve = Curve(array("d"), array("q"))
-        self.silent_alarms: list[float] = []
+        self._absences: dict[str, list[float]] = defaultdict(list)
         self._bulk = [BulkSubscriber(self, case, index) for index in range(case.subscribers)]
-        self._wills = Subscriber(self, "wills", "wills/#")
-        self._all = [*self._bulk, AlarmSubscriber(self, "hot"), AlarmSubscriber(self, "quiet"), self._wills]
+        self._all = [
+            *self._bulk,
+            AlarmSubscriber(self),
+            AbsenceSubscriber(self, "silent", "where/condition == 'quiet'/#", self._absences),
+            AbsenceSubscriber(self, "will", "wills/#", self._absences),
+        ]
         self._pinger = Pinger(self, self._timings["ping"])
         for client in (*self._all, self._pinger):
             client.connect()
@@ -184,6 +216,7 @@ class Subscribers(Network):
 
     def start_probes(self, alarms_began: float) -> None:
         self._alarms_began = alarms_began
+        ControlDevice(self, CONTROL).connect()
         self._probe()
 
     def record_alarm(self, name: str, device: int, number: int) -> None:
@@ -205,7 +238,7 @@ class Subscribers(Network):
 
     def observations(self) -> Observations:
         received = [Received(subscriber.keys, subscriber.resent) for subscriber in self._bulk]
-        return Observations(received, self._curve, self._timings, self._wills.count, self.silent_alarms)
+        return Observations(received, self._curve, self._timings, self._absences)
 
     def _sample(self) -> None:
         self.later(SAMPLE_S, self._sample)

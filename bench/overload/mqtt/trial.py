@@ -8,6 +8,7 @@ import math
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -19,17 +20,19 @@ from bench.common.certificates import certificates
 from bench.common.measurements import quantiles_ms
 from bench.common.process import cpu_s, tree_cpu_s
 from bench.common.workers import Workers
-from bench.overload.mqtt import watch
+from bench.overload.mqtt import extras, watch
 from bench.overload.mqtt.case import CONDITIONS, SILENT_S, Case
 from bench.overload.mqtt.fleet import Fleet
-from bench.overload.mqtt.ledger import audit, worst_lag_s
+from bench.overload.mqtt.ledger import Curve, Sent, audit, worst_lag_s
 from bench.overload.mqtt.network import Address, call, serve
 from bench.overload.mqtt.subscribers import Observations, Subscribers, Timings
 
 LOGINS_S = 90.0
-QUIET_S = 5.0
+QUIET_S = 10.0
 """The drain ends when nothing has been acknowledged or delivered for this long."""
-FLEET, SUBSCRIBERS = "fleet", "subscribers"
+IDLE_QUEUE = 100_000
+"""The messages queued for a real subscriber, fewer than a session keeps by default."""
+FLEET, SUBSCRIBERS, EXTRA = "fleet", "subscribers", "extra"
 
 
 async def measure(case: Case, checkout: Path, *, has_timeline: bool = False) -> dict[str, Any]:
@@ -61,8 +64,8 @@ class Trial:
 
     def __init__(self, case: Case, broker: RunningBroker, address: Address, *, has_timeline: bool) -> None:
         self._case, self._broker, self._address, self._has_timeline = case, broker, address, has_timeline
-        self._workers = Workers()
-        self._begin = self._end = self._sampled_at = 0.0
+        self._workers, self._calling = Workers(), asyncio.Lock()
+        self._begin = self._end = self._joined_at = self._sampled_at = 0.0
         self._counts: dict[str, int] = {}
 
     async def close(self) -> None:
@@ -75,33 +78,84 @@ class Trial:
         case, log = self._case, Path(directory, "stderr")
         await self._start(SUBSCRIBERS, Subscribers)
         await self._start(FLEET, Fleet)
+        if case.extra in extras.SLOW:
+            await self._start(EXTRA, extras.SlowExtra)
         log_lines = log.read_bytes().count(b"\n")
         await self._call(SUBSCRIBERS, "start_probes", await self._call(FLEET, "start_alarms"))
-        capacity = case.capacity or await self._calibrate()
         async with asyncio.TaskGroup() as tasks:
-            status = tasks.create_task(watch.verdict(self._broker, case.seconds / 2))
-            if case.grow:
-                growth = tasks.create_task(watch.ensure_growth(self._broker, directory, checkout, case.seconds))
-            costs = await self._overload(capacity * case.factor)
+            with contextlib.ExitStack() as stack:
+                count = await self._start_real_extra(stack)
+                capacity = case.capacity or await self._calibrate()
+                status = tasks.create_task(self._halfway())
+                if case.grow:
+                    growth = tasks.create_task(watch.ensure_growth(self._broker, directory, checkout, case.seconds))
+                before = count()
+                costs = await self._overload(capacity * case.factor)
+                extra_count = await self._call(EXTRA, "count") if case.extra in extras.SLOW else count() - before
             at_end = tasks.create_task(watch.verdict(self._broker))
             drain_s = await self._drain()
-        results = {"capacity_per_s": round(capacity), "offered_per_s": round(capacity * case.factor)}
-        return (
-            results
-            | await self._results()
-            | costs
-            | {
-                "drain_s": round(drain_s, 1),
-                "status": status.result(),
-                "processes": at_end.result().get("processes"),
-                "lost_roles": at_end.result().get("lost_roles"),
-                "growth": growth.result() if case.grow else None,
-                "log_lines": log.read_bytes().count(b"\n") - log_lines,
-            }
-        )
+        devices, acknowledged = await self._call(FLEET, "ledger")
+        seen: Observations = await self._call(SUBSCRIBERS, "observations")
+        results = {
+            "capacity_per_s": round(capacity),
+            "offered_per_s": round(capacity * case.factor),
+            **self._results(devices, acknowledged, seen),
+            **costs,
+            "drain_s": round(drain_s, 1),
+            "status": status.result(),
+            "status_at_end": at_end.result(),
+            "lost_roles": at_end.result().get("lost_roles"),
+            "growth": growth.result() if case.grow else None,
+            "log_lines": log.read_bytes().count(b"\n") - log_lines,
+        }
+        if case.extra in extras.REAL:
+            results["extra"] = await self._compare_with_idle(extra_count / case.seconds, capacity)
+        elif case.extra:
+            results["extra"] = self._compare_periods(extra_count, acknowledged if case.qos else seen.delivered, seen)
+        return results
+
+    async def _start_real_extra(self, stack: contextlib.ExitStack) -> Callable[[], int]:
+        """Start the real subscriber if the case has one, and return its counter."""
+        if self._case.extra not in extras.REAL:
+            return lambda: 0
+        count = stack.enter_context(extras.real_subscriber(self._case.extra, self._address))
+        await extras.first_message(count)  # from a light device
+        return count
+
+    async def _halfway(self) -> dict[str, Any]:
+        """Return the status halfway. A slow extra joins afterwards, so that the command's cost does not affect it."""
+        status = await watch.verdict(self._broker, self._case.seconds / 2)
+        if self._case.extra in extras.SLOW:
+            self._joined_at = time.monotonic()
+            await self._call(EXTRA, "join")
+        return status
+
+    async def _compare_with_idle(self, per_s: float, capacity: float) -> dict[str, Any]:
+        """Fill the queue of the real subscriber while it is offline, and compare its rate with that of the drain."""
+        queued = min(IDLE_QUEUE, round(2 * capacity))
+        await self._call(FLEET, "fill", queued)
+        await self._drain()
+        idle_per_s = await extras.idle_rate(str(self._case.extra), self._address, queued)
+        of_idle = round(per_s / idle_per_s, 3) if idle_per_s else None
+        return {"per_s": round(per_s), "idle_per_s": round(idle_per_s), "of_idle": of_idle}
+
+    def _compare_periods(self, count: int | None, fleet: Curve, seen: Observations) -> dict[str, Any]:
+        """Compare the fleet's rate and the alarms' latency before and after the slow subscriber has joined."""
+        if count is None:
+            raise RuntimeError("the extra subscriber had not subscribed by the end of the overload; raise --seconds")
+        periods = {"without": (self._begin, self._begin + self._case.seconds / 2), "with": (self._joined_at, self._end)}
+        rates = {name: fleet.rate(*period) for name, period in periods.items()}
+        return {
+            "per_s": round(count / (self._end - self._joined_at)),
+            "fleet_ratio": round(rates["with"] / rates["without"], 3) if rates["without"] else None,
+        } | {
+            name: {"fleet_per_s": round(rates[name]), "alarm_ms": latencies_ms(seen.timings["alarm"], *period)}
+            for name, period in periods.items()
+        }
 
     async def _call(self, name: str, method: str, *arguments: Any) -> Any:
-        return await call(self._workers, name, method, *arguments)
+        async with self._calling:
+            return await call(self._workers, name, method, *arguments)
 
     async def _start(self, name: str, kind: type) -> None:
         self._workers.start(name, serve, kind, self._address, self._case)
@@ -145,15 +199,16 @@ class Trial:
 
     async def _drain(self) -> float:
         """Wait until everything has arrived or nothing moves, and return the time until the last progress."""
-        progress, progressed_at = None, self._end
-        while time.monotonic() < min(progressed_at + QUIET_S, self._end + self._case.drain):
+        began = progressed_at = time.monotonic()
+        progress = None
+        while time.monotonic() < min(progressed_at + QUIET_S, began + self._case.drain):
             await asyncio.sleep(1)
             counts = await self._sample()
             if progress != (progress := (counts["acknowledged"], counts["delivered"], counts["alarms"])):
                 progressed_at = time.monotonic()
             elif not counts["in_flight"] and counts["delivered"] == counts["sent"]:
                 break
-        return progressed_at - self._end
+        return progressed_at - began
 
     async def _sample(self, **more: int) -> dict[str, int]:
         """Return the generators' counters, and print a row of the timeline."""
@@ -170,12 +225,11 @@ class Trial:
         self._counts, self._sampled_at = counts, now
         return counts
 
-    async def _results(self) -> dict[str, Any]:
+    def _results(self, devices: list[Sent], acknowledged: Curve, seen: Observations) -> dict[str, Any]:
         case, begin, end = self._case, self._begin, self._end
-        devices, acknowledged = await self._call(FLEET, "ledger")
-        seen: Observations = await self._call(SUBSCRIBERS, "observations")
         disconnects = self._counts["disconnects"]
-        results: dict[str, Any] = {
+        controls = ["control_will", *(["control_silent"] if case.seconds > 1.5 * SILENT_S else [])]
+        return {
             "acknowledged_per_s": round(acknowledged.rate(begin, end)) if case.qos else None,
             "delivered_per_s": round(seen.delivered.rate(begin, end)),
             **audit(devices, seen.received, is_shared=case.shared),
@@ -186,8 +240,8 @@ class Trial:
             "missed_alarms": sum(one.acknowledged for one in devices[case.devices :]) - len(seen.timings["alarm"]),
             "disconnects": 0 if case.moves_disconnect else disconnects,
             "reconnects_after_moves": disconnects if case.moves_disconnect else 0,
-            "false_wills": seen.wills,
+            "false_wills": len(seen.absences["will"]),
             # Later alarms are true, because the devices have stopped.
-            "false_silent_alarms": sum(arrival < end + SILENT_S / 2 for arrival in seen.silent_alarms),
+            "false_silent_alarms": sum(arrival < end + SILENT_S / 2 for arrival in seen.absences["silent"]),
+            "missed_controls": [name for name in controls if not seen.absences[name]],
         }
-        return results
