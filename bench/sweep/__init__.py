@@ -40,6 +40,9 @@ filters:
 
 The processes of a group or sink have a core each, in addition to the workers'.
 
+`--window N` overloads the cluster of `mqtt-persistent`: each device keeps N readings in flight, however far the
+subscribers are behind. The run fails if an acknowledged reading is not delivered.
+
 `--counts` adds two rounds that count the work per publication: lane messages, journal batches, rows, syncs and calls.
 `tests/unit/bench/test_production_counts.py` limits these counts for rounds of a fixed size, where they do not depend on
 the machine. The column "of w1" is the throughput per core, relative to the one-process broker. `--plot` draws figures 7

@@ -44,6 +44,8 @@ def test_a_plain_third_number_is_copies():
         ("--workload mqtt-persistent --storm", "needs --one-address"),
         ("--workload mqtt-persistent --one-address --returns-per-s -1", "at least 0"),
         ("--workload mqtt-persistent --tls --away", "needs plain TCP"),
+        ("--workload mqtt --window 20", "needs --workload mqtt-persistent"),
+        ("--workload mqtt-persistent --window 20 --mosquitto", "without --window"),
         ("--baseline /nowhere", "not a checkout"),
         ("--baseline-sizes 1-1-1-1", "needs --baseline"),
         ("--subscribers 1 --subscriptions 2000000", "at most"),
@@ -232,6 +234,7 @@ def test_a_baseline_runs_its_own_broker_and_both_deliver_what_the_oracle_expects
         pytest.param(
             "mqtt-persistent --sizes w2 --devices 300 --start-at-keys --away", {"away"}, marks=pytest.mark.slow
         ),
+        pytest.param("mqtt-persistent --sizes w1 --devices 50 --window 5", {"sizes"}, marks=pytest.mark.slow),
         pytest.param("mqtt-persistent --output --sizes w1 --store w1 --devices 200", {"store"}, marks=pytest.mark.slow),
     ],
 )
