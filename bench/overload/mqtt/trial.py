@@ -28,8 +28,8 @@ from bench.overload.mqtt.network import Address, call, serve
 from bench.overload.mqtt.subscribers import Observations, Subscribers, Timings
 
 LOGINS_S = 90.0
-QUIET_S = 10.0
-"""The drain ends when nothing has been acknowledged or delivered for this long."""
+QUIET_S, STUCK_S = 10.0, 60.0
+"""The drain ends after this long without progress: the first if everything is acknowledged, otherwise the second."""
 IDLE_QUEUE = 100_000
 """The messages queued for a real subscriber, fewer than a session keeps by default."""
 FLEET, SUBSCRIBERS, EXTRA = "fleet", "subscribers", "extra"
@@ -200,10 +200,11 @@ class Trial:
     async def _drain(self) -> float:
         """Wait until everything has arrived or nothing moves, and return the time until the last progress."""
         began = progressed_at = time.monotonic()
-        progress = None
-        while time.monotonic() < min(progressed_at + QUIET_S, began + self._case.drain):
+        progress, patience_s = None, STUCK_S
+        while time.monotonic() < min(progressed_at + patience_s, began + self._case.drain):
             await asyncio.sleep(1)
             counts = await self._sample()
+            patience_s = STUCK_S if counts["in_flight"] else QUIET_S
             if progress != (progress := (counts["acknowledged"], counts["delivered"], counts["alarms"])):
                 progressed_at = time.monotonic()
             elif not counts["in_flight"] and counts["delivered"] == counts["sent"]:

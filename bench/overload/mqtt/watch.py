@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.common.brokers import KITTIWAKE, RunningBroker, inside
-from bench.common.process import is_actor, process_tree, rss_mb, slice_pids
+from bench.common.process import is_actor, process_tree, rss_mb
 from bench.overload.command import GROWTH, GROWTH_MB
 
 OWN_GROWTH_S = 20.0
@@ -52,7 +52,8 @@ async def verdict(broker: RunningBroker, after_s: float = 0.0) -> dict[str, Any]
     except RuntimeError as error:
         return {"error": str(error)}
     texts = {key: [fault["text"] for fault in status.get(key, ())] for key in ("health", "warnings")}
-    return texts | {"processes": len(set(slice_pids(status).values())) or 1, "lost_roles": status.get("lost", 0)}
+    pids = {row["pid"] for row in status["members"] if "pid" in row}
+    return texts | {"processes": len(pids) or 1, "lost_roles": status.get("lost", 0)}
 
 
 async def ensure_growth(broker: RunningBroker, directory: str, checkout: Path, seconds: float) -> str:
