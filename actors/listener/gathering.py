@@ -71,7 +71,7 @@ BACKLOG_US, BACKLOG_BYTES_MAX = 10_000, 1 << 20
 """The time in a turn after which publications go to the backlog. Cheap ones leave it in batches of up to this size."""
 BACKLOG_PAUSE_US = 100_000
 """How long the backlog waits for deliveries at most, because other processes can keep those coming."""
-LIGHT_BYTES, LIGHT_US_MAX = 1024, 1_000_000
+LIGHT_BYTES, LIGHT_PACKETS, LIGHT_US_MAX = 1024, 4, 1_000_000
 """A read up to this size skips the backlog if its client has been silent for as long as the others wait there."""
 
 
@@ -177,7 +177,8 @@ class Gathering:
         """Return whether an MQTT read is part of a stream of publications. It may begin in the middle of a packet."""
         kind = data[0] & 0xF0
         if len(data) <= LIGHT_BYTES:
-            return kind in (PUBLISH, PUBREL) and silent_us < self._light_us
+            has_many = len(data) > 1 and data[1] < 128 and len(data) > LIGHT_PACKETS * (data[1] + 2)
+            return kind in (PUBLISH, PUBREL) and (has_many or silent_us < self._light_us)
         return not (kind in (PUBACK, PUBREC, PUBCOMP) and data[1] <= PUBACK_BYTES)
 
     @property

@@ -48,7 +48,7 @@ class Pacing:
         self.pace = Pace.NORMAL
         self._totals = totals
         self._awake = 0.0  # the recent fraction of the time; from idleness, it takes four ticks to reach saturation
-        self._usually_awake = 0.0  # the same over about half a second, which one long turn does not change much
+        self.usually_awake = 0.0  # the same over about half a second, which one long turn does not change much
         self._ticks_left = 0  # of HURRIED
         self._work_ns = {Pace.SAMPLING: 0.0, Pace.HURRIED: 0.0}  # these two are recent sums
         self._reads = {Pace.SAMPLING: 0.0, Pace.HURRIED: 0.0}
@@ -58,7 +58,7 @@ class Pacing:
         elapsed_ns, work_ns, reads = (now - before for now, before in zip(totals, self._totals, strict=True))
         self._totals = totals
         self._awake += ((awake := work_ns / max(elapsed_ns, 1)) - self._awake) / 2
-        self._usually_awake += (awake - self._usually_awake) / 10
+        self.usually_awake += (awake - self.usually_awake) / 10
         if reads and self.pace in self._reads:
             self._work_ns[self.pace] += work_ns
             self._reads[self.pace] += reads
@@ -71,8 +71,8 @@ class Pacing:
         if self.pace in (Pace.NORMAL, Pace.SATURATED):
             if self._awake > SATURATED_FROM:
                 return Pace.SATURATED
-            return Pace.SAMPLING if may_hurry and max(self._awake, self._usually_awake) < HURRY_BELOW else Pace.NORMAL
-        if not may_hurry or self._usually_awake > HURRY_UNTIL or self._awake > SATURATED_FROM:
+            return Pace.SAMPLING if may_hurry and max(self._awake, self.usually_awake) < HURRY_BELOW else Pace.NORMAL
+        if not may_hurry or self.usually_awake > HURRY_UNTIL or self._awake > SATURATED_FROM:
             return Pace.NORMAL
         if self.pace is Pace.SAMPLING:
             self._ticks_left = HURRIED_TICKS

@@ -40,6 +40,8 @@ STUCK_US = 5_000_000
 """A subscriber that acknowledges nothing for this long is slow, whatever the cause. Its move may wait for itself."""
 RETURN_MS = 10_000
 """How long after its disconnection a session that has moved is taken to be reconnecting."""
+PROVEN_US, QUEUED_WINDOWS, QUEUED_MIN = 3 * GRACE_US, 4, 512
+"""After this time, a backlog's limit is this many windows. That keeps the subscriber busy, and more only adds latency."""
 CATCH_UP = 4
 """A subscriber with an older backlog gets one of this many notifications from it, before its publishers wait."""
 
@@ -100,6 +102,8 @@ class PromptSubscribers:
         self._measure(lag, window, is_full=connection is not None and connection.full_ms is not None)
         if window.size < WINDOW_MIN or now_us - lag.progress_us > STUCK_US:
             lag.debt_us = max(lag.debt_us, GRACE_US)
+        elif now_us - lag.began_us > PROVEN_US:
+            lag.limit = max(QUEUED_WINDOWS * window.size, QUEUED_MIN)
         self._decide(session, lag)
         self._tokens.release_sent(lag, self._excess(session) - lag.older if queue.is_spared else 0)
 
@@ -116,7 +120,7 @@ class PromptSubscribers:
         """Begin to measure a session's connection. Publishers wait for the `newer` last notifications."""
         former, now_us = session.lag, self._clock.round_us
         acknowledged = _window(session, self._table.connection_of(session)).acknowledged
-        lag = session.lag = Lag(session.connection, acknowledged, now_us, now_us)
+        lag = session.lag = Lag(session.connection, acknowledged, now_us, now_us, now_us)
         lag.older = max(self._excess(session) - newer, 0)
         if former is not None:
             lag.holds, lag.held = former.holds, former.held
@@ -165,6 +169,8 @@ class PromptSubscribers:
             messages, size = quota.queue_messages, quota.queue_bytes
         else:
             messages, size = min(flow.queue_messages, quota.queue_messages), min(flow.queue_bytes, quota.queue_bytes)
+        if session.lag is not None and session.lag.limit and session.connection is not None:
+            messages = min(messages, session.lag.limit)
         queued = queue.queued
         return queued - min(messages, size * queued // (queue.queued_bytes or 1)) // 2
 

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.publishing.publisher_credit import LATE_US
 from cluster.health.verdict import SLOWED_GAUGE, SLOWED_PUBLISHERS_GAUGE, SOCKET_WAIT_GAUGE
+from cluster.messages import Tick
 
 LASTING_MS = 1000
 """A limit is reported once it has lasted this long. A shorter gap does not end it."""
-SLOW_COMMIT_US = 5000
 
 
 class Slowdown:
@@ -20,21 +20,20 @@ class Slowdown:
         self._parts = parts
         self._limits: dict[str, tuple[int, int]] = {}
         self._unread_clients = 0
-        self.is_saturated = False
 
-    def tick(self, unread_clients: int, commit_us: int) -> None:
+    def tick(self, tick: Tick, commit_us: int) -> None:
         """Record the present limits. `commit_us` is how long the session store's writes currently take."""
-        now_ms, self._unread_clients = self._parts.clock.now_ms, unread_clients
+        now_ms, self._unread_clients = tick.now_ms, tick.unread_clients
         if self._limits:
             self._limits = {name: times for name, times in self._limits.items() if now_ms - times[1] < LASTING_MS}
-        for name in self._present(commit_us):
+        for name in self._present(tick.awake, commit_us):
             self._limits[name] = self._limits.get(name, (now_ms,))[0], now_ms
 
-    def _present(self, commit_us: int) -> Iterator[str]:
+    def _present(self, awake: float, commit_us: int) -> Iterator[str]:
         parts = self._parts
         is_holding = bool(parts.prompt_subscribers.holding)
-        # The thread that commits also waits for a saturated event loop, so only idle time shows that the disk is slow.
-        if not self.is_saturated and parts.journal.pending and commit_us >= (SLOW_COMMIT_US if is_holding else LATE_US):
+        # The thread that commits also waits for a busy event loop, so only idle time shows that the disk is slow.
+        if awake < 0.5 and parts.journal.pending and (is_holding or commit_us >= LATE_US):
             yield "disk"
         elif is_holding or self._unread_clients:
             yield "process"

@@ -4,8 +4,8 @@ The work is done only when the coordinator asks (`coordinator/rebalancing.py`), 
 request is a generator that advances once per tick, so that many sessions cause no stall. A new request replaces it.
 *Load* is estimated CPU microseconds per second. A *share* is the load to give to one connection point, its *taker*.
 
-Sessions that a move disrupts least go first. Among those, a cross-section moves: the same fraction of busy and quiet
-ones. Taking only the busiest would need fewer moves, but would sort the clients by kind, so that every error in the
+Sessions that a move disrupts least go first, and subscribers after publishers, because their pause delays the messages
+of many. Among equals, a cross-section moves: the same fraction of busy and quiet ones. Taking only the busiest would need fewer moves, but would sort the clients by kind, so that every error in the
 costs became an imbalance. It would also mistake a device that reports once a minute, and just has, for a busy one.
 """
 
@@ -113,18 +113,19 @@ class Shedding:
 
     def _choose_for(self, share: Share, order: list[int], with_rules: bool) -> Generator[None, None, dict[int, int]]:
         """Choose the sessions for one share. Return the disruption of each, by its index in the measurement."""
-        movable: defaultdict[tuple[int, bool], list[int]] = defaultdict(list)  # by (disruption, long queue)
+        movable: defaultdict[tuple[int, bool, bool], list[int]] = defaultdict(list)  # in the order of the keys
         for count, index in enumerate(order, 1):
             if (disruption := self._disruption(self._keys[index], share.taker)) is not None:
                 session = self._sessions[self._keys[index] & SESSION_MASK]
                 if with_rules or not session.rule_subscriptions:
-                    movable[disruption, session.queue.queued > LONG_QUEUE].append(index)
+                    has_received = session.traffic.durable_sent + session.outbox.flight.sent > 0
+                    movable[disruption, session.queue.queued > LONG_QUEUE, has_received].append(index)
             if count % PER_TICK == 0:
                 yield
         loads, missing = self._loads.tolist(), share.load
         chosen: dict[int, int] = {}
         single: dict[int, int] = {}  # the fallback: one session with more load than the share
-        for (disruption, _), indexes in sorted(movable.items()):
+        for (disruption, *_), indexes in sorted(movable.items()):
             taken = _cross_section(indexes, loads, missing)
             if (load := sum(loads[index] for index in taken)) > 2 * SLACK * share.load:  # else not worth the moves
                 chosen |= dict.fromkeys(taken, disruption)

@@ -24,8 +24,10 @@ class Lag:
 
     connection: int | None  # None while the session moves
     acknowledged: int  # the client's total at the last observation
+    began_us: int
     observed_us: int
     progress_us: int  # when that total last rose
+    limit: int = 0  # takes the place of a larger `flow.queue_messages`; 0 at first
     older: float = 0
     """The part of the backlog that the queue had before it became prompt. Publishers do not wait for it."""
     trip: Trip | None = None
