@@ -161,7 +161,7 @@ class Sink(Settings, frozen=True):
     filter: A filter, optionally with a rule. `*` selects every reading.
     user: The user whose permission applies. null lets the sink receive everything.
     password_file: A file with that user's secret.
-    policy: What happens when the queue is full: `drop_oldest` never slows publishers, and `block` does.
+    policy: What happens when the queue is full: with `block`, a slow destination slows the publishers.
     enabled: false stops the delivery, and keeps the queue.
     timezone: The time zone of the times in a message's text, such as `Europe/Madrid`. null writes ISO 8601 in UTC.
     ignore_mutes: true delivers muted alarms too, as PostgreSQL and Kafka sinks always do.

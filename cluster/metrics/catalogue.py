@@ -296,7 +296,8 @@ DELAYS = (
     _histogram(
         "publish_ack",
         CONNECTION_POINT,
-        "Time from reading an MQTT message with QoS 1 or 2 until it is acknowledged, including waits for the disk.",
+        "Time from reading an MQTT message with QoS 1 or 2 until it is acknowledged, including waits for the disk. In "
+        "an overloaded process, the wait of a backlog in its socket is added.",
         _us(DELAY_BUCKETS_MS),
     ),
     _histogram(
