@@ -6,8 +6,7 @@ A socket is paused once more than a turn's bytes are held, which bounds the memo
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from itertools import islice
+from collections.abc import Callable, Collection
 
 from cluster.messages import ClientBytes
 
@@ -38,14 +37,14 @@ class Backlog:
         """Return how long the next client has waited for its turn, or 0 if none waits."""
         return max(now_us - next(iter(self.reads.values())).now_us, 1) if self.reads else 0
 
-    def take(self, count: int, size: int, now_us: int, first: Iterable[int] = ()) -> list[ClientBytes]:
-        """Give up to `count` clients their turn, until they have passed on `size` bytes. Those in `first` go first.
+    def take(self, connections: Collection[int], size: int, now_us: int) -> list[ClientBytes]:
+        """Give these clients their turn, until they have passed on `size` bytes.
 
         The reads get the time `now_us`, because the state machine's clock must not go back by the wait.
         """
         reads, taken, until = self.reads, [], self.taken_bytes + size
-        turn_bytes = max(CLIENT_BYTES, size // len(reads))
-        for connection in dict.fromkeys([*first, *islice(reads, count)]):
+        turn_bytes = max(CLIENT_BYTES, size // len(connections))
+        for connection in connections:
             data = reads.pop(connection).data
             if len(data) > turn_bytes:
                 data, reads[connection] = data[:turn_bytes], ClientBytes(connection, data[turn_bytes:], now_us)

@@ -34,7 +34,7 @@ from actors.listener.client_socket import ClientSocket
 from cluster.messages import ClientBytes, ClientReads, Event
 from cluster.mqtt.plain_reading import MANY_PUBACKS, PUBACK_BYTES
 
-PUBLISH, PUBACK, PUBREC, PUBREL, PUBCOMP = 0x30, 0x40, 0x50, 0x60, 0x70
+CONNECT, PUBLISH, PUBACK, PUBREC, PUBREL, PUBCOMP = 0x10, 0x30, 0x40, 0x50, 0x60, 0x70
 SMALL_BYTES = 2048
 SILENT_US = 40_000
 """A client's small message is delayed for batching only if the client had been silent for at least this long."""
@@ -69,10 +69,10 @@ TURN_BYTES = 32 << 10
 """Maximum client bytes passed to the state machine per event loop iteration while socket reads are backlogged."""
 BACKLOG_US, BACKLOG_BYTES_MAX = 10_000, 1 << 20
 """The time in a turn after which publications go to the backlog. Cheap ones leave it in batches of up to this size."""
-BACKLOG_PAUSE_US = 100_000
+BACKLOG_PAUSE_US = 60_000
 """How long the backlog waits for deliveries at most, because other processes can keep those coming."""
-LIGHT_BYTES, LIGHT_PACKETS, LIGHT_US_MAX = 1024, 4, 1_000_000
-"""A read up to this size skips the backlog if its client has been silent for as long as the others wait there."""
+LIGHT_PACKETS, LIGHT_US_MAX = 4, 1_000_000
+"""A small read with this many packets skips the backlog if its client was silent for as long as the others wait."""
 
 
 class Pace(Enum):
@@ -98,7 +98,6 @@ class Gathering:
         self._waiting_bytes = 0  # what has been added to `_waiting` since the last batch
         self._backlog_bytes = TURN_BYTES  # the size of a batch from the backlog
         self._light_us = SILENT_US  # the silence after which a short read skips the backlog
-        self._batches = 0
         self.wait_ms = 0
         """Maximum time that a client's bytes are delayed for batching. 0 disables batching."""
         self.pace = Pace.NORMAL
@@ -112,8 +111,8 @@ class Gathering:
         self._count = self._counted_from_us = 0  # the sporadic reads in the current window, and its start
         self._is_busy = False  # whether sporadic reads are frequent enough to be batched
         self._is_due = False  # whether the batch is being dispatched, or will be in the next turn
-        self.turn_us = 1 << 62
-        """TURN_US, or by default no limit."""
+        self.turn_us = self.backlog_us = 1 << 62
+        """TURN_US and BACKLOG_US, or by default no limits."""
         self.turn_began_us = 0
         """The time of the first read since the output was last flushed, or 0."""
         self._is_behind = False  # whether the process is overloaded, so that all small reads wait
@@ -139,7 +138,7 @@ class Gathering:
         if (
             self.backlog.reads
             or self._waiting_bytes > self._scale * TURN_BYTES
-            or now_us - self.turn_began_us > self.turn_us // (TURN_US // BACKLOG_US)
+            or now_us - self.turn_began_us > self.backlog_us
         ) and (is_mqtt and self._is_heavy(data, silent_us)):
             if connection in self._waiting:
                 self.backlog.add(self._waiting.pop(connection))
@@ -175,11 +174,14 @@ class Gathering:
 
     def _is_heavy(self, data: bytes, silent_us: int) -> bool:
         """Return whether an MQTT read is part of a stream of publications. It may begin in the middle of a packet."""
-        kind = data[0] & 0xF0
-        if len(data) <= LIGHT_BYTES:
-            has_many = len(data) > 1 and data[1] < 128 and len(data) > LIGHT_PACKETS * (data[1] + 2)
-            return kind in (PUBLISH, PUBREL) and (has_many or silent_us < self._light_us)
-        return not (kind in (PUBACK, PUBREC, PUBCOMP) and data[1] <= PUBACK_BYTES)
+        kind, first_bytes = data[0] & 0xF0, int.from_bytes(data[1:2]) + 2
+        if first_bytes >= 130:  # the packet's length has a second byte
+            first_bytes += 128 * (int.from_bytes(data[2:3]) - 1)
+        if len(data) <= SMALL_BYTES:
+            return kind in (PUBLISH, PUBREL) and (len(data) > LIGHT_PACKETS * first_bytes or silent_us < self._light_us)
+        if kind == CONNECT:
+            return b"MQ" not in data[:9]
+        return not (kind in (PUBACK, PUBREC, PUBCOMP) and first_bytes <= 6)
 
     @property
     def _longest_round_ms(self) -> int:
@@ -263,8 +265,7 @@ class Gathering:
             count = bisect_right(list(sizes), scale * TURN_BYTES)
         reads = list(map(self._waiting.pop, list(islice(self._waiting, count))))
         self._waiting_bytes = 0
-        is_due = not 0 <= time_ns() // 1000 - self._taken_us < BACKLOG_PAUSE_US
-        if self.backlog.reads and (is_due or not self.has_undelivered()):
+        if self.backlog.reads:
             reads += self._take_backlog(max(turn_reads - count, turn_reads // 4))
         self.reads += (count := len(reads))
         self._timer, self._is_due = None, False
@@ -283,13 +284,15 @@ class Gathering:
             self._polled.watch(True)  # no round follows, so the event loop must report the next read
 
     def _take_backlog(self, count: int) -> list[ClientBytes]:
+        """Return the backlog's part of a batch, with the next `count` clients at most."""
         backlog, now_us = self.backlog, time_ns() // 1000
-        self._taken_us = now_us
-        self._light_us = min(max(backlog.wait_us(now_us), SILENT_US), LIGHT_US_MAX)
-        # A client that also subscribes has its acknowledgements among its publications. Every other batch serves those.
-        self._batches += 1
-        first = backlog.reads.keys() & self.awaited.keys() if self._batches % 2 else ()
-        reads = backlog.take(count, self._backlog_bytes * self._turn_reads // TURN_READS, now_us, first)
+        size = self._backlog_bytes * self._turn_reads // TURN_READS
+        # A client that also subscribes has its acknowledgements among its publications, so it does not wait.
+        awaited = backlog.reads.keys() & self.awaited.keys()
+        reads = backlog.take(awaited, size // 2, now_us) if awaited else []
+        if backlog.reads and not (0 <= now_us - self._taken_us < BACKLOG_PAUSE_US and self.has_undelivered()):
+            self._taken_us, self._light_us = now_us, min(max(backlog.wait_us(now_us), SILENT_US), LIGHT_US_MAX)
+            reads += backlog.take(list(islice(backlog.reads, count)), size, now_us)
         self._heard_us |= dict.fromkeys([read[0] for read in reads], now_us)
         return reads
 

@@ -589,8 +589,8 @@ class Shell:
                 self._waits.sample(time.time_ns() // 1000, 1000 * self.measures.interval_ms)
             self.measures.saw(self.lanes.backlogs(), resident_bytes(), time.process_time_ns() // 1000, busy_cores())
         now_us, backlog = time.time_ns() // 1000, self.clients.gathering.backlog
-        awake = 0.0 if self._pacing is None else self._pacing.usually_awake
-        self.handle(Tick(now_ms, 0, now_us, len(backlog.reads), backlog.wait_us(now_us), awake), perf_counter_ns())
+        is_busy = self._pacing is not None and self._pacing.usually_awake > 0.5
+        self.handle(Tick(now_ms, 0, now_us, len(backlog.reads), backlog.wait_us(now_us), is_busy), perf_counter_ns())
         return now_ms
 
     def _totals(self) -> Totals:

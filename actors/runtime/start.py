@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from actors.listener.certificate_files import CertificateFiles, TlsOptions
 from actors.listener.clients import Clients
-from actors.listener.gathering import TURN_US
+from actors.listener.gathering import BACKLOG_US, TURN_US
 from actors.listener.mqtt_listeners import bind_listeners
 from actors.listener.mqtt_socket import WebRules
 from actors.listener.open_files import fit_to_open_files, possible_connections
@@ -298,7 +298,7 @@ async def start_role(
     created(shell)
     shell.clients.gathering.wait_ms = config.flow.gather_ms
     shell.may_hurry = config.flow.gather_less_when_idle
-    shell.clients.gathering.turn_us = TURN_US
+    shell.clients.gathering.turn_us, shell.clients.gathering.backlog_us = TURN_US, BACKLOG_US
     own = shared = ("", "")  # the SDK and MQTT addresses of this slice's own ports, and of the shared ports
     metrics_address = ""
     try:
@@ -307,7 +307,7 @@ async def start_role(
             shell.clients.descriptors_max = point.parts.connections.descriptors_max
             prompt, gathering = point.parts.prompt_subscribers, shell.clients.gathering
             gathering.awaited = prompt.awaited
-            gathering.has_undelivered = lambda: bool(handover and handover.due) or prompt.is_holding
+            gathering.has_undelivered = lambda: bool(handover and handover.due) or prompt.needs_cpu
             shell.clients.waiting_fill = point.parts.connections.waiting_fill
             await shell.clients.configure(config.client_port, secret)
             if shell.clients.is_shared:

@@ -319,8 +319,8 @@ SLOWING_LIMITS = {
     "process": ("the CPU time of {}", _ADD_CAPACITY),
     "disk": ("the disk or store of {}", _CHECK_STORAGE),
     "subscriber": (
-        "the subscriber {}, whose policy is `block`",
-        "make it read faster, narrow its filter, or give it a policy that drops",
+        "the subscriber {}",
+        "make it read faster, raise its receive window or narrow its filter; or replace the policy `block`",
     ),
 }
 """What can make the broker slow its publishers, each with its description and the next step."""

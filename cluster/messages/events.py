@@ -135,7 +135,7 @@ class Tick(NamedTuple):
     unread_clients: int = 0
     """The number of clients whose bytes wait for their turn, because the process is overloaded."""
     unread_us: int = 0  # the longest of these waits
-    awake: float = 0.0  # the recent fraction of the time in which a connection point's process was not idle
+    is_busy: bool = False  # whether a connection point's process has lately worked for more than half of the time
 
 
 class RoundEnded(NamedTuple):

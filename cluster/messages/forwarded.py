@@ -25,6 +25,7 @@ class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     is_barrier: bool = False
     """Whether this only answers a ToClient barrier."""
     login_us: int = 0  # the login's time, in the first message
+    is_busy: bool = False  # the forwarder's `Tick.is_busy`
 
 
 class ToClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=20, gc=False):

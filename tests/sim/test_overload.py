@@ -99,6 +99,11 @@ class Broker:
     def gauges(self):
         return self._assembly.roles[self._point].machine.gauges()
 
+    def stall(self, stalled_ms):
+        self.now_us += 1000 * stalled_ms
+        for peer in (COORDINATOR_PEER, *self._assembly.roles):
+            self._assembly.feed(peer, Tick(self.now_us // 1000, stalled_ms, self.now_us))
+
     def run(self, seconds):
         until_us = self.now_us + 1e6 * seconds
         while self.now_us < until_us:
@@ -118,7 +123,7 @@ class Broker:
         if self.now_us - self._ticked_us >= TICK_US:
             self._ticked_us = self.now_us
             for peer in (COORDINATOR_PEER, *assembly.roles):
-                assembly.feed(peer, Tick(self.now_us // 1000, 0, self.now_us))
+                assembly.feed(peer, Tick(self.now_us // 1000, 0, self.now_us, is_busy=not self._commit_us))
             if assembly.serving and self.clients:
                 self.slowed |= {key.removeprefix(SLOWED_GAUGE) for key in self.gauges if key.startswith(SLOWED_GAUGE)}
         if self.now_us >= self._stored_us and assembly.unsynced():
@@ -153,11 +158,11 @@ def has_everything(broker, *subscribers):
 def test_a_prompt_subscriber_misses_nothing(clean, window):
     broker = Broker()
     subscriber = broker.subscriber(clean=clean, window=window)
-    broker.flood(1.5)
+    broker.flood(2)
     assert broker.acknowledged > 2 * CONFIG.durable.queue_messages
     assert broker.acknowledged - len(subscriber.received) <= CONFIG.flow.queue_messages + clean * RECEIVE_WINDOW
     assert has_everything(broker, subscriber)
-    assert broker.slowed == {"process"}
+    assert broker.slowed == {"process"} | ({f"subscriber:{subscriber.name}"} if window < 100 else set())
 
 
 def test_the_members_of_a_shared_subscription_miss_nothing():
@@ -173,6 +178,7 @@ def test_a_slow_disk_does_not_count_against_a_subscriber():
     broker.flood(2)
     assert broker.acknowledged > 2 * CONFIG.durable.queue_messages
     assert has_everything(broker, subscriber)
+    assert "disk" in broker.slowed
 
 
 @pytest.mark.parametrize("clean", [False, True])
@@ -194,7 +200,25 @@ def test_a_slow_subscriber_loses_its_own_messages_and_does_not_throttle_the_flee
     assert len(slow.received) < len(prompt.received)
 
 
-def test_a_subscriber_that_has_paused_is_spared_again():
+def test_a_subscriber_that_stops_with_a_part_of_its_window_is_slow_at_once():
+    broker = Broker()
+    subscriber = broker.subscriber(1 << 40, window=100)
+    broker.flood(0.05)
+    subscriber.up = deque((0, data) for _, data in list(subscriber.up)[:99])
+    broker.flood(6 * GRACE_US / 1e6)
+    assert broker.flood(0.5) > 0.8 * CAPACITY
+
+
+def test_a_stall_of_the_broker_does_not_count_against_a_subscriber():
+    broker = Broker()
+    subscriber = broker.subscriber(window=100, clean=True)
+    broker.flood(0.5)
+    broker.stall(8000)
+    broker.flood(0.5)
+    assert has_everything(broker, subscriber)
+
+
+def test_a_subscriber_that_has_paused_is_prompt_again():
     broker = Broker()
     subscriber = broker.subscriber(600_000, window=100)
     broker.flood(0.6)

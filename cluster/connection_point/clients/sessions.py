@@ -80,7 +80,7 @@ class SessionFactory:
         )
         if hello.moving and not hello.durable:
             session.expect_move(Arrival([] if hello.folds else None))  # a client without rules need not send MoveOver
-        session.outbox.is_spared = window >= WINDOW_MIN
+        session.outbox.is_prompt = window >= WINDOW_MIN
         session.outbox.drops.on_drop = self._recent.watcher(key)
         return session
 

@@ -2,16 +2,16 @@
 
 A subscriber gets one window of notifications per round trip. Part of that trip is its *own time*: the network, and its
 handling of the notifications. The rest is the broker's: the wait until the acknowledgements are read, their commit, and
-a move of the session. The side that takes more than half of the trip is the limit.
+a move of the session. The side that takes more than half of the trip is the limit. `SessionQueue.is_prompt` has the
+result:
 
     state    the queue                                                       is left
-    PROMPT   drops nothing; above half of its limit, its publishers wait     when the debt reaches GRACE_US
-    SLOW     applies the subscription's policy, and delays nobody for that   when the debt is paid
+    prompt   drops nothing; above half of its limit, its publishers wait     when the debt reaches GRACE_US
+    slow     applies the subscription's policy, and delays nobody for that   when the debt is paid
 
-The *debt* is the own time beyond half of the elapsed time. A subscriber begins as PROMPT, because a burst can fill its
+The *debt* is the own time beyond half of the elapsed time. A subscriber begins as prompt, because a burst can fill its
 queue before anything is measured. One that has stopped thus delays publishers for at most twice GRACE_US, and only if
-half of its queue fills that fast. A window below WINDOW_MIN is always SLOW, because its round trips would occupy the
-broker.
+half of its queue fills that fast. A tiny window is always slow, because its round trips would occupy the broker.
 
 The own time is measured as TCP measures a round trip, for one window at a time. The shell cannot know when an
 acknowledgement has arrived, so the whole time for which it may have been unread counts as the broker's. In a saturated
@@ -32,16 +32,19 @@ from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages.ids import SESSION_MASK
 
-GRACE_US = 100_000
-DEBT_US_MAX = 5_000_000
+GRACE_US, DEBT_US_MAX = 100_000, 5_000_000
 MISTAKE_US = 2_000_000
 """A subscriber that is slow again within this time was taken for prompt by mistake."""
 STUCK_US = 5_000_000
 """A subscriber that acknowledges nothing for this long is slow, whatever the cause. Its move may wait for itself."""
+FORWARDER_US = 100_000
+"""The time that a busy connection point is assumed to add to each round trip of a client that it forwards."""
 RETURN_MS = 10_000
 """How long after its disconnection a session that has moved is taken to be reconnecting."""
+AMPLE_WINDOW = 100
+"""A smaller window makes delivery much dearer. It counts as tiny in a role whose `stall_ms` is 0."""
 PROVEN_US, QUEUED_WINDOWS, QUEUED_MIN = 3 * GRACE_US, 4, 512
-"""After this time, a backlog's limit is this many windows. That keeps the subscriber busy, and more only adds latency."""
+"""After this time, a backlog's limit is this many windows. They keep the subscriber busy, and more only add latency."""
 CATCH_UP = 4
 """A subscriber with an older backlog gets one of this many notifications from it, before its publishers wait."""
 
@@ -50,7 +53,7 @@ class _Window(NamedTuple):
     acknowledged: int  # the client's total
     in_flight: int
     size: int
-    usable: int  # less than `size` if the limit in bytes is reached first
+    fill: float  # the fraction of it that waits for the client
 
 
 class PromptSubscribers:
@@ -67,112 +70,120 @@ class PromptSubscribers:
         """The sessions with a `lag`, by connection. The shell times its turns for them, and reads them first."""
 
     @property
-    def is_holding(self) -> bool:
-        return any(one.lag and one.lag.held for one in self.holding.values())
+    def needs_cpu(self) -> bool:
+        """Whether publishers wait for deliveries that would be faster if this process accepted nothing meanwhile."""
+        return self._clock.is_busy and any(one.lag and one.lag.holds for one in self.holding.values())
 
     def hold(self, session: Session, count: int, tokens: list[Token], runs: list[int]) -> None:
         """Make the publishers of the `count` newest notifications wait, if a prompt subscriber's queue is too long."""
-        if not session.queue.is_spared or (excess := self._excess(session)) <= 0:
+        if not session.queue.is_prompt or (excess := self._excess(session)) <= 0:
             return
         if session.connection is None and not self._is_moving(session):
             return
         lag = session.lag or self._watch(session, count)
         if excess > lag.older:
-            self._tokens.hold_until_sent(lag, count, [tokens[run] for run in runs])
+            position = _sent(session) + session.queue.unsent()[0]
+            self._tokens.hold_until_sent(lag, position, [tokens[run] for run in runs])
             self.holding[session.key & SESSION_MASK] = session
 
     def observe(self, session: Session) -> None:
-        """Measure a session that has been sent all that it can take. Call this before its queue is settled."""
+        """Measure a session that has been sent all that it can take, and release the publishers that may go on."""
         queue, lag, connection = session.queue, session.lag, self._table.connection_of(session)
         if lag is None:
             # With credit left, the notifications wait only for the disk.
-            if not queue.is_spared or connection is None or (queue.has_credit() and connection.full_ms is None):
+            if not queue.is_prompt or connection is None or (queue.has_credit() and connection.full_ms is None):
                 return
             lag = self._watch(session, 0)
-        elif not queue.queued or (connection is None and not self._is_moving(session)):
+        elif not queue.unsent()[0] or (connection is None and not self._is_moving(session)):
             self._forget(session, lag)
             return
         elif lag.connection != session.connection:
-            lag = self._watch(session, lag.held)
+            lag = self._watch(session, 0)
         window, now_us = _window(session, connection), self._clock.round_us
         progress, lag.acknowledged = max(window.acknowledged - lag.acknowledged, 0), window.acknowledged
-        lag.older = max(min(lag.older - progress / CATCH_UP, self._excess(session)), 0)
         if progress:
             lag.progress_us = now_us
-        self._measure(lag, window, is_full=connection is not None and connection.full_ms is not None)
-        if window.size < WINDOW_MIN or now_us - lag.progress_us > STUCK_US:
+        self._measure(lag, window, connection)
+        smallest = AMPLE_WINDOW if session.permission.limits.stall_ms == 0 else WINDOW_MIN
+        if window.size < smallest or now_us - lag.progress_us > STUCK_US:
             lag.debt_us = max(lag.debt_us, GRACE_US)
-        elif now_us - lag.began_us > PROVEN_US:
-            lag.limit = max(QUEUED_WINDOWS * window.size, QUEUED_MIN)
+        elif now_us - lag.began_us > PROVEN_US and connection is not None:
+            lag.window = window.size
         self._decide(session, lag)
-        self._tokens.release_sent(lag, self._excess(session) - lag.older if queue.is_spared else 0)
+        excess = self._excess(session)
+        lag.older = max(min(lag.older - progress / CATCH_UP, excess), 0)
+        if queue.is_prompt and excess > lag.older:
+            self._tokens.release_sent(lag, _sent(session) + queue.unsent()[0] - excess + lag.older)
+        else:
+            self._tokens.release_sent(lag)
 
     def tick(self) -> None:
         """Let the next flush observe the sessions that hold publishers, also if their clients are silent."""
         sessions = self._table.sessions
-        self.holding = {at: one for at, one in self.holding.items() if one.lag and one.lag.held and at in sessions}
+        self.holding = {at: one for at, one in self.holding.items() if one.lag and one.lag.holds and at in sessions}
         self._table.touched |= self.holding
 
     def disconnected(self, connection: Connection) -> None:
         self.awaited.pop(connection.number, None)
 
     def _watch(self, session: Session, newer: int) -> Lag:
-        """Begin to measure a session's connection. Publishers wait for the `newer` last notifications."""
+        """Begin to measure a session's connection. Publishers wait only for the `newer` last notifications."""
         former, now_us = session.lag, self._clock.round_us
         acknowledged = _window(session, self._table.connection_of(session)).acknowledged
         lag = session.lag = Lag(session.connection, acknowledged, now_us, now_us, now_us)
         lag.older = max(self._excess(session) - newer, 0)
         if former is not None:
-            lag.holds, lag.held = former.holds, former.held
+            self._tokens.release_sent(former)
         if session.connection is not None:
             self.awaited[session.connection] = session
-        session.queue.is_spared = True
         return lag
 
     def _forget(self, session: Session, lag: Lag) -> None:
-        self._tokens.release_sent(lag, 0)
+        self._tokens.release_sent(lag)
         self.awaited.pop(lag.connection or 0, None)
-        session.lag, session.queue.is_spared = None, True
+        session.lag, session.queue.is_prompt = None, True
 
-    def _measure(self, lag: Lag, window: _Window, *, is_full: bool) -> None:
+    def _measure(self, lag: Lag, window: _Window, connection: Connection | None) -> None:
         """Add the own time since the last call to the debt, and time the next window once the last is acknowledged."""
         now_us = self._clock.round_us
         debt_us = lag.debt_us - (now_us - lag.observed_us) / 2
+        is_full = connection is not None and connection.full_ms is not None
         if (trip := lag.trip) is not None:
-            own_us = max(now_us - self._clock.turn_us - trip.counted_us, 0)
+            unread_us = self._clock.turn_us + FORWARDER_US * (connection is not None and connection.has_busy_forwarder)
+            own_us = max(now_us - unread_us - trip.counted_us, 0)
             trip.counted_us += own_us
-            debt_us += trip.fill * own_us
+            debt_us += lag.fill * own_us
             if lag.acknowledged >= trip.upto and not is_full:
                 lag.trip = None
-        if lag.trip is None and (window.in_flight or is_full):
-            fill = 1 if is_full else window.in_flight / window.usable
-            lag.trip = Trip(lag.acknowledged + window.in_flight, fill, now_us)
+        lag.fill = 1 if is_full else window.fill
+        if lag.trip is None and lag.fill:
+            lag.trip = Trip(lag.acknowledged + window.in_flight, now_us)
         lag.debt_us, lag.observed_us = min(max(debt_us, 0), max(lag.penalty_us, GRACE_US)), now_us
 
     def _decide(self, session: Session, lag: Lag) -> None:
         queue, now_us = session.queue, self._clock.round_us
-        if queue.is_spared and lag.debt_us >= GRACE_US:
+        if queue.is_prompt and lag.debt_us >= GRACE_US:
             was_mistake = lag.penalty_us and now_us - lag.prompt_us < MISTAKE_US
             lag.debt_us = lag.penalty_us = min(2 * lag.penalty_us, DEBT_US_MAX) if was_mistake else GRACE_US
-            queue.is_spared = False
+            queue.is_prompt = False
             queue.trim()
-        elif not queue.is_spared and not lag.debt_us:
-            queue.is_spared, lag.prompt_us = True, now_us
+        elif not queue.is_prompt and not lag.debt_us:
+            queue.is_prompt, lag.prompt_us = True, now_us
             lag.older = max(self._excess(session), 0)
 
     def _excess(self, session: Session) -> int:
-        """Return how many queued notifications are beyond half of the queue's limit, in number or in size."""
-        queue, flow, quota = session.queue, self._config.flow, self._config.durable
+        """Return how many unsent notifications are beyond half of the queue's limit, in number or in size."""
+        flow, quota = self._config.flow, self._config.durable
         if session.durable is None:
             messages, size = flow.queue_messages, flow.queue_bytes
         elif session.connection is None:  # it is moving, and may use its quota meanwhile
             messages, size = quota.queue_messages, quota.queue_bytes
         else:
             messages, size = min(flow.queue_messages, quota.queue_messages), min(flow.queue_bytes, quota.queue_bytes)
-        if session.lag is not None and session.lag.limit and session.connection is not None:
-            messages = min(messages, session.lag.limit)
-        queued = queue.queued
-        return queued - min(messages, size * queued // (queue.queued_bytes or 1)) // 2
+        if session.lag is not None and session.lag.window:
+            messages = min(messages, max(QUEUED_WINDOWS * session.lag.window, QUEUED_MIN))
+        unsent, unsent_bytes = session.queue.unsent()
+        return unsent - min(messages, size * unsent // (unsent_bytes or 1)) // 2
 
     def _is_moving(self, session: Session) -> bool:
         """Return whether a session lacks its connection because the broker moves it."""
@@ -182,18 +193,23 @@ class PromptSubscribers:
         return durable.detached_ms is None or self._clock.now_ms - durable.detached_ms < RETURN_MS
 
 
+def _sent(session: Session) -> int:
+    return session.outbox.flight.sent + session.traffic.durable_sent
+
+
 def _window(session: Session, connection: Connection | None) -> _Window:
     if connection is None:
-        return _Window(0, 0, WINDOW_MIN, WINDOW_MIN)
+        return _Window(0, 0, AMPLE_WINDOW, 0)
     if session.durable is None:
         flight, protocol = session.outbox.flight, connection.endpoint.mqtt
         acknowledged, in_flight, size = flight.consumed, flight.sent - flight.consumed, flight.window
         if protocol is not None and protocol.reached_receive_maximum:  # a clean session's endpoint applies it
             in_flight = size = protocol.reached_receive_maximum
-        usable = size if flight.credit else in_flight
+        usable = size if flight.credit else in_flight  # the limit in bytes may be reached first
     else:
         progress = session.durable.progress
         in_flight, size, usable = len(progress.flight), progress.window, progress.usable_window
-        acknowledged = session.traffic.durable_sent - in_flight
+        acknowledged = _sent(session) - in_flight
     # The broker takes no acknowledgements from a connection that it has suspended.
-    return _Window(acknowledged, in_flight if connection.suspended_ms is None else 0, size, max(usable, in_flight))
+    fill = in_flight / max(usable, in_flight, 1) if connection.suspended_ms is None else 0
+    return _Window(acknowledged, in_flight, size, fill)

@@ -7,7 +7,8 @@ disk.
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+import math
+from collections import defaultdict
 from functools import partial
 from itertools import filterfalse
 
@@ -56,19 +57,16 @@ class RunTokens:
         if session.connection is not None:
             self._table.holding.add(session.connection)
 
-    def hold_until_sent(self, lag: Lag, count: int, tokens: list[Token]) -> None:
-        """Withhold the acknowledgements for the `count` newest notifications of a prompt subscriber."""
+    def hold_until_sent(self, lag: Lag, position: int, tokens: list[Token]) -> None:
+        """Withhold the acknowledgements for the notifications that a prompt subscriber is sent up to `position`."""
         if self.may_hold:
             self._hold(tokens)
-            lag.holds.append((count, tokens))
-            lag.held += count
+            lag.holds.append((position, tokens))
 
-    def release_sent(self, lag: Lag, excess: float) -> None:
-        """Release those of `hold_until_sent` that are not for any of the `excess` newest notifications."""
-        while lag.holds and lag.held - lag.holds[0][0] >= excess:
-            count, tokens = lag.holds.popleft()
-            lag.held -= count
-            self._release(tokens)
+    def release_sent(self, lag: Lag, upto: float = math.inf) -> None:
+        """Release those of `hold_until_sent` up to a position."""
+        while lag.holds and lag.holds[0][0] <= upto:
+            self._release(lag.holds.popleft()[1])
 
     def hold_until_batch(self, batch: int, tokens: list[Token]) -> None:
         """Withhold these acknowledgements until a pending batch of the journal is on disk."""
@@ -95,7 +93,7 @@ class RunTokens:
     def release(self, session: Session, *, everything: bool = False) -> None:
         """Release the acknowledgements whose notifications are now within the limit of the session's queue."""
         if everything and session.lag is not None:
-            self.release_sent(session.lag, 0)
+            self.release_sent(session.lag)
         released = 0
         for position, tokens in session.holds:
             if not everything and not session.queue.admits(position):
@@ -133,7 +131,7 @@ class RunTokens:
         for session in self._table.sessions.values():
             session.holds.clear()
             if session.lag is not None:
-                session.lag.holds, session.lag.held = deque(), 0
+                session.lag.holds.clear()
             session.stalled_ms = None
 
     def _hold(self, tokens: list[Token]) -> None:

@@ -40,7 +40,7 @@ def arrive(
     `source` is the slot of the connection point that it comes from, and `after` is the first queue position to use.
     """
     session.residence.arrive(source, handover)
-    session.marks, session.is_spared = SessionMarks(), True
+    session.marks, session.is_prompt = SessionMarks(), True
     session.queue.next = after
     session.queue.stored = after - 1
     for number, held in subscriptions.items():

@@ -146,9 +146,10 @@ class DurableSession(SessionQueue):
     def unsettled(self) -> int:
         return len(self.queue.entries) + len(self.paused.entries)
 
-    @property
-    def queued_bytes(self) -> int:
-        return self.held_bytes * self.queued // (self.unsettled or 1)
+    def unsent(self) -> tuple[int, int]:
+        unsettled = len(self.queue.entries)
+        count = unsettled - len(self.progress.flight)
+        return count, self.queue.bytes * count // (unsettled or 1)
 
     @property
     def held_bytes(self) -> int:
@@ -238,7 +239,9 @@ class DurableSession(SessionQueue):
             self.usage.carry(self.usage.bytes)
         if self.unread is not None:
             self.unread.trim()
-        if not (self.is_spared and self.is_connected):
+        # Prompt clients may exceed the limit for all sessions by half, because absent ones can have used it up.
+        total = self._config.total_bytes
+        if not (self.is_prompt and self.is_connected and self.usage.fits(-total // 2, total)):
             self.settlement.trim()
 
     def _is_carrying(self) -> bool:
@@ -393,7 +396,7 @@ class DurableSession(SessionQueue):
         self.settlement.max_deliver = max_deliver or self.settlement.max_deliver
         self.settlement.reports_handed = reports_handed
         self.detached_ms = None
-        self.is_spared = window >= WINDOW_MIN
+        self.is_prompt = window >= WINDOW_MIN
         self.progress.attach(window)
         self.settlement.attach()
         self.save()

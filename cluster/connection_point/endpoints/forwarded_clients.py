@@ -25,6 +25,7 @@ from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.sweep import PASS_MS, Sweep
 from cluster.connection_point.endpoints.turns import Turns
+from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.endpoint import ClientEndpoint
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.records import Connection
@@ -66,7 +67,10 @@ class ForwardedSocket(Protocol):
 class ForwardedClients:
     """Relays clients between the connection point with their socket and the one with their session."""
 
-    def __init__(self, membership: Membership, channel: PeerChannel, connections: Connections, turns: Turns) -> None:
+    def __init__(
+        self, clock: Clock, membership: Membership, channel: PeerChannel, connections: Connections, turns: Turns
+    ) -> None:
+        self.clock = clock
         self.membership = membership
         self.channel = channel
         self._connections = connections
@@ -168,6 +172,7 @@ class ForwardedClients:
             endpoint.barriers -= 1
         elif message.is_full is None:  # it has frames, and is no report on the write buffer
             self.messages += endpoint.IS_MQTT
+            endpoint.connection.has_busy_forwarder = message.is_busy
             endpoint.submit(message, self._turns)
         else:
             self._connections.full(endpoint.connection.number, message.is_full)
@@ -276,7 +281,8 @@ class HomeChannel:
         connection, data = self._connection, _encode(frames)
         identity = (connection.address, connection.certificate_name, connection.listener) if opens else None
         login_us = connection.login_us if opens else 0
-        message = FromClient(connection.number, data, ended, identity, not connection.is_mqtt, login_us=login_us)
+        is_sdk, is_busy = not connection.is_mqtt, self._owner.clock.is_busy
+        message = FromClient(connection.number, data, ended, identity, is_sdk, login_us=login_us, is_busy=is_busy)
         self._owner.channel.send(self.slot, message)
         return len(data)
 

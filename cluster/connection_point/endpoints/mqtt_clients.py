@@ -463,7 +463,7 @@ class MqttEndpoint(SocketEndpoint):
         session, is_watched = self.connection.session, link.wants_metrics
         if session is not None and session.subscriptions.held:  # most devices only publish
             has_backlog = session.queue.queued > 0 and not session.queue.has_credit()
-            is_prompt = session.lag is not None and session.queue.is_spared  # the broker is the limit, not the window
+            is_prompt = session.lag is not None and session.queue.is_prompt  # the broker is the limit, not the window
             is_watched |= is_prompt or protocol.watch_window(now_ms, has_backlog=has_backlog)
         if link.is_over or link.to_client or (is_watched and link.to_log):
             owner.pending[self._number] = self

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from cluster.connection_point.delivery.prompt_subscribers import AMPLE_WINDOW
 from cluster.connection_point.parts import Parts
 from cluster.connection_point.publishing.publisher_credit import LATE_US
 from cluster.health.verdict import SLOWED_GAUGE, SLOWED_PUBLISHERS_GAUGE, SOCKET_WAIT_GAUGE
@@ -26,23 +27,24 @@ class Slowdown:
         now_ms, self._unread_clients = tick.now_ms, tick.unread_clients
         if self._limits:
             self._limits = {name: times for name, times in self._limits.items() if now_ms - times[1] < LASTING_MS}
-        for name in self._present(tick.awake, commit_us):
+        for name in self._present(commit_us):
             self._limits[name] = self._limits.get(name, (now_ms,))[0], now_ms
 
-    def _present(self, awake: float, commit_us: int) -> Iterator[str]:
+    def _present(self, commit_us: int) -> Iterator[str]:
         parts = self._parts
-        is_holding = bool(parts.prompt_subscribers.holding)
+        holding = parts.prompt_subscribers.holding.values()
         # The thread that commits also waits for a busy event loop, so only idle time shows that the disk is slow.
-        if awake < 0.5 and parts.journal.pending and (is_holding or commit_us >= LATE_US):
+        if not parts.clock.is_busy and parts.journal.pending and (holding or commit_us >= LATE_US):
             yield "disk"
-        elif is_holding or self._unread_clients:
+        elif holding or self._unread_clients:
             yield "process"
         elif parts.publication_intake.credit.late_publishers:
             yield "elsewhere"
-        for session in parts.table.stalled.values():
-            if session.holds and not (session.queue.is_spared and session.connection is not None):
-                yield f"subscriber:{session.client_id}"
-                break
+        stalled = parts.table.stalled.values()
+        blocking = (one for one in stalled if one.holds and not (one.queue.is_prompt and one.connection is not None))
+        narrow = (one for one in holding if one.lag and 0 < one.lag.window < AMPLE_WINDOW)
+        if (session := next(blocking, None) or next(narrow, None)) is not None:
+            yield f"subscriber:{session.client_id}"
 
     def gauges(self) -> dict[str, int]:
         lasting = {name: last - first for name, (first, last) in self._limits.items() if last - first >= LASTING_MS}

@@ -5,8 +5,9 @@ request is a generator that advances once per tick, so that many sessions cause 
 *Load* is estimated CPU microseconds per second. A *share* is the load to give to one connection point, its *taker*.
 
 Sessions that a move disrupts least go first, and subscribers after publishers, because their pause delays the messages
-of many. Among equals, a cross-section moves: the same fraction of busy and quiet ones. Taking only the busiest would need fewer moves, but would sort the clients by kind, so that every error in the
-costs became an imbalance. It would also mistake a device that reports once a minute, and just has, for a busy one.
+of many. Among equals, a cross-section moves: the same fraction of busy and quiet ones. Taking only the busiest would
+need fewer moves, but would sort the clients by kind, so that every error in the costs became an imbalance. It would
+also mistake a device that reports once a minute, and just has, for a busy one.
 """
 
 from __future__ import annotations

@@ -37,8 +37,8 @@ class SessionQueue(ABC):
     """
 
     is_durable = False
-    is_spared = False
-    """Whether a full queue drops nothing while its client is connected (`delivery/prompt_subscribers.py`)."""
+    is_prompt = False
+    """Whether the client keeps up, so that a full queue drops nothing (`delivery/prompt_subscribers.py`)."""
     had_marks = False
     """Whether its marks have expired, so that retired watermarks may be ahead of it (`silent_publishers.py`)."""
 
@@ -53,10 +53,9 @@ class SessionQueue(ABC):
     def queued(self) -> int:
         """The number of notifications that wait to be sent."""
 
-    @property
     @abstractmethod
-    def queued_bytes(self) -> int:
-        """Their approximate size."""
+    def unsent(self) -> tuple[int, int]:
+        """Return the number and approximate size of those that the client has not set aside."""
 
     @property
     @abstractmethod
@@ -78,7 +77,7 @@ class SessionQueue(ABC):
 
     @abstractmethod
     def trim(self) -> None:
-        """Apply the policies to the notifications that exceed the limit, unless the queue `is_spared`."""
+        """Apply the policies to the notifications that exceed the limit, unless the client `is_prompt`."""
 
     @abstractmethod
     def admits(self, position: Position) -> bool:

@@ -22,7 +22,7 @@ its publisher only if one of them blocks.
 Each drop is counted once under its reason and once for each matching subscription. A latest_per_key notification that
 is dropped because of the limit, rather than replaced, counts as drop_oldest.
 
-While the queue `is_spared`, it keeps every notification that is not replaced, and the session does not end.
+While the client `is_prompt`, the queue keeps every notification that is not replaced, and the session does not end.
 
 `settle` applies the policies after `take` has sent everything that the credit allows, so a burst never triggers them
 for a client that keeps up. If the queue is full and the client has no credit, `push` applies them at once, so that no
@@ -162,6 +162,9 @@ class MemoryQueue(SessionQueue):
     def queued_bytes(self) -> int:
         """The total `Chunk.size` of the queued notifications."""
         return self._bytes + self._fresh_bytes
+
+    def unsent(self) -> tuple[int, int]:
+        return self._messages + self._fresh_messages, self._bytes + self._fresh_bytes
 
     def set_policy(self, number: int, policy: Policy) -> None:
         """Set the policy that applies to a subscription's future notifications."""
@@ -316,7 +319,7 @@ class MemoryQueue(SessionQueue):
 
     def _arrive(self, entry: _QueuedStretch, conflating: bool) -> None:
         """Queue or drop an entry according to its policy."""
-        if entry.strictness == _NEWEST and not self.is_spared:
+        if entry.strictness == _NEWEST and not self.is_prompt:
             fitting = self._fitting_in(entry.chunk)
             if fitting is None:
                 return
@@ -329,9 +332,9 @@ class MemoryQueue(SessionQueue):
         self._append(entry)
         if entry.strictness == _LATEST:
             self._newest.add(entry.number, claims)
-        if self.is_spared and entry.strictness != _BLOCK:
+        if self.is_prompt and entry.strictness != _BLOCK:
             return
-        while self._droppable and self._over() and not self.is_spared:
+        while self._droppable and self._over() and not self.is_prompt:
             self._drop_oldest()
         # Nothing more may be dropped, so any excess is at the tail, unless this entry was itself dropped.
         if self._over() and entry.number in self._queue:

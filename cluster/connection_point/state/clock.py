@@ -14,6 +14,8 @@ class Clock:
     time_us: int = 0
     """Approximate wall-clock time in microseconds since 1970. Client reads and Ticks set it."""
     round_us: int = 0
-    """The monotonic time at which the latest round ended."""
+    """The monotonic time at which the latest round ended, without `stalled_us`."""
     turn_us: int = 0  # `RoundEnded.turn_us`
     unread_us: int = 0  # `Tick.unread_us`
+    is_busy: bool = False  # `Tick.is_busy`
+    stalled_us: int = 0  # the total of this process's stalls

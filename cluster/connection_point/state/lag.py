@@ -12,8 +12,6 @@ class Trip:
 
     upto: int
     """It ends when the client has acknowledged this many notifications in all."""
-    fill: float
-    """The fraction of the window that is with the client, and so the weight of the trip."""
     counted_us: int
     """The time until which the own time has been added to the debt."""
 
@@ -27,7 +25,9 @@ class Lag:
     began_us: int
     observed_us: int
     progress_us: int  # when that total last rose
-    limit: int = 0  # takes the place of a larger `flow.queue_messages`; 0 at first
+    window: int = 0  # the client's window, once its backlog has lasted
+    fill: float = 0
+    """The fraction of the window that was with the client at the last observation, and so the weight of the trip."""
     older: float = 0
     """The part of the backlog that the queue had before it became prompt. Publishers do not wait for it."""
     trip: Trip | None = None
@@ -35,5 +35,4 @@ class Lag:
     penalty_us: int = 0  # the debt with which it last became slow, or 0
     prompt_us: int = 0  # when it last became prompt again
     holds: deque[tuple[int, list[tuple[int, int]]]] = field(default_factory=deque)
-    """The withheld acknowledgements, as (number of notifications, [(exit point, token)])."""
-    held: int = 0  # the sum of these numbers
+    """The withheld acknowledgements, as (the total sent once their notifications are, [(exit point, token)])."""

@@ -141,6 +141,7 @@ class Connection:
     is_passable: bool = False  # the socket can be passed to another process on this machine
     forwarded_by: int | None = None
     """The slot of the other connection point that has the client's socket."""
+    has_busy_forwarder: bool = False
     suspended_ms: int | None = None
     """When an MQTT connection was sent Suspend. `is_suspended` is set by its reply."""
     is_suspended: bool = False

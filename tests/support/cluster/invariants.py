@@ -122,11 +122,11 @@ def check_memory_queue(queue: MemoryQueue) -> None:
     assert list(queue._droppable) == [one.number for one in entries if one.strictness in (_OLDEST, _LATEST)]
     assert all(len(entry.chunk) for entry in [*entries, *queue._fresh])
     assert all(len(entry.chunk) == 1 for entry in entries if entry.strictness == _LATEST)
-    assert queue.is_spared or list(queue._beyond) == entries[len(entries) - len(queue._beyond) :]
+    assert queue.is_prompt or list(queue._beyond) == entries[len(entries) - len(queue._beyond) :]
     assert [entry for entry in entries if entry.beyond] == list(queue._beyond)
     assert queue._beyond_messages == sum(len(entry.chunk) for entry in queue._beyond)
     assert queue._beyond_bytes == sum(entry.chunk.size for entry in queue._beyond)
-    assert queue.is_spared or not (queue._over() and queue._droppable), "over the limit with something that may go"
+    assert queue.is_prompt or not (queue._over() and queue._droppable), "over the limit with something that may go"
     check_newest(queue._newest)
     assert len(queue._newest._keys) == sum(entry.strictness == _LATEST for entry in entries)
 

@@ -10,6 +10,7 @@ import pytest
 from actors.listener.backlog import CLIENT_BYTES
 from actors.listener.gathering import (
     BACKLOG_PAUSE_US,
+    BACKLOG_US,
     MANY_READS,
     SMALL_BYTES,
     TURN_BYTES,
@@ -188,7 +189,7 @@ class Overloaded:
         for number in range(101):
             gathering.take(ClientBytes(number, b"login", 0))
         self.reads.clear()
-        gathering.turn_us, gathering.turn_began_us = TURN_US, NOW_US - TURN_US
+        gathering.backlog_us, gathering.turn_began_us = BACKLOG_US, NOW_US - TURN_US
         self.sent = {number: b"\x32" + bytes([number]) * (size - 1) for number in range(100)}
         for number, data in self.sent.items():
             gathering.take(ClientBytes(number, data, NOW_US))
@@ -220,6 +221,8 @@ async def test_busy_clients_take_turns_and_their_sockets_are_paused_meanwhile(mo
     [
         pytest.param(100, b"\x32 an alarm", id="a light device"),
         pytest.param(101, b"\x10 CONNECT", id="a login"),
+        pytest.param(101, b"\x10\xb8\x17\0\4MQTT" + bytes(2994), id="a login with a long token"),
+        pytest.param(100, b"\x32\xdc\x0b" + bytes(1500), id="a long alarm"),
         pytest.param(101, b"\xc0\0", id="a ping"),
         pytest.param(101, b"\x40\2\0\1" * 1000, id="PUBACKs"),
     ],
