@@ -27,14 +27,18 @@ CONFIG = Config(flow=Flow(queue_messages=400), durable=Durable(queue_messages=20
 class Client:
     """An MQTT 5 client whose packets reach the broker `delay_us` after their cause."""
 
-    def __init__(self, broker, name, delay_us=0, *, clean=False, window=None):
+    def __init__(self, broker, name, delay_us=0, *, clean=False, window=None, keep_alive=0):
         self.broker, self.name, self.delay_us = broker, name, delay_us
         self.reader, self.up = PacketReader(1 << 20, version=5), deque()
         self.received, self.published, self.acknowledged = [], 0, 0
         self.floods = False
         properties = packets.Properties(session_expiry_interval=0 if clean else 3600, receive_maximum=window)
         broker.connect(self)
-        self.send(packets.ConnectPacket(version=5, client_id=name, clean_start=clean, properties=properties))
+        self.send(
+            packets.ConnectPacket(
+                version=5, client_id=name, clean_start=clean, keep_alive=keep_alive, properties=properties
+            )
+        )
 
     def send(self, packet):
         self.up.append((self.broker.now_us + self.delay_us, encode(packet, 5)))
@@ -45,7 +49,7 @@ class Client:
             self.send(packets.PublishPacket(f"fleet/{self.name}", b"%d" % self.published, 1, packet_id=self.published))
 
     def receive(self, data):
-        for packet in self.reader.feed(data):
+        for packet in self.reader.feed(data or b""):
             match packet:
                 case packets.PubackPacket():
                     self.acknowledged += 1
@@ -61,7 +65,7 @@ class Broker:
 
     def __init__(self, commit_us=0):
         self.now_us = self._ticked_us = 1_000_000
-        self.clients, self.slowed = [], set()
+        self.clients, self.slowed, self.unread_us = [], set(), 0
         self._commit_us, self._stored_us, self._last_turn_us = commit_us, 0, 0
         self._assembly = Assembly(CONFIG, lambda _, number, data: self.clients[number - 1].receive(data))
         while not self._assembly.serving:
@@ -123,7 +127,9 @@ class Broker:
         if self.now_us - self._ticked_us >= TICK_US:
             self._ticked_us = self.now_us
             for peer in (COORDINATOR_PEER, *assembly.roles):
-                assembly.feed(peer, Tick(self.now_us // 1000, 0, self.now_us, is_busy=not self._commit_us))
+                assembly.feed(
+                    peer, Tick(self.now_us // 1000, 0, self.now_us, 0, self.unread_us, is_busy=not self._commit_us)
+                )
             if assembly.serving and self.clients:
                 self.slowed |= {key.removeprefix(SLOWED_GAUGE) for key in self.gauges if key.startswith(SLOWED_GAUGE)}
         if self.now_us >= self._stored_us and assembly.unsynced():
@@ -241,3 +247,12 @@ def test_publishers_do_not_wait_for_what_was_queued_while_a_subscriber_was_slow(
     while device.acknowledged == before:
         broker.run(0.001)
     assert broker.gauges["durable_queued"] > CONFIG.flow.queue_messages
+
+
+@pytest.mark.parametrize(("unread_us", "connections"), [(0, DEVICES), (3_000_000, DEVICES + 1)])
+def test_the_wait_of_a_backlog_does_not_count_against_the_keep_alive(unread_us, connections):
+    broker = Broker()
+    broker.unread_us = unread_us
+    Client(broker, "brief", keep_alive=1)
+    broker.run(3)
+    assert broker.gauges["connections"] == connections

@@ -72,7 +72,8 @@ def command_of(kind: str, address: Address) -> list[str]:
     """Return the command of one of the REAL subscribers."""
     port, authority = str(address.port), [address.authority] if address.authority else []
     if kind == "paho":
-        return [sys.executable, "-m", "bench.overload.mqtt.paho_subscriber", NAME, EVERYTHING, port, *authority]
+        program = "import sys; from bench.overload.mqtt.paho_subscriber import main; main(*sys.argv[1:])"
+        return [sys.executable, "-c", program, NAME, EVERYTHING, port, *authority]
     host = ["-h", "localhost", "--cafile", *authority] if authority else ["-h", "127.0.0.1"]
     version = "mqttv5" if kind == "mosquitto_sub5" else "mqttv311"
     return [

@@ -1,11 +1,6 @@
-"""A persistent paho subscriber with default settings, which prints a line for each message as `mosquitto_sub` does.
-
-python -m bench.overload.mqtt.paho_subscriber CLIENT_ID TOPICS PORT [CA_FILE]
-"""
+"""A persistent paho subscriber with default settings, which prints a line for each message as `mosquitto_sub` does."""
 
 from __future__ import annotations
-
-import sys
 
 from paho.mqtt.client import Client
 from paho.mqtt.enums import CallbackAPIVersion
@@ -23,7 +18,3 @@ def main(name: str, topics: str, port: str, authority: str | None = None) -> Non
         client.tls_set(authority)
     client.connect("localhost" if authority else "127.0.0.1", int(port))
     client.loop_forever()
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])

@@ -25,6 +25,7 @@ from typing import NamedTuple
 
 from cluster.config import Config
 from cluster.connection_point.delivery.run_tokens import RunTokens, Token
+from cluster.connection_point.durable.settlement import Reader
 from cluster.connection_point.queue.interface import WINDOW_MIN
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.lag import Lag, Trip
@@ -189,6 +190,8 @@ class PromptSubscribers:
         """Return whether a session lacks its connection because the broker moves it."""
         durable = session.durable
         if durable is None or durable.marks is None or durable.progress.has_had_connection:
+            return False
+        if durable.settlement.reader is Reader.EXPECTED:  # its policy makes the publishers wait
             return False
         return durable.detached_ms is None or self._clock.now_ms - durable.detached_ms < RETURN_MS
 

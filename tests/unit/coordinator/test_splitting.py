@@ -64,7 +64,7 @@ def test_the_default_settings_are_no_change_for_a_running_cluster_of_an_earlier_
 
 def test_the_state_of_an_earlier_release_opens():
     fields = msgspec.structs.astuple(StoredState(epoch=7))[: StoredState.__struct_fields__.index("processes")]
-    assert decode_state(msgspec.msgpack.encode(fields)) == StoredState(epoch=7)
+    assert decode_state(msgspec.msgpack.encode(fields)) == StoredState(epoch=7, finds_quantities=False)
 
 
 def test_a_load_that_rises_and_falls_splits_and_merges_once():
