@@ -29,7 +29,7 @@ from actors.listener.readiness import READY, Readiness
 from actors.listener.shared_acceptor import SharedAcceptor
 from actors.listener.siblings import Siblings
 from actors.listener.socket_passing import PassedSocket
-from actors.listener.socket_state import has_unread, waited
+from actors.listener.socket_state import acknowledge_now, has_unread, waited
 from actors.listener.tls_socket import TlsSocket
 from cluster.config import ClientPort
 from cluster.messages import (
@@ -395,6 +395,8 @@ class Clients:
             client.is_unread = False
             if any(wait := waited(client.tcp)):
                 self._dispatch(ClientWaited(client.number, time.time_ns() // 1000, *wait))
+        if client.number in self.gathering.awaited:  # the kernel's delay of 40 ms would count as the subscriber's
+            acknowledge_now(client.tcp)
         # The NamedTuple constructor takes twice as long as tuple.__new__.
         read = tuple.__new__(ClientBytes, (client.number, data, time.time_ns() // 1000))
         if self.gathering.take(read, is_mqtt=bool(client.PROTOCOL)):

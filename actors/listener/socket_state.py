@@ -1,7 +1,8 @@
-"""Asks the kernel what a client's socket has received, but this process has not seen yet."""
+"""Asks the kernel what a client's socket has received but this process has not seen yet, or to acknowledge it."""
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import select
 import socket
@@ -40,6 +41,13 @@ def waited(tcp: socket.socket | None) -> tuple[int, bool]:
     except OSError:
         return 0, False
     return 1000 * max(quiet_ms - JIFFY_MS, 0), has_left
+
+
+def acknowledge_now(tcp: socket.socket | None) -> None:
+    """Send TCP's delayed acknowledgement. A client with Nagle's algorithm holds its next bytes back until then."""
+    if tcp is not None and sys.platform == "linux":
+        with contextlib.suppress(OSError):
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
 
 
 def has_unread(tcp: socket.socket) -> bool:

@@ -33,7 +33,7 @@ from cluster.helpers.empty import NO_DEQUE
 from cluster.mqtt import link as link_limits
 from cluster.mqtt.delivering import Delivering
 from cluster.mqtt.encoding import encode_refusal
-from cluster.mqtt.exchanges import Exchanges
+from cluster.mqtt.exchanges import Exchanges, WindowUse
 from cluster.mqtt.link import MqttLink, MqttSettings
 from cluster.mqtt.login import MqttLogin
 from cluster.mqtt.packets import (
@@ -182,10 +182,8 @@ class MqttConnection:
         """The number of messages that wait for the Receive Maximum, or whose PUBREL is unsent: many clients need it."""
         return self._exchanges.unsent
 
-    @property
-    def reached_receive_maximum(self) -> int:
-        """The Receive Maximum if messages wait for it, and otherwise 0."""
-        return self._exchanges.reached_receive_maximum
+    def window_use(self) -> WindowUse:
+        return self._exchanges.window_use()
 
     @property
     def has_only_connect(self) -> bool:

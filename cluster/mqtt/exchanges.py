@@ -28,6 +28,7 @@ from __future__ import annotations
 import struct
 from collections import deque
 from collections.abc import Iterable, Mapping
+from typing import NamedTuple
 from zlib import crc32
 
 import msgspec
@@ -66,6 +67,14 @@ class _OpenNotification(msgspec.Struct, gc=False):
     """
     packet_ids: tuple[int, ...] = ()
     """The packet identifiers of its completed deliveries, which stay reserved until the whole notification is done."""
+
+
+class WindowUse(NamedTuple):
+    """What the connection point needs to tell the client's part of a round trip from the broker's."""
+
+    reached_maximum: int = 0  # the Receive Maximum, if messages wait for it
+    unwritten: int = 0  # the packets that wait for the disk
+    answers: int = 1  # how many packets of the client complete an exchange
 
 
 class Exchanges:
@@ -115,9 +124,11 @@ class Exchanges:
     def unsent(self) -> int:
         return len(self._queued) + sum(self._sent[one].due == PacketType.PUBREC for one in self._in_flight)
 
-    @property
-    def reached_receive_maximum(self) -> int:
-        return self.in_flight_max if self._queued else 0
+    def window_use(self) -> WindowUse:
+        oldest = next(iter(self._in_flight), None)
+        is_qos_2 = oldest is not None and self._sent[oldest].due != _PUBACK
+        unwritten = sum(map(len, self._awaiting_disk.values()))
+        return WindowUse(self.in_flight_max if self._queued else 0, unwritten, 1 + is_qos_2)
 
     def watch_window(self, now_ms: int, configured: int, *, has_backlog: bool) -> bool:
         """Return whether unacknowledged messages hold further ones back, and log that if it lasts.

@@ -31,7 +31,7 @@ class Client:
         self.broker, self.name, self.delay_us = broker, name, delay_us
         self.reader, self.up = PacketReader(1 << 20, version=5), deque()
         self.received, self.published, self.acknowledged = [], 0, 0
-        self.floods = False
+        self.floods, self.qos = False, 1
         properties = packets.Properties(session_expiry_interval=0 if clean else 3600, receive_maximum=window)
         broker.connect(self)
         self.send(
@@ -46,13 +46,20 @@ class Client:
     def fill_window(self):
         while self.floods and self.published - self.acknowledged < WINDOW:
             self.published += 1
-            self.send(packets.PublishPacket(f"fleet/{self.name}", b"%d" % self.published, 1, packet_id=self.published))
+            self.send(
+                packets.PublishPacket(f"fleet/{self.name}", b"%d" % self.published, self.qos, packet_id=self.published)
+            )
 
     def receive(self, data):
         for packet in self.reader.feed(data or b""):
             match packet:
                 case packets.PubackPacket():
                     self.acknowledged += 1
+                case packets.PubrecPacket():
+                    self.acknowledged += 1
+                    self.send(packets.PubrelPacket(packet.packet_id))
+                case packets.PubrelPacket():
+                    self.send(packets.PubcompPacket(packet.packet_id))
                 case packets.PublishPacket():
                     self.received.append((packet.topic, int(packet.payload)))
                     if packet.qos:
@@ -176,6 +183,17 @@ def test_the_members_of_a_shared_subscription_miss_nothing():
     members = [broker.subscriber(topics="$share/all/fleet/#", clean=clean, window=50) for clean in (False, True)]
     broker.flood(1)
     assert has_everything(broker, *members)
+
+
+@pytest.mark.parametrize(("clean", "commit_us"), [(True, 0), (False, 0), (False, 40_000)])
+def test_the_brokers_steps_of_qos_2_do_not_count_against_a_subscriber(clean, commit_us):
+    broker = Broker(commit_us)
+    subscriber = broker.subscriber(qos=2, clean=clean, window=100)
+    for device in broker.devices:
+        device.qos = 2
+    broker.flood(3 if commit_us else 1)
+    assert not broker.gauges["dropped"]
+    assert broker.acknowledged - len(subscriber.received) <= CONFIG.flow.queue_messages + clean * RECEIVE_WINDOW
 
 
 def test_a_slow_disk_does_not_count_against_a_subscriber():

@@ -32,6 +32,7 @@ from cluster.connection_point.state.lag import Lag, Trip
 from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.messages.ids import SESSION_MASK
+from cluster.mqtt.exchanges import WindowUse
 
 GRACE_US, DEBT_US_MAX = 100_000, 5_000_000
 MISTAKE_US = 2_000_000
@@ -55,6 +56,7 @@ class _Window(NamedTuple):
     in_flight: int
     size: int
     fill: float  # the fraction of it that waits for the client
+    answers: int = 1  # how often in a round trip the broker must read it
 
 
 class PromptSubscribers:
@@ -151,7 +153,7 @@ class PromptSubscribers:
         is_full = connection is not None and connection.full_ms is not None
         if (trip := lag.trip) is not None:
             unread_us = self._clock.turn_us + FORWARDER_US * (connection is not None and connection.has_busy_forwarder)
-            own_us = max(now_us - unread_us - trip.counted_us, 0)
+            own_us = max(now_us - window.answers * unread_us - trip.counted_us, 0)
             trip.counted_us += own_us
             debt_us += lag.fill * own_us
             if lag.acknowledged >= trip.upto and not is_full:
@@ -203,16 +205,17 @@ def _sent(session: Session) -> int:
 def _window(session: Session, connection: Connection | None) -> _Window:
     if connection is None:
         return _Window(0, 0, AMPLE_WINDOW, 0)
+    use = WindowUse() if connection.endpoint.mqtt is None else connection.endpoint.mqtt.window_use()
     if session.durable is None:
-        flight, protocol = session.outbox.flight, connection.endpoint.mqtt
+        flight = session.outbox.flight
         acknowledged, in_flight, size = flight.consumed, flight.sent - flight.consumed, flight.window
-        if protocol is not None and protocol.reached_receive_maximum:  # a clean session's endpoint applies it
-            in_flight = size = protocol.reached_receive_maximum
+        if use.reached_maximum:  # a clean session's endpoint applies it
+            in_flight = size = use.reached_maximum
         usable = size if flight.credit else in_flight  # the limit in bytes may be reached first
     else:
         progress = session.durable.progress
         in_flight, size, usable = len(progress.flight), progress.window, progress.usable_window
         acknowledged = _sent(session) - in_flight
     # The broker takes no acknowledgements from a connection that it has suspended.
-    fill = in_flight / max(usable, in_flight, 1) if connection.suspended_ms is None else 0
-    return _Window(acknowledged, in_flight, size, fill)
+    fill = max(in_flight - use.unwritten, 0) / max(usable, in_flight, 1) if connection.suspended_ms is None else 0
+    return _Window(acknowledged, in_flight, size, fill, use.answers)

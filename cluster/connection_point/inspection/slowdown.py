@@ -40,7 +40,7 @@ class Slowdown:
             yield "process"
         elif parts.publication_intake.credit.late_publishers:
             yield "elsewhere"
-        stalled = parts.table.stalled.values()
+        stalled = (one for one in parts.table.stalled.values() if not one.is_condition)  # those wait for others
         blocking = (one for one in stalled if one.holds and not (one.queue.is_prompt and one.connection is not None))
         narrow = (one for one in holding if one.lag and 0 < one.lag.window < AMPLE_WINDOW)
         if (session := next(blocking, None) or next(narrow, None)) is not None:

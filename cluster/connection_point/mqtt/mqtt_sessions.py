@@ -172,6 +172,8 @@ class MqttSessions:
             connection.publishes_after = self._journal.present  # a QoS 2 receipt is stored before its publication
         if frame.request:
             self._journal.then(partial(self._done, connection, frame.request))
+            if session.lag is not None:  # this wait is not the subscriber's
+                self._table.touched[durable.number] = session
 
     def _set_will(self, connection: Connection, session: Session, frame: SetWill) -> None:
         """Replace a session's will, at CONNACK or DISCONNECT. A login that is abandoned earlier leaves the old will."""

@@ -19,7 +19,7 @@ def test_subscribers_move_after_publishers():
     parts = site.assembly.roles[point].machine.parts
     site.assembly.feed(point, Received(COORDINATOR_PEER, MeasureLoad(1)))
     half = parts.shedding._loads.sum() / 2
-    site.assembly.feed(point, Received(COORDINATOR_PEER, ChooseClients(2, [Share(1, half, 0)])))
+    site.assembly.feed(point, Received(COORDINATOR_PEER, ChooseClients(2, [Share(1, half, 0)], [])))
     site.wait(2)
     chosen = [parts.table.sessions[key & SESSION_MASK].client_id for key in parts.shedding._chosen[1]]
     assert sorted(chosen) == [f"publisher-{number}" for number in range(4)]
