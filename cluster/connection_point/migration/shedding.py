@@ -43,6 +43,8 @@ BATCH_SUBSCRIPTIONS = 1000
 """A taker's part of a batch ends at this many subscriptions, because the taker must register them all at once."""
 LONG_QUEUE = 10_000
 """A session with more queued notifications is chosen late, because its queue has to be copied."""
+QUIET = 0.1
+"""A client below this fraction of the median load reconnects last, because that delays its alarms and gains nothing."""
 WAIT_LIMIT_MS = 1000
 """How long a batch waits for the SDK clients that move by themselves."""
 SLACK = 0.05
@@ -114,16 +116,18 @@ class Shedding:
 
     def _choose_for(self, share: Share, order: list[int], with_rules: bool) -> Generator[None, None, dict[int, int]]:
         """Choose the sessions for one share. Return the disruption of each, by its index in the measurement."""
-        movable: defaultdict[tuple[int, bool, bool], list[int]] = defaultdict(list)  # in the order of the keys
+        movable: defaultdict[tuple[int, bool, bool, bool], list[int]] = defaultdict(list)  # in the order of the keys
+        loads, missing = self._loads.tolist(), share.load
+        quiet_load = QUIET * loads[order[len(order) // 2]] if order else 0
         for count, index in enumerate(order, 1):
             if (disruption := self._disruption(self._keys[index], share.taker)) is not None:
                 session = self._sessions[self._keys[index] & SESSION_MASK]
                 if with_rules or not session.rule_subscriptions:
                     has_received = session.traffic.durable_sent + session.outbox.flight.sent > 0
-                    movable[disruption, session.queue.queued > LONG_QUEUE, has_received].append(index)
+                    is_quiet = disruption > 0 and loads[index] < quiet_load
+                    movable[disruption, is_quiet, session.queue.queued > LONG_QUEUE, has_received].append(index)
             if count % PER_TICK == 0:
                 yield
-        loads, missing = self._loads.tolist(), share.load
         chosen: dict[int, int] = {}
         single: dict[int, int] = {}  # the fallback: one session with more load than the share
         for (disruption, *_), indexes in sorted(movable.items()):

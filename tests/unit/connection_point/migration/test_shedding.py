@@ -9,17 +9,36 @@ from cluster.mqtt.packets import PublishPacket
 from tests.support.mqtt.site import PERSISTENT, Site
 
 
+def chosen_for(site, fraction, traffic=lambda: None):
+    """Return the clients that the first connection point chooses for this fraction of its load."""
+    point = site.assembly.connection_points()[0]
+    parts = site.assembly.roles[point].machine.parts
+    site.assembly.feed(point, Received(COORDINATOR_PEER, MeasureLoad(1)))
+    traffic()
+    site.assembly.feed(point, Received(COORDINATOR_PEER, MeasureLoad(2)))
+    share = Share(1, fraction * parts.shedding._loads.sum(), 0)
+    site.assembly.feed(point, Received(COORDINATOR_PEER, ChooseClients(3, [share], [])))
+    site.wait(3)
+    return sorted(parts.table.sessions[key & SESSION_MASK].client_id for key in parts.shedding._chosen[1])
+
+
 def test_subscribers_move_after_publishers():
     site = Site()
     for number in range(4):
         site.device(f"subscriber-{number}", "t", **PERSISTENT)
         device = site.device(f"publisher-{number}", **PERSISTENT)
     device.say(PublishPacket("t", b"1", 0))
-    point = site.assembly.connection_points()[0]
-    parts = site.assembly.roles[point].machine.parts
-    site.assembly.feed(point, Received(COORDINATOR_PEER, MeasureLoad(1)))
-    half = parts.shedding._loads.sum() / 2
-    site.assembly.feed(point, Received(COORDINATOR_PEER, ChooseClients(2, [Share(1, half, 0)], [])))
-    site.wait(2)
-    chosen = [parts.table.sessions[key & SESSION_MASK].client_id for key in parts.shedding._chosen[1]]
-    assert sorted(chosen) == [f"publisher-{number}" for number in range(4)]
+    assert chosen_for(site, 0.5) == [f"publisher-{number}" for number in range(4)]
+
+
+def test_quiet_devices_among_busy_ones_do_not_reconnect():
+    site = Site()
+    busy = [site.device(f"busy-{number}", **PERSISTENT) for number in range(6)]
+    for number in range(4):
+        site.device(f"quiet-{number}", **PERSISTENT)
+
+    def traffic():
+        for device in busy:
+            device.say(*[PublishPacket("t", b"1", 0)] * 5)
+
+    assert chosen_for(site, 1, traffic) == [f"busy-{number}" for number in range(6)]
