@@ -29,7 +29,7 @@ from actors.listener.readiness import READY, Readiness
 from actors.listener.shared_acceptor import SharedAcceptor
 from actors.listener.siblings import Siblings
 from actors.listener.socket_passing import PassedSocket
-from actors.listener.socket_state import acknowledge_now, has_unread, waited
+from actors.listener.socket_state import acknowledge_now, has_unread, limit_unread, waited
 from actors.listener.tls_socket import TlsSocket
 from cluster.config import ClientPort
 from cluster.messages import (
@@ -56,6 +56,11 @@ In addition, each new connection triggers the cleanup of one closed connection.
 CATCH_UP_S, CATCH_UP_MAX_S = 0.001, 1.0
 """The first and the longest pause before `catch_up` checks a socket again. A client may never stop sending."""
 FLUSHED_POLL_S = 0.05
+BACKLOGGED_CROWD = 100
+"""Among more backlogged clients, each gets a small receive buffer. The kernel would otherwise take gigabytes from them.
+
+A few keep their large buffers, which a fast publisher needs over a long round trip.
+"""
 COLLECT_EVERY = 250
 """The number of new connections after which the young generations of objects are collected.
 
@@ -360,6 +365,8 @@ class Clients:
         if connection in self.sockets and connection not in self.paused:
             self.gathering.release(connection)
             (self.sockets[connection].pause if is_paused else self.sockets[connection].resume)()
+            if is_paused and len(self.gathering.backlog.paused) > BACKLOGGED_CROWD:
+                limit_unread(self.sockets[connection].tcp, READ_BYTES)
 
     # Callbacks from the sockets ----------------------------------------------------------------------------------
 

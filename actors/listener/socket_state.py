@@ -1,4 +1,4 @@
-"""Asks the kernel what a client's socket has received but this process has not seen yet, or to acknowledge it."""
+"""Asks the kernel what a client's socket has received but this process has not seen yet, and tunes how it receives."""
 
 from __future__ import annotations
 
@@ -48,6 +48,13 @@ def acknowledge_now(tcp: socket.socket | None) -> None:
     if tcp is not None and sys.platform == "linux":
         with contextlib.suppress(OSError):
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+
+
+def limit_unread(tcp: socket.socket | None, size: int) -> None:
+    """Keep the kernel from growing a socket's receive buffer beyond twice this size. It cannot be undone."""
+    if tcp is not None:
+        with contextlib.suppress(OSError):
+            tcp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size)
 
 
 def has_unread(tcp: socket.socket) -> bool:
