@@ -102,6 +102,8 @@ def bars_of(case: Case, results: dict[str, Any]) -> dict[str, bool]:
         "alarm": results["alarm_ms"]["p99"] is not None and results["alarm_ms"]["p99"] <= ALARM_MS,
         "rss": results["rss_mb"]["is_level"],
     }
+    if case.extra in SLOW:  # it joins for the second half, and its queue then fills up to the quota
+        del bars["rss"]
     if case.extra in REAL:
         bars["of_idle"] = (results["extra"]["of_idle"] or 0) >= OF_IDLE
     elif case.extra == "window-1":

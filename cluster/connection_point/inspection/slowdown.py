@@ -48,6 +48,9 @@ class Slowdown:
 
     def gauges(self) -> dict[str, int]:
         lasting = {name: last - first for name, (first, last) in self._limits.items() if last - first >= LASTING_MS}
-        publishers = max(self._unread_clients, self._parts.publication_intake.credit.late_publishers)
+        credit = self._parts.publication_intake.credit
+        # A publisher with one message in flight is never late. Each withheld run is taken for one of them.
+        withheld = min(self._parts.run_tokens.withheld, credit.publishers) if lasting else 0
+        publishers = max(self._unread_clients, credit.late_publishers, withheld)
         gauges = {SLOWED_PUBLISHERS_GAUGE: publishers, SOCKET_WAIT_GAUGE: self._parts.clock.unread_us}
         return gauges | {SLOWED_GAUGE + name: lasted_ms for name, lasted_ms in lasting.items()}
