@@ -158,7 +158,7 @@ class MqttDevices(Settings, frozen=True):
     file: A CSV file with one row per device. It is read when the cluster starts, and on `kittiwake reload`.
     key: The column, and attribute, that identifies a device. By default it is the first column. If that is a row number
     or a coordinate, it is `topic`, `device` or `station`.
-    second_key: The column and attribute by which a message finds its row if `key` finds none. Without `key`, it is the
+    second_key: The column and attribute by which a message finds its row if it lacks `key`. Without `key`, it is the
     first column, if that is a row number. A value that occurs twice finds no row.
     decimal: The file's decimal mark, if the file is ambiguous.
     rows: Each device's attributes, by identifier. They are read from `file` if one is given.

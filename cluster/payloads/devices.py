@@ -16,7 +16,7 @@ class DeviceTable(NamedTuple):
     rows: Mapping[str, Mapping[str, Value]]
     """Each device's attributes, by the text of its identifier."""
     second: DeviceTable | None = None
-    """The same devices by another column, for the messages that `key` does not identify."""
+    """The same devices by another column, for the messages that lack `key`."""
 
     def with_second_key(self, name: str) -> DeviceTable:
         """Return this table, in which the column `name` identifies a device too."""
@@ -32,8 +32,8 @@ class DeviceTable(NamedTuple):
         """Return the attributes of the device that the first source with an identifier names, or none if unlisted."""
         for one in sources:
             if self.key in one:
-                if one[self.key] is not None and (row := self.rows.get(_text(one[self.key]))) is not None:
-                    return row
+                if one[self.key] is not None:  # an unlisted device must not become the one that has its number
+                    return self.rows.get(_text(one[self.key]), {})
                 break
         return {} if self.second is None else self.second.row(*sources)
 

@@ -77,8 +77,12 @@ def test_a_row_number_or_a_coordinate_is_no_key(load, table):
 @pytest.mark.parametrize(("cells", "station"), [(("shed", "roof"), "roof"), ((7, 8), 8), (("roof", "roof"), "roof")])
 def test_a_message_with_a_row_number_finds_its_row(load, cells, station):
     reader = load("index,station,lat,lon\n1,{},1,2\n2,{},3,4\n".format(*cells))
-    for payload in (b'{"index":2}', b'{"index":2,"station":"unlisted"}'):
-        assert reader.attributes("t", payload) == {"index": 2, "station": station, "lat": 3, "lon": 4, "topic": "t"}
+    assert reader.attributes("t", b'{"index":2}') == {"index": 2, "station": station, "lat": 3, "lon": 4, "topic": "t"}
+
+
+def test_an_unlisted_station_does_not_become_the_one_with_its_row_number(load):
+    reader = load("index,station,lat,lon\n1,shed,1,2\n2,roof,3,4\n")
+    assert reader.attributes("t", b'{"index":2,"station":"new"}') == {"index": 2, "station": "new", "topic": "t"}
 
 
 def test_a_listed_station_precedes_the_row_number_and_a_given_key_is_the_only_one(load):
