@@ -13,7 +13,7 @@ from cluster.config.checks import contradictions, wrong_conditions, wrong_pipeli
 from cluster.config.documents import path_of, place_of, problem_at, read_lines, read_yaml, settings_from
 from cluster.config.listeners import MqttDevices
 from cluster.config.paths import with_resolved_files
-from cluster.config.sections import DATA_FILE, LOCAL_OUTPUT, Config
+from cluster.config.sections import DATA_FILE, LOCAL_OUTPUT, USERS_FILE, Config
 from cluster.config.sinks import KAFKA_FILES, Sink
 from cluster.config.web import SHIPPED_OUTLINES
 from cluster.errors import ConfigError
@@ -156,12 +156,13 @@ def kept_directory(path: str | Path) -> Path | None:
     """Return the data directory under the working directory, if it takes the place of the one beside the file.
 
     Earlier releases resolved a relative `data_directory` against the working directory. A cluster that has its data
-    there keeps using it, but only while the configured directory is missing or empty: the data may be another's.
+    there keeps using it, but only while the configured directory has none: the data may be another's.
     """
     if (rivals := _rival_directories(path)) is None:
         return None
     legacy, beside = rivals
-    return None if any(beside.glob("*")) else legacy
+    has_users = (beside / USERS_FILE).exists() and beside != Path(path).resolve().parent  # added before a first start
+    return None if has_users or (beside / DATA_FILE).exists() else legacy
 
 
 def directory_warning(path: str | Path) -> str | None:

@@ -336,6 +336,8 @@ def test_what_an_earlier_version_left_below_the_working_directory_is_gone_on_wit
     (elsewhere / "data").mkdir()
     assert load_config(path).directory == tmp_path / "data", "a folder that holds no cluster's data is somebody else's"
     (elsewhere / "data" / "coordinator.db").write_text("")
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / ".gitkeep").touch()
     config = load_config(path)
     assert config.directory == kept_directory(path) == elsewhere / "data"
     assert config.metrics.token_file == str(elsewhere / "token")
