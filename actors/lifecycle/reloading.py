@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from actors.clients.admin_client import admin_of, run_file_of
 from actors.edge.settings import load_edge_settings
@@ -135,15 +136,20 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
         written = fingerprints(msgspec.to_builtins(with_policy(config, started)[0]))
         if cluster.is_detached:  # each machine has its own
             written["data_directory"] = former["data_directory"]
+    is_before_0_23 = run.settings is not None and "hide_empty" not in run.settings
     if config.mqtt.devices is not None:
         from cluster.readings.devices import with_devices  # slow to import
 
         config = with_devices(config)
+        if is_before_0_23 and (devices := config.mqtt.devices):  # it would refuse the whole reload for that key
+            config = replace(config, mqtt=replace(config.mqtt, devices=replace(devices, second_key="")))
     if (sinks := reloaded_sinks(cluster)) is not None:
         running = {key: value for key, value in running.items() if not key.startswith("sinks.")}
         running |= fingerprints({"sinks": msgspec.to_builtins(sinks)})
     wanted = fingerprints(msgspec.to_builtins(config))
     edited = differing(former, written)
+    if is_before_0_23 and config.client_limits.worst_case_steps is None:  # only its default has changed
+        edited = [key for key in edited if key != "client_limits.worst_case_steps"]
     has_uplink = run.file is not None and run.file.has_uplink
     has_other_listeners = any(key.startswith("mqtt.listeners") and not is_certificate(key) for key in edited)
 

@@ -1,0 +1,25 @@
+"""`kittiwake reload` for a cluster that an earlier release still runs."""
+
+from __future__ import annotations
+
+import msgspec
+
+from actors.lifecycle.reloading import _plan
+from actors.startup.run_files import RunFile
+from cluster.config import load_config
+from cluster.config.changes import fingerprints
+from cluster.readings.devices import with_devices
+
+
+def test_an_unchanged_file_is_no_change_for_a_cluster_of_0_22(tmp_path, monkeypatch):
+    monkeypatch.setattr("actors.lifecycle.reloading.reloaded_sinks", lambda _: None)
+    (tmp_path / "s.csv").write_text("index,station,lat,lon\n1,shed,1,2\n")
+    (path := tmp_path / "c.yaml").write_text("mqtt: {devices: {file: s.csv}}")
+    config = load_config(path)
+    written, running = (msgspec.to_builtins(one) for one in (config, with_devices(config)))
+    for settings in (written, running):
+        del settings["hide_empty"], settings["mqtt"]["devices"]["second_key"]
+        settings["client_limits"]["worst_case_steps"] = 50_000
+    run = RunFile(config.name, 1, "", 0, "", [], settings=written)
+    plan = _plan(run, config, fingerprints(running), str(path))
+    assert (plan.live, plan.restart) == ([], [])
