@@ -1,6 +1,6 @@
 """Delivers the notifications of one endpoint from a durable session: at least once, and in order for each entity.
 
-Each queue has its own session, task and connections, and never slows a publisher. A dead endpoint therefore delays
+Each queue has its own session, task and connections, and the policy `drop_oldest`. A dead endpoint therefore delays
 neither updates nor other endpoints. `actors/sinks/consumer.py` retries, and defines what each kind of error means.
 """
 

@@ -1,7 +1,7 @@
 """Feeds the live map from the cluster: one subscription per distinct map query, plus stored earlier readings.
 
-The web process is connected only while someone is viewing the map. It subscribes with `drop_oldest`, so it never slows
-the cluster. `latest_per_key(station)` would leave gaps in the running means whenever two readings of a station are
+The web process is connected only while someone is viewing the map. It subscribes with `drop_oldest`, so its slowness is
+harmless. `latest_per_key(station)` would leave gaps in the running means whenever two readings of a station are
 queued, as happens while a new subscription receives the retained readings.
 """
 

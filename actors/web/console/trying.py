@@ -97,7 +97,7 @@ async def listen(
     # A shared rule would define a condition in the cluster, but trying must change nothing.
     text = _canonical(parsed, None if rule is None else msgspec.structs.replace(rule, shared=False))
     async with client:
-        subscription = await client.subscribe(text, policy="drop_oldest", wakes=False)  # never blocks a publisher
+        subscription = await client.subscribe(text, policy="drop_oldest", wakes=False)
         while count < LIVE_MAX and not subscription.closed:
             await send(_live_frame(count, newest, parsed.attributes))
             with contextlib.suppress(TimeoutError):
