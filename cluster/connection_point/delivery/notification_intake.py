@@ -169,6 +169,8 @@ class NotificationIntake:
                     self._tokens.hold_until_admitted(
                         session, session.queue.last, [tokens[one] for one in duplicate_runs]
                     )
+                if duplicate_runs:
+                    self._prompt.hold(session, 0, tokens, duplicate_runs)
             if summaries is not None:
                 chunk = summaries.addressed(session, chunk)
             chunk = self._permitted(session, chunk)

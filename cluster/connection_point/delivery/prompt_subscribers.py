@@ -134,7 +134,8 @@ class PromptSubscribers:
         former, now_us = session.lag, self._clock.round_us
         acknowledged = _window(session, self._table.connection_of(session)).acknowledged
         lag = session.lag = Lag(session.connection, acknowledged, now_us, now_us, now_us)
-        lag.older = max(self._excess(session) - newer, 0)
+        # A queue in memory has an older backlog only beyond its limit, where publishers must wait anyway.
+        lag.older = 0 if session.durable is None else max(self._excess(session) - newer, 0)
         if former is not None:
             self._tokens.release_sent(former)
         if session.connection is not None:
@@ -199,7 +200,7 @@ class PromptSubscribers:
 
 
 def _sent(session: Session) -> int:
-    return session.outbox.flight.sent + session.traffic.durable_sent
+    return session.outbox.taken + session.traffic.durable_sent
 
 
 def _window(session: Session, connection: Connection | None) -> _Window:

@@ -128,6 +128,7 @@ class MemoryQueue(SessionQueue):
         self._fresh: deque[_QueuedStretch] = deque()  # pushed, but the policies are not applied yet
         self._fresh_messages = self._fresh_bytes = 0
         self.flight = Flight(window, flight_bytes)
+        self.taken = 0  # how many have left through `take`; `flight` also counts those that skip the queue
         # Entries up to _sifted_upto must pass the filter that `sift` has set. _sifted is the last that did.
         self._sieve: Callable[[Chunk], Chunk] | None = None
         self._sifted_upto = Position(0)
@@ -484,6 +485,7 @@ class MemoryQueue(SessionQueue):
             # Fast path for a client that keeps up: one frame is cheaper for both sides than one per push.
             chunk = joined([entry.chunk for entry in self._fresh])
             self.flight.add(self._fresh_messages, self._fresh_bytes)
+            self.taken += self._fresh_messages
             self._fresh.clear()
             self._fresh_messages = self._fresh_bytes = 0
             return [chunk]
@@ -507,6 +509,7 @@ class MemoryQueue(SessionQueue):
             chunk, rest = chunk.split(count) if count < len(chunk) else (chunk, None)
             self._leave(entry, rest)
             self.flight.add(len(chunk), chunk.size)
+            self.taken += len(chunk)
             alone = entry.strictness != _LATEST  # conflated entries are single notifications, so they are merged
             # `facts` has an item for every notification of a chunk or for none, so the two kinds cannot be joined.
             alike = bool(groups) and bool(chunk.facts) is bool(groups[-1][0].facts)
