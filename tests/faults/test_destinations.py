@@ -42,6 +42,8 @@ def timeout_s(script):
 
 
 def small_broker(directory, script, **sections):
+    if script.fault == "overflowing":  # a sink's usual window would take all the readings, and none would be dropped
+        sections["flow"] = {"receive_window": 16}
     return edge_broker(directory, durable={"queue_messages": script.queue_limit}, **sections)
 
 

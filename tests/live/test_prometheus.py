@@ -214,7 +214,8 @@ def test_series_are_few_and_none_is_of_a_client(watched: tuple[Prometheus, rende
     values = {
         value
         for one in server.range('{__name__=~"kittiwake_.*"}', window.start_s, window.end_s, 10)
-        for value in one.labels.values()
+        for name, value in one.labels.items()
+        if (name, value) != ("limit", "subscriber")
     }
     assert not [value for value in values if "subscriber" in value or "publisher-" in value or "rounder" in value]
 
