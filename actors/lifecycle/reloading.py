@@ -141,7 +141,8 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
         from cluster.readings.devices import with_devices  # slow to import
 
         config = with_devices(config)
-        if is_before_0_23 and (devices := config.mqtt.devices):  # it would refuse the whole reload for that key
+        devices = config.mqtt.devices
+        if is_before_0_23 and devices is not None and not isinstance(devices, str):  # it would refuse that key
             config = replace(config, mqtt=replace(config.mqtt, devices=replace(devices, second_key="")))
     if (sinks := reloaded_sinks(cluster)) is not None:
         running = {key: value for key, value in running.items() if not key.startswith("sinks.")}
@@ -306,7 +307,7 @@ async def reloading(
     tasks = [asyncio.create_task(_reload_on(hangup, cluster, file.path, report))]
     if not cluster.is_detached:
         with contextlib.suppress(KittiwakeError):  # the launcher's other tasks report a cluster that is gone
-            run = msgspec.structs.replace(read_run_file(cluster), file=file)
+            run = replace(read_run_file(cluster), file=file)
             started = msgspec.convert(run.settings, Config)
             write_run_file(started, run)
             tasks.append(asyncio.create_task(_follow_reloads(started, run, file, update_page)))
