@@ -151,7 +151,7 @@ class RoundEnded(NamedTuple):
     now_us: int = 0
     """The time on the clock of `Tick.now_ms`, or 0 to use that of the latest Tick."""
     turn_us: int = 0
-    """For how long, at most, the work of this process has delayed a client's bytes since they arrived."""
+    """An upper bound on how long a client's bytes have waited for this process, in microseconds."""
 
 
 class Flushed(NamedTuple):

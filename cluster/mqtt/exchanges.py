@@ -70,7 +70,7 @@ class _OpenNotification(msgspec.Struct, gc=False):
 
 
 class WindowUse(NamedTuple):
-    """What the connection point needs to tell the client's part of a round trip from the broker's."""
+    """What the connection point needs to separate the client's part of a round trip from the broker's."""
 
     reached_maximum: int = 0  # the Receive Maximum, if messages wait for it
     unwritten: int = 0  # the packets that wait for the disk

@@ -38,7 +38,10 @@ GRACE_US, DEBT_US_MAX = 100_000, 5_000_000
 MISTAKE_US = 2_000_000
 """A subscriber that is slow again within this time was taken for prompt by mistake."""
 STUCK_US = 5_000_000
-"""A subscriber that acknowledges nothing for this long is slow, whatever the cause. Its move may wait for itself."""
+"""A subscriber that acknowledges nothing for this long is slow, whatever the cause.
+
+This ends a deadlock in which a moving client waits for its own publications, which its full queue holds back.
+"""
 FORWARDER_US = 100_000
 """The time that a busy connection point is assumed to add to each round trip of a client that it forwards."""
 RETURN_MS = 10_000

@@ -44,7 +44,7 @@ BATCH_SUBSCRIPTIONS = 1000
 LONG_QUEUE = 10_000
 """A session with more queued notifications is chosen late, because its queue has to be copied."""
 QUIET = 0.1
-"""A client below this fraction of the median load reconnects last, because that delays its alarms and gains nothing."""
+"""A client below this fraction of the median load reconnects last. Its move would delay its alarms for little gain."""
 WAIT_LIMIT_MS = 1000
 """How long a batch waits for the SDK clients that move by themselves."""
 SLACK = 0.05

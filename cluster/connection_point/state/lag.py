@@ -35,4 +35,4 @@ class Lag:
     penalty_us: int = 0  # the debt with which it last became slow, or 0
     prompt_us: int = 0  # when it last became prompt again
     holds: deque[tuple[int, list[tuple[int, int]]]] = field(default_factory=deque)
-    """The withheld acknowledgements, as (the total sent once their notifications are, [(exit point, token)])."""
+    """The withheld acknowledgements, as (position in the order of sending, [(exit point, token)])."""
