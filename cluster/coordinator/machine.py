@@ -249,6 +249,11 @@ class Coordinator:
         """Return the number of spare processes that each machine should keep, by Ray node id."""
         return self._placement.spares_wanted()
 
+    @property
+    def workers_expected(self) -> int:
+        """The number of further workers that the load will probably need soon, so that their processes can start."""
+        return int(any(self.health.slowing.gauges()[f"slowed_by_{limit}"] for limit in ("process",)))
+
     def spares_on(self, machines: int) -> int:
         """Return the total number of spare processes that the cluster would keep on this many machines."""
         return self._placement.spares_on(machines, self.slices_wanted)
