@@ -108,6 +108,7 @@ class Clocked:
         self._measured_ms, self._useful_ns = time.monotonic_ns() // 1_000_000, 0  # at the last load sample
         self._frozen_at_ms = 0
         self._behind_ms = 0  # the total time for which the clock was frozen
+        self.ticked: Callable[[], None] = lambda: None  # called at each of the timer's Ticks
         self.waiting = WritesWait("")  # an empty cause means that no write waits
 
     def handle(self, event: Event) -> list[Instruction]:
@@ -127,6 +128,7 @@ class Clocked:
         if isinstance(event, Tick):
             tick = event._replace(now_ms=event.now_ms - self._behind_ms)
             self._timer_ms = tick.now_ms
+            self.ticked()
             return [] if self.waiting.cause else self._machine.handle(tick)
         if self.waiting.cause or type(event.message if isinstance(event, Received) else event) in UNTIMED:
             return self._machine.handle(event)
@@ -158,6 +160,7 @@ async def start_coordinator(
     config: Config | None = None,
     more: Callable[[], Iterator[Series]] = lambda: iter(()),
     service_files: Callable[[Config], Iterable[NeededFiles]] = lambda _: (),
+    ticked: Callable[[], None] = lambda: None,
 ) -> tuple[Shell, tuple[str, int]]:
     """Start the coordinator's state machine, and return its I/O driver and the address that broker processes dial.
 
@@ -168,6 +171,7 @@ async def start_coordinator(
         config: Provides the metrics settings and the data directory. None disables metrics.
         more: Returns additional metrics to serve, such as the autoscaler's.
         service_files: Returns the files that the cluster's services need on this machine.
+        ticked: Called at each tick. A timer of its own would wake an idle coordinator more often.
 
     Raises:
         OSError: `host` is not a local address. Errors from the first disk write also propagate.
@@ -182,6 +186,7 @@ async def start_coordinator(
         machine.health.host_faults = lambda: storage_faults(config.directory)
     machine.watcher.core_wait_ms = lambda join: process_core_wait_ms(join.pid) if join.host == host else 0
     clocked = Clocked(machine, measures)
+    clocked.ticked = ticked
     address = host, await shell.listen(host, port, None if config is None else config.lanes)
     try:
         shell.supervisor = supervisor(shell, address)

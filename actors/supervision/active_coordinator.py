@@ -46,6 +46,8 @@ CALM_S = 10.0
 """The longest that a new coordinator delays its standby to leave the CPU to a recovery."""
 RECONNECT_S = 30.0
 """How long a cluster that replaces another one delays its spares, to leave the CPU to the returning clients."""
+SPARE_BYTES = 90 << 20
+"""The memory of a loaded spare, without the libraries that it shares with the other processes."""
 METRICS_PORT_S = 0.2
 """How long to wait for the metrics port before falling back to another one."""
 
@@ -131,7 +133,7 @@ class ActiveCoordinator:
             "incarnation": incarnation,
             "release": RELEASE,
         }
-        self._machine.resources = lambda: (usable_cores()[0], *usable_memory())
+        self._machine.resources = self._resources
         host, port = self.process.host, 0
         if running_on:
             port = await self._succession.choose_port(host)
@@ -162,6 +164,7 @@ class ActiveCoordinator:
             config=settings,
             more=lambda: iter(()) if autoscaling is None else autoscaling.series(),
             service_files=_service_files,
+            ticked=lambda: self._spares.expect(self._machine.spares_expected()),
         )
         if not self._own:
             self._nodes.begin(self._shell.dispatch, self._machine.spares_wanted)
@@ -191,6 +194,11 @@ class ActiveCoordinator:
                 lambda: self._machine.reloads.config,
             )
         return address
+
+    def _resources(self) -> tuple[float, float, float]:
+        """Return `Coordinator.resources`, in which the memory of the expected workers' spares counts as free."""
+        memory, fill = usable_memory()
+        return usable_cores()[0], memory, max(fill - self._spares.extra * SPARE_BYTES / memory, 0.0)
 
     async def _take_over_actors(self) -> None:
         self._spares.begin(await self._supervisor.spares(self._machine.processes()))

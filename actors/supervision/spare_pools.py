@@ -60,6 +60,11 @@ class SparePools:
         """Return the number of fully loaded spares on a node."""
         return self._pools[node].warm if node in self._pools else 0
 
+    @property
+    def extra(self) -> int:
+        """`Spares.extra` of the pool for any node."""
+        return self._anywhere.extra
+
     def begin(self, found: Iterable[tuple[str, Any]] = ()) -> None:
         """Adopt the spares that the previous coordinator left behind, and allow the pools to be filled."""
         by_node = _by_node(found)
@@ -79,6 +84,12 @@ class SparePools:
             if node not in self._pools:
                 self._pools[node] = self._new_pool(node, 0)
             self._pools[node].resize(count)
+
+    def expect(self, workers: Mapping[str, int]) -> None:
+        """Have processes ready for this many more workers on each node. See `Spares.expect`."""
+        if self._is_open:
+            for node, pool in {"": self._anywhere, **self._pools}.items():
+                pool.expect(workers.get(node, 0))
 
     def take(self, node: str) -> tuple[str, Any] | None:
         """Take a spare on this node, and return its name and actor; None if the node has none."""

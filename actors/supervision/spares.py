@@ -1,8 +1,11 @@
-"""A pool of idle, preloaded processes (spares), so that a failed broker process is replaced quickly.
+"""A pool of idle, preloaded processes (spares), so that a recovery or a new worker waits for no process.
 
 A warm spare has loaded the modules of all layers and the compiled matching code, and only has to open its ports and
 join. If no spare is warm, one that is still loading is used, since it is ready sooner than a new process. The pool is
 refilled after the recovery or scaling operation finishes, so as not to compete with it for CPU.
+
+While the coordinator expects more workers, the pool grows to their number. These spares start all at once, because the
+coordinator expects no more workers than there are cores. They end when they have not been expected for HOLD_S.
 
 At startup, the launcher creates the slices' processes in parallel with the coordinator. These are used first.
 
@@ -26,10 +29,12 @@ REFILL_S = 0.5
 CALM_S = 30.0
 """Maximum delay before replacing a used spare process, even if the recovery or scaling is still running."""
 RETRY_S = 30.0
+HOLD_S = 60.0
+"""How long a spare is kept after its worker was last expected, so that a varying load does not keep restarting it."""
 UNREACHABLE_S = 0.2
 """The pause before a request is repeated that did not reach Ray's head or an actor."""
 AT_ONCE = 2
-"""Maximum number of spare processes starting at once. Each needs about one second of CPU time."""
+"""Spare processes starting at once, unless more workers are expected. Each needs about one second of CPU time."""
 PREFIX = "spare-"
 
 T = TypeVar("T")
@@ -66,6 +71,7 @@ class Spares:
         node: str = "",
     ) -> None:
         self._count = count
+        self._expected_until: list[float] = []  # the loop's time for each expected worker, latest first
         self._suffix = f"@{node}" if node else ""
         self._incarnation = incarnation
         self._make = make
@@ -75,7 +81,7 @@ class Spares:
         self._next = 1
         self._spares: dict[str, _Spare] = {}  # oldest first
         self._unreported: dict[str, Any] = {}  # the actors that a thread has created, until `_start` resumes
-        self._expected = 0  # spares that are being created or adopted
+        self._pending = 0  # spares that are being created or adopted
         self._tasks = Tasks()
         self._timers: set[asyncio.TimerHandle] = set()
         self._closed = False
@@ -85,12 +91,36 @@ class Spares:
         """The number of spare processes that have finished loading."""
         return len(self._first) + sum(spare.warm for spare in self._spares.values())
 
+    @property
+    def extra(self) -> int:
+        """The number of loaded spares that exist only because more workers are expected."""
+        return max(sum(spare.warm for spare in self._spares.values()) - self._count, 0)
+
+    @property
+    def _size(self) -> int:
+        return max(self._count, len(self._expected_until))
+
+    def expect(self, workers: int) -> None:
+        """Keep at least this many spares for HOLD_S, or until they are taken. Call this regularly, also with 0.
+
+        It starts none during a recovery or scaling operation, whose own processes need the CPU.
+        """
+        now, before = asyncio.get_running_loop().time(), self._size
+        renewed = [now + HOLD_S] * workers if workers and self._calm() else []
+        self._expected_until = renewed + [until for until in self._expected_until[len(renewed) :] if until > now]
+        if self._size > before:
+            self._fill()
+        self._end_surplus()
+
     def resize(self, count: int) -> None:
         """Change the size of the pool. Surplus spares are killed, newest first; missing ones start once it is calm."""
         if count > self._count:
             self._fill_when_calm(asyncio.get_running_loop().time() + CALM_S)
         self._count = count
-        for name in list(self._spares)[count:]:
+        self._end_surplus()
+
+    def _end_surplus(self) -> None:
+        for name in list(self._spares)[self._size :]:
             self._tasks.start(self._end(self._spares.pop(name).actor))
 
     def begin(self, found: Iterable[tuple[str, Any]] = ()) -> None:
@@ -101,8 +131,8 @@ class Spares:
         found = [*self._first, *found]
         self._first.clear()
         for name, actor in found:
-            if self._expected < self._count:
-                self._expected += 1
+            if self._pending < self._count:
+                self._pending += 1
                 self._tasks.start(self._adopt(name, actor))
             else:
                 self._tasks.start(self._end(actor))
@@ -112,6 +142,7 @@ class Spares:
         """Take a spare process, preferably a fully loaded one, and return its name and actor, or None if none."""
         if self._first:
             return self._first.pop(0)
+        del self._expected_until[:1]  # that worker has come, with or without a spare
         name = next((name for name, spare in self._spares.items() if spare.warm), next(iter(self._spares), None))
         if name is None:
             return None
@@ -151,13 +182,14 @@ class Spares:
             self._timers.add(timer)
 
     def _fill(self) -> None:
-        """Start spare processes until the pool is full, at most AT_ONCE at a time."""
-        starting = self._expected + sum(not spare.warm for spare in self._spares.values())
-        missing = self._count - self._expected - len(self._spares)
-        for _ in range(0 if self._closed else min(missing, AT_ONCE - starting)):
+        """Start spare processes until the pool is full, a limited number at a time."""
+        starting = self._pending + sum(not spare.warm for spare in self._spares.values())
+        missing = self._size - self._pending - len(self._spares)
+        at_once = max(AT_ONCE, len(self._expected_until))
+        for _ in range(0 if self._closed else min(missing, at_once - starting)):
             name = f"{PREFIX}{self._incarnation}-{self._next}{self._suffix}"
             self._next += 1
-            self._expected += 1
+            self._pending += 1
             self._tasks.start(self._start(name))
 
     async def _start(self, name: str) -> None:
@@ -172,7 +204,7 @@ class Spares:
             self._failed(error)
             return
         finally:
-            self._expected -= 1
+            self._pending -= 1
         await self._keep(name, self._unreported.pop(name))
 
     async def _adopt(self, name: str, actor: Any) -> None:
@@ -185,7 +217,7 @@ class Spares:
             log.debug("spare %s of an earlier coordinator: %s", name, error)
             free = False
         finally:
-            self._expected -= 1
+            self._pending -= 1
         if free:
             await self._keep(name, actor)
         else:

@@ -21,7 +21,8 @@ class RaySettings(Settings, frozen=True):
     instance, otherwise each machine's own address.
     spares: Idle processes, about 150 MB each, that speed up failover and scale-out by several seconds. With at least
     one, a standby coordinator runs too. With `store.url` on several machines, standby coordinators always run, and each
-    machine keeps enough spares to take over from another.
+    machine keeps enough spares to take over from another. Even with 0, a rising load starts a spare for each worker
+    that it will soon need. Such a spare ends a minute after that need has passed.
     start_timeout_s: Startup fails if it makes no progress for this long.
     grow: true lets the autoscaler request nodes from Ray's autoscaler, and drain the nodes that it no longer needs. It
     requires `address` and a scaling policy.

@@ -245,6 +245,10 @@ class Coordinator:
     def machines(self) -> Machines:
         return self._shared.machines
 
+    def spares_expected(self) -> dict[str, int]:
+        """Return `workers_expected` by the Ray node id on which they would start, or under "" if Ray places them."""
+        return self._placement.spares_expected(self.workers_expected)
+
     def spares_wanted(self) -> dict[str, int]:
         """Return the number of spare processes that each machine should keep, by Ray node id."""
         return self._placement.spares_wanted()

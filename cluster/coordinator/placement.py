@@ -143,6 +143,20 @@ class Placement:
             wanted[node] = max(wanted[node], math.ceil(most / (len(nodes) - 1)), 1)
         return wanted
 
+    def spares_expected(self, workers: int) -> dict[str, int]:
+        """Return how many of this number of further workers `place` would put on each machine, if they fit there."""
+        if not workers or not self._machines.are_reported:
+            return {"": workers}
+        layout, usable = self._layout(), self._machines.usable()
+        counts: Counter[str] = Counter()
+        for number in range(workers):
+            if choices := [one for one in usable if one.free > counts[one.id]]:
+                peer = Peer(CONNECTION_POINT, -1 - number)  # a slot that no real slice has
+                machine = min(choices, key=lambda one: self._rank(one, _crowding(peer, one.id, layout, {}), None))
+                layout[peer] = machine.id
+                counts[machine.id] += 1
+        return counts
+
     def spares_on(self, machines: int, slices: int) -> int:
         """Return the total of `spares_wanted` if this many slices are spread evenly over this many machines."""
         if not self._has_store or machines < 2:

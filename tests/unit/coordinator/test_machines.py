@@ -229,6 +229,21 @@ def test_the_spares_cover_the_loss_of_any_machine(lost, matchers):
     assert lost not in site.machine.spares_wanted()
 
 
+@pytest.mark.parametrize("full", ["", "b"])
+def test_the_spares_for_expected_workers_wait_where_those_workers_start(monkeypatch, full):
+    site = Site(connection_points=1, matchers=1)
+    site.full.update(full)
+    site.report()
+    monkeypatch.setattr(Coordinator, "workers_expected", 4)
+    expected = site.machine.spares_expected()
+    site.spares.update(expected)
+    site.report()
+    assert site.machine.spares_expected() == expected
+    site.ask("scale", workers=5)
+    site.settle()
+    assert Counter(site.of(CONNECTION_POINT)[1:]) == expected
+
+
 def test_without_a_store_only_the_configured_spares_run():
     assert Site(store=False, ray=RaySettings(spares=2)).machine.spares_wanted() == {"a": 1, "b": 1, "c": 0}
 

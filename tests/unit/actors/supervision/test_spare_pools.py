@@ -78,3 +78,18 @@ async def test_the_launchers_processes_wait_on_their_machines_until_they_are_tak
     assert (pools.on("a"), pools.take("b"), pools.take("b")) == (1, first[1], None)
     await pools.close()
     assert ray.killed == [first[0][1]]
+
+
+@conversation
+async def test_expected_workers_get_spares_on_their_machines_whatever_the_pools_sizes():
+    ray = Ray()
+    pools = pools_of(ray)
+    pools.begin()
+    pools.resize({"a": 0, "b": 0})
+    pools.expect({"a": 2, "gone": 1})
+    await _until(lambda: pools.on("a") == 2)
+    pools.resize({"a": 0, "b": 0})
+    assert (pools.on("a"), [node_of(name) for name in ray.made]) == (2, ["a", "a"])
+    pools.expect({"": 1})
+    await _until(lambda: pools.extra == 1)
+    await pools.close()

@@ -193,3 +193,57 @@ async def test_closing_kills_a_spare_whose_thread_has_finished_but_not_yet_repor
         await is_made.wait()
         await spares.close()
     assert killed == [actor]
+
+
+@conversation
+async def test_the_spares_of_expected_workers_start_together_and_are_not_replaced_once_taken() -> None:
+    ray = Ray()
+    ray.cold = True
+    spares = ray.spares(0)
+    spares.begin()
+    spares.expect(0)
+    assert not spares._pending
+    spares.expect(7)
+    await _until(lambda: len(spares._spares) == 7)
+    ray.calm = False
+    assert all(spares.take() for _ in range(7))
+    spares.expect(7)
+    ray.calm = True
+    for _ in range(50):
+        spares.expect(0)
+        await asyncio.sleep(0)
+    assert (len(ray.made), spares._pending, ray.killed) == (7, 0, [])
+    await spares.close()
+
+
+@conversation
+async def test_each_extra_spare_ends_when_it_has_not_been_expected_for_a_while() -> None:
+    ray, loop = Ray(), asyncio.get_running_loop()
+    spares = ray.spares(1)
+    spares.begin()
+    start = loop.time()
+
+    def expect(workers: int, holds: float) -> int:
+        with patch.object(loop, "time", lambda: start + holds * module.HOLD_S):
+            spares.expect(workers)
+        return spares.warm
+
+    expect(4, 0)
+    await _until(lambda: spares.warm == 4)
+    assert spares.extra == 3
+    assert [expect(2, 0.9), expect(0, 1.1), expect(0, 1.8), expect(0, 2)] == [4, 2, 2, 1]
+    await _until(lambda: len(ray.killed) == 3)
+    assert (len(ray.made), spares.extra) == (4, 0)
+    await spares.close()
+
+
+@conversation
+async def test_a_lasting_expectation_does_not_hurry_the_retry_of_a_failed_start() -> None:
+    ray = Ray()
+    ray.reason = "it cannot be warmed"
+    spares = ray.spares(0)
+    spares.expect(1)
+    await _until(lambda: bool(ray.killed))
+    spares.expect(1)
+    assert not spares._pending
+    await spares.close()
