@@ -6,7 +6,15 @@ import ast
 from pathlib import Path
 
 ROOT = Path(__file__).parent
-HELPERS = {"common.machine_lock", "spark.bulk", "spark.exit_point", "spark.load", "throttle"}
+HELPERS = {
+    "autoscale.trial",
+    "autoscale.watcher",
+    "common.machine_lock",
+    "spark.bulk",
+    "spark.exit_point",
+    "spark.load",
+    "throttle",
+}
 """Modules that are runnable only because a benchmark or a script starts them as processes."""
 
 

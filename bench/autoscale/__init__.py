@@ -1,1 +1,1 @@
-"""Benchmark of the autoscaler under a varying load. See `command.py`."""
+"""Measures how a cluster follows its load. `docs/benchmarks/scaling.md` describes the method."""

@@ -1,139 +1,102 @@
-"""Measure latency and cluster size while the autoscaler follows a rising and falling load.
+"""Offer a changing load to `kittiwake up`, with a core for each process, and measure how the cluster follows it.
 
-    uv run python -m bench.autoscale --pattern fourfold --json --plot fourfold.png
+    python -m bench.autoscale --shape step --runs 3
+    python -m bench.autoscale --shape peak --policy configs/workers.yaml --checkout ../released --capacity 5000
 
-    cupus     the CUPUS elasticity experiment: steps from 95 to 1,000 publications per second and back
-    day       a daily cycle with a tenfold peak, run once under each of the four policies in configs/
-    tenfold   a step from a tenth of `--peak` to `--peak` and back
-    fourfold  a ramp from a quarter of `--peak` to `--peak` and back. Slices are slowed to `--share` of a core, so
-              scaling out adds capacity even on a small machine. `--peak` must exceed one matcher's capacity.
-    devices   MQTT devices on one address, under the unchanged policy. `--pattern devices --help` lists its options.
+The cluster's actors run in slowed time, so a run takes several times as long as its timeline says. A load of 1 is the
+capacity of one worker, which a first run measures. `docs/benchmarks/scaling.md` describes the method.
 
-`--config` supplies the initial sizes and the default policy; ports and the data directory are overridden.
+    step     the load jumps from 0.05 to 3
+    ramp     the same within 30 s
+    steady   0.35 for 11 minutes
+    peak     3 until the cluster has caught up, and then 0.35 until it has at most two workers
+    spike    3 for three seconds
+    storm    all devices reconnect at once
+    hot      one device publishes without pause
 
-The load is open loop. `first_reaction_s` is the time at which the first scale-out finished, and `seconds_missed` counts
-the seconds whose p99 latency exceeded `--target-ms`. The exit status is 1 if any notification was lost, duplicated, out
-of order or wrong.
+The exit status is 1 if the ledger shows a fault, or if a run is invalid.
 """
 
 from __future__ import annotations
 
 import argparse
-import asyncio
 import json
+import os
+import statistics
+import subprocess
 import sys
+import tempfile
 from pathlib import Path
+from typing import Any
 
-from bench import workloads
-from bench.autoscale import pattern as autoscale_pattern
-from bench.autoscale import plot as autoscale_plot
-from bench.autoscale.report import failed, lines, results_of
-from bench.autoscale.run import drive, prepare_workload
-from bench.common.environment import environment
-from cluster.config import load_config
+import msgspec
 
-CONFIGS = Path(__file__).parents[2] / "configs"
-POLICIES = {
-    "cupus": ["autoscaler.yaml"],
-    "day": ["autoscaler.yaml", "latency-first.yaml", "cost-first.yaml", "cupus.yaml"],
-    "tenfold": ["autoscaler.yaml"],
-    "fourfold": ["autoscaler.yaml"],
-}
-FOURFOLD = {
-    "workload": "silbops",
-    "subscriptions": 30_000,
-    "clients": 2,
-    "publishers": 2,
-    "share": 0.2,
-    "burst_ms": 20.0,
-    "peak": 10_000.0,
-    "seconds": 80.0,
-    "quicken": 6.0,
-}
-"""Default command line options for the `fourfold` load pattern.
-
-They are chosen so that one matcher is enough only for the pattern's lowest rate.
-"""
+from bench.autoscale import clock
+from bench.autoscale.case import CALIBRATION, SHAPES, Case
+from bench.autoscale.results import failures, table_of
+from bench.common.brokers import THIS_CHECKOUT
+from bench.common.printing import exit_status
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="bench.autoscale", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--pattern", choices=(*POLICIES, "devices"), default="cupus")
-    parser.add_argument(
-        "--config", type=Path, metavar="FILE", help="cluster configuration (default: one slice per layer)"
-    )
-    parser.add_argument("--on-ray", action="store_true", help="use the Ray cluster named in --config")
-    parser.add_argument("--policy", action="append", type=Path, metavar="FILE", help="repeat to compare policies")
-    parser.add_argument("--seconds", type=float, default=300.0, help="duration of the load")
-    parser.add_argument("--factor", type=float, default=1.0, help="multiplies the rates of cupus")
-    parser.add_argument("--peak", type=float, default=2000.0, help="peak publications per second; cupus ignores it")
-    parser.add_argument("--share", type=float, default=1.0, help="fraction of a core per slice")
-    parser.add_argument("--burst-ms", type=float, default=0.0, help="publishers send only at multiples of this time")
-    parser.add_argument("--quicken", type=float, default=10.0, help="divide the policies' durations by this")
-    parser.add_argument("--workload", choices=workloads.NAMES, default="opensense")
-    parser.add_argument("--subscriptions", type=int, default=5000, help="total number of subscriptions")
-    parser.add_argument("--clients", type=int, default=10, help="subscriber connections")
-    parser.add_argument("--publishers", type=int, default=4, help="publisher connections")
-    parser.add_argument("--target-ms", type=float, default=100.0)
-    parser.add_argument("--decisions", type=int, default=0, help="print the last N decisions to stderr")
-    parser.add_argument("--after", type=float, default=2.0, help="seconds to keep observing after the load ends")
-    parser.add_argument("--until-shrunk", action="store_true", help="stop observing once the cluster has scaled in")
-    parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--plot", type=Path, metavar="FILE.png")
-    parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
+    parser = argparse.ArgumentParser("bench.autoscale", None, __doc__, formatter_class=argparse.RawTextHelpFormatter)
+    add, default = parser.add_argument, Case(str(THIS_CHECKOUT))
+    add("--shape", choices=SHAPES, default=default.shape, help="`calibration` only measures the capacity")
+    add("--checkout", type=_absolute, default=default.checkout, help="the checkout whose broker runs")
+    add("--policy", type=_absolute, help="a scaling policy; without one, the cluster has the default settings")
+    add("--capacity", type=float, default=0.0, help="readings per second at a load of 1; skips the calibration")
+    add("--devices", type=int, default=default.devices)
+    add("--plain", action="store_true", help="use no TLS")
+    add("--seconds", type=int, help="a fixed length for the shape's last phase")
+    add("--cores", type=int, default=default.cores, help="the cores that the cluster sees")
+    add("--runs", type=int, default=1)
+    add("--folder", type=Path, help="where each run keeps its result, operations and log; by default a temporary one")
+    add("--json", action="store_true", help="print the summaries as JSON")
     return parser
 
 
-def _policies(options: argparse.Namespace) -> list[Path]:
-    """Return the configuration's policy file if it has one, otherwise the pattern's default policies."""
-    if options.config is not None and (named := load_config(options.config).autoscaler) is not None:
-        return [Path(named)]
-    return [CONFIGS / name for name in POLICIES[options.pattern]]
+def _absolute(path: str) -> str:
+    return str(Path(path).resolve(strict=True))
+
+
+def run_once(case: Case, parent: Path) -> dict[str, Any]:
+    """Run a case in a new folder below `parent`, and return its result. Raises CalledProcessError."""
+    number = 1 + max((int(one.name.rpartition("-")[2]) for one in parent.glob(f"{case.shape}-[0-9]*")), default=0)
+    (folder := parent / f"{case.shape}-{number}").mkdir(parents=True)
+    (folder / "case.json").write_bytes(msgspec.json.encode(case))
+    print(f"{folder}: {case}", file=sys.stderr)
+    with tempfile.TemporaryDirectory() as clocks:
+        variables = os.environ | clock.environment(Path(clocks), case.cores)
+        command = [sys.executable, "-m", "bench.autoscale.trial", str(folder)]
+        subprocess.run(command, env=variables, cwd=THIS_CHECKOUT, check=True)
+    result: dict[str, Any] = json.loads((folder / "result.json").read_text())
+    for one in result["operations"]:
+        print(
+            "{at_s:7} s, for {took_s} s: {connection_points} connection points, {state}; {cause}".format(**one),
+            file=sys.stderr,
+        )
+    return result
+
+
+def capacity_of(calibration: dict[str, Any]) -> float:
+    """Return the saturated worker's throughput, after a third of the time for warming up."""
+    acked = [row["acked"] for row in calibration["rows"] if row["s"] > 0]
+    return float(round(statistics.mean(acked[len(acked) // 3 :])))
 
 
 def main(arguments: list[str] | None = None) -> int:
-    selector = argparse.ArgumentParser(prog="bench.autoscale", add_help=False)
-    selector.add_argument("--pattern")
-    selected, others = selector.parse_known_args(arguments)
-    if selected.pattern == "devices" or (selected.pattern is None and {"--workers", "--production"} & set(others)):
-        from bench.autoscale.devices import command
-
-        return command.main(others)
-    parser = _parser()
-    if selected.pattern == "fourfold":
-        parser.set_defaults(**FOURFOLD)
-    options = parser.parse_args(arguments)
-    if not 0 < options.share <= 1:
-        parser.error("--share must be above 0 and at most 1")
-    if options.on_ray and options.config is None:
-        parser.error("--on-ray needs --config")
-    policies = options.policy or _policies(options)
-    if options.pattern == "cupus":
-        points = autoscale_pattern.cupus(options.seconds, options.factor)
-    elif options.pattern == "day":
-        points = autoscale_pattern.day(options.seconds, options.peak)
-    elif options.pattern == "fourfold":
-        points = autoscale_pattern.fourfold(options.seconds, options.peak)
-    else:
-        points = autoscale_pattern.tenfold(options.seconds, options.peak)
-    due = autoscale_pattern.in_bursts(autoscale_pattern.due_times(points), options.burst_ms)
-    material = prepare_workload(options)
-    runs, rows = [], []
-    for path in policies:
-        print(f"{path}: {len(due)} publications in {options.seconds:g} s", file=sys.stderr)
-        run = asyncio.run(drive(options, material, path, due))
-        runs.append(run)
-        rows.append(results_of(options, material, run))
-        if options.decisions:
-            from autoscaler.explain import text_of
-
-            shown = run.explained["decisions"][-options.decisions :]
-            print(text_of({**run.explained, "decisions": shown}), file=sys.stderr)
-    if options.plot is not None:
-        title = f"{options.pattern}: {options.workload}, {options.subscriptions:,} subscriptions"
-        autoscale_plot.draw(runs, points, options.target_ms, title, options.plot)
+    options = _parser().parse_args(arguments)
+    case = msgspec.convert(vars(options), Case)
+    folder = (options.folder or Path(tempfile.mkdtemp(prefix="autoscale-"))).resolve()
+    calibrations = []
+    if case.shape == CALIBRATION or not case.capacity:
+        seconds = case.seconds if case.shape == CALIBRATION else None
+        calibrations.append(run_once(msgspec.structs.replace(case, shape=CALIBRATION, seconds=seconds), folder))
+        case = msgspec.structs.replace(case, capacity=capacity_of(calibrations[0]))
+    results = [] if case.shape == CALIBRATION else [run_once(case, folder) for _ in range(options.runs)]
     if options.json:
-        print(json.dumps({"runs": rows, "environment": environment()}))
+        runs = [{key: one[key] for key in ("summary", "ledger", "operations")} for one in results]
+        print(json.dumps({"case": msgspec.to_builtins(case), "runs": runs}))
     else:
-        print("\n".join(lines(rows)))
-    return 1 if any(map(failed, rows)) else 0
+        print(f"{'capacity':28}{case.capacity:9.0f}", *(table_of(results) if results else ()), sep="\n")
+    return exit_status([failure for one in calibrations + results for failure in failures(one)])

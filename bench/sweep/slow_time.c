@@ -2,14 +2,23 @@
 
    World time runs `factor` times slower than real time. A paced process counts the CPU time of all its threads as
    elapsed time, and waits for world time to catch up before it polls or writes. It therefore behaves as if it had
-   exactly one core, and uses at most 1/factor of a real one. All times are in nanoseconds. */
+   exactly one core, and uses at most 1/factor of a real one. All times are in nanoseconds.
+
+   SLOW_TIME_FILE     the file through which the processes share the clock
+   SLOW_TIME_PACED    paces the process from its start
+   SLOW_TIME_COST     how many times a paced process counts its CPU time
+   SLOW_TIME_SYNC_NS  replaces each sync with a wait of this length
+   SLOW_TIME_RAY      slows only the calls of Python and uvloop; needs glibc 2.35 */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <link.h>
 #include <pthread.h>
 #include <semaphore.h>
 #include <signal.h>
+#include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
 #include <sys/param.h>
@@ -21,29 +30,47 @@
 
 #define SECOND 1000000000L
 #define LEAD 500000L /* A process this far ahead need not wait yet, so that short steps keep a warm cache. */
-#define LAG 2000000L /* A busy process that waited for a real core may make up this much. */
+#define LAG (has_ray ? 5000000L : 2000000L) /* A busy process that waited for a real core may make up this much. */
 #define FRESH 50000L /* The CPU clock costs a system call, so a reading is extrapolated for this long. */
 #define REAL(name) ({ static typeof(name) *real; real ?: (real = dlsym(RTLD_NEXT, #name)); })
 #define TIMESPEC(ns) (&(struct timespec){(ns) / SECOND, (ns) % SECOND})
 #define ERA shared->eras[shared->current]
+#define UNLESS_PYTHON(call) if (has_ray && !is_python(__builtin_return_address(0))) return call
 
 /* Two eras, so that no process reads the one that is being written. */
-static volatile struct { struct { long real, world, factor; } eras[2]; long current; } *shared;
+static volatile struct { struct { long real, world; double factor; } eras[2]; long current; _Atomic long lost; } *shared;
 static _Atomic long offset; /* A paced process's time minus its CPU time. */
 static _Atomic long waiting; /* The number of threads in `keep_pace`. */
-static long is_paced, unix_offset;
+static long is_paced, unix_offset, has_ray, sync_ns;
+static __thread long read_at, has_polled; /* When this thread read the CPU clock, and whether it has polled yet. */
+static long cost = 1; /* How many times slower than the real one a core is. */
 _Atomic long syncs; /* The number of this process's syncs, for counting.py. */
+
+/* In a Ray actor, Ray's own code keeps the real clocks, because it passes deadlines to the kernel in other ways. */
+static int is_python(void *caller) {
+#if __GLIBC_PREREQ(2, 35)
+    struct dl_find_object found;
+    if (_dl_find_object(caller, &found)) return 1;
+    const char *name = found.dlfo_link_map->l_name;
+    return !*name || strstr(name, "uvloop") || strstr(name, "libffi") || strstr(name, "libpython");
+#else
+    abort();
+#endif
+}
+
+/* The world time that paced processes have lost by waiting for a real core. A valid run loses little. */
+long lost(void) { return shared->lost; }
 
 static long ns(const struct timespec *t) { return t->tv_sec * SECOND + t->tv_nsec; }
 static long real_ns(clockid_t id) { struct timespec t; REAL(clock_gettime)(id, &t); return ns(&t); }
-static long world(void) { typeof(ERA) era = ERA; return era.world + (real_ns(CLOCK_MONOTONIC) - era.real) / era.factor; }
+static long world(void) { typeof(ERA) era = ERA; return era.world + (long)((real_ns(CLOCK_MONOTONIC) - era.real) / era.factor); }
 
 static long own(void) {
-    static __thread long read_at, cpu, latest;
+    static __thread long cpu, latest;
     if (!is_paced) return world();
     long real = real_ns(CLOCK_MONOTONIC);
     if (real - read_at > FRESH) read_at = real, cpu = real_ns(CLOCK_PROCESS_CPUTIME_ID);
-    return latest = MAX(latest, offset + cpu + real - read_at);
+    return latest = MAX(latest, offset + cost * (cpu + real - read_at));
 }
 
 static void idle_until(long time) { long idle = time - own(); if (idle > 0) offset += idle; }
@@ -56,16 +83,21 @@ static void keep_pace(void) {
     waiting--;
 }
 
-void set_clock(long time, long factor) {
+void set_clock(long time, double factor) {
     shared->eras[!shared->current] = (typeof(ERA)){real_ns(CLOCK_MONOTONIC), time, factor};
     shared->current = !shared->current;
 }
 
 void pace(void) {
-    prctl(PR_SET_PDEATHSIG, SIGKILL); /* A suspended process would not notice that its parent has exited. */
-    offset = world() - real_ns(CLOCK_PROCESS_CPUTIME_ID);
+    if (!has_ray) prctl(PR_SET_PDEATHSIG, SIGKILL); /* A suspended process would not notice that its parent has exited. */
+    offset = world() - cost * real_ns(CLOCK_PROCESS_CPUTIME_ID);
     is_paced = 1;
 }
+
+/* A child's CPU clock starts at zero, and its time continues from the parent's. */
+static __thread long forked_at;
+static void before_fork(void) { forked_at = MAX(own(), world()); }
+static void in_child(void) { offset = forked_at, read_at = waiting = has_polled = 0; }
 
 __attribute__((constructor)) static void begin(void) {
     if (shared) return;
@@ -74,10 +106,14 @@ __attribute__((constructor)) static void begin(void) {
     shared = mmap(0, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     if (!ERA.factor) ERA.factor = 1;
     unix_offset = real_ns(CLOCK_REALTIME) - real_ns(CLOCK_MONOTONIC);
-    if (getenv("SLOW_TIME_PACED")) pace();
+    has_ray = !!getenv("SLOW_TIME_RAY");
+    cost = atol(getenv("SLOW_TIME_COST") ?: "1"), sync_ns = atol(getenv("SLOW_TIME_SYNC_NS") ?: "0");
+    if (getenv("SLOW_TIME_PACED")) pace(), pthread_atfork(before_fork, 0, in_child);
 }
 
 int clock_gettime(clockid_t id, struct timespec *t) {
+    UNLESS_PYTHON(REAL(clock_gettime)(id, t));
+    if (id == CLOCK_PROCESS_CPUTIME_ID) return ({ long used = cost * real_ns(id); *t = *TIMESPEC(used); 0; });
     if (id != CLOCK_REALTIME && id != CLOCK_MONOTONIC && id != CLOCK_MONOTONIC_COARSE) return REAL(clock_gettime)(id, t);
     begin();
     long now = id == CLOCK_REALTIME ? world() + unix_offset : own();
@@ -87,21 +123,48 @@ int clock_gettime(clockid_t id, struct timespec *t) {
 
 /* PostgreSQL's clock, by which a cluster's heartbeats in the store expire. */
 int gettimeofday(struct timeval *t, void *zone) {
+    UNLESS_PYTHON(REAL(gettimeofday)(t, zone));
     begin();
     long now = world() + unix_offset;
     *t = (struct timeval){now / SECOND, now % SECOND / 1000};
     return 0;
 }
 
-int epoll_pwait(int set, struct epoll_event *events, int most, int ms, const sigset_t *mask) {
+static long main_thread_core_wait(void) {
+    long wait = 0;
+    FILE *file = fopen("/proc/self/schedstat", "re");
+    if (file && fscanf(file, "%*d %ld", &wait) != 1) wait = 0;
+    if (file) fclose(file);
+    return wait / ERA.factor;
+}
+
+/* Before its first poll, a thread may also have slept. What counts then is the wait of the thread that did the imports. */
+static void count_lost(void) {
+    static long start_wait;
+    long late = world() - LAG - own();
+    if (late > 0 && !has_polled) late = MIN(late, main_thread_core_wait() - start_wait), start_wait += MAX(late, 0);
+    if (late > 0) shared->lost += late;
+    has_polled = 1;
+}
+
+static int slow_poll(int set, struct epoll_event *events, int most, int ms, const sigset_t *mask) {
     keep_pace();
+    if (is_paced && has_ray) count_lost();
     int found = REAL(epoll_pwait)(set, events, most, 0, mask), is_idle = !found && ms;
-    if (is_idle) found = REAL(epoll_pwait)(set, events, most, ms < 0 ? ms : MIN(ms, 1000) * ERA.factor, mask);
+    if (is_idle) found = REAL(epoll_pwait)(set, events, most, ms < 0 ? ms : (int)(MIN(ms, 1000) * ERA.factor + 0.5), mask);
     idle_until(world() - (is_idle ? 0 : LAG));
     return found;
 }
 
-int epoll_wait(int set, struct epoll_event *events, int most, int ms) { return epoll_pwait(set, events, most, ms, 0); }
+int epoll_pwait(int set, struct epoll_event *events, int most, int ms, const sigset_t *mask) {
+    UNLESS_PYTHON(REAL(epoll_pwait)(set, events, most, ms, mask));
+    return slow_poll(set, events, most, ms, mask);
+}
+
+int epoll_wait(int set, struct epoll_event *events, int most, int ms) {
+    UNLESS_PYTHON(REAL(epoll_wait)(set, events, most, ms));
+    return slow_poll(set, events, most, ms, 0);
+}
 
 /* Output that left early would shorten every hop, and so allow larger batches at the same latency. */
 ssize_t write(int file, const void *data, size_t size) { keep_pace(); return REAL(write)(file, data, size); }
@@ -109,6 +172,7 @@ ssize_t writev(int file, const struct iovec *parts, int count) { keep_pace(); re
 
 /* A sync takes as long in world time as it really took. The disk would otherwise seem `factor` times faster. */
 static int slow_sync(int (*sync)(int), int file) {
+    if (sync_ns) return syncs++, await_world(MAX(own(), world()) + sync_ns), 0; /* an imagined disk */
     long era = ERA.real, began = MAX(own(), world()), real = real_ns(CLOCK_MONOTONIC);
     int result = sync(file);
     syncs++;
@@ -121,23 +185,27 @@ int fsync(int file) { return slow_sync(REAL(fsync), file); }
 int fdatasync(int file) { return slow_sync(REAL(fdatasync), file); }
 
 /* To the kernel, a deadline from a slowed clock is in the past, so a waiting thread would spin. */
-static long real_deadline(const struct timespec *deadline, long factor) {
+static long real_deadline(const struct timespec *deadline, double factor) {
     long left = ns(deadline) - own() - (ns(deadline) > unix_offset ? unix_offset : 0);
-    return real_ns(CLOCK_MONOTONIC) + MAX(left, 0) * factor;
+    return real_ns(CLOCK_MONOTONIC) + (long)MIN(MAX(left, 0) * factor, 1e18);
 }
 
 int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, const struct timespec *deadline) {
+    static typeof(pthread_cond_timedwait) *real;
+    UNLESS_PYTHON((real ?: (real = dlvsym(RTLD_NEXT, __func__, "GLIBC_2.3.2") ?: dlsym(RTLD_NEXT, __func__)))(condition, mutex, deadline));
     /* This is the wait for the GIL, whose holder runs at full speed unless it waits for world time. */
     long until = real_deadline(deadline, waiting ? ERA.factor : 1);
     return pthread_cond_clockwait(condition, mutex, CLOCK_MONOTONIC, TIMESPEC(until));
 }
 
 int sem_clockwait(sem_t *semaphore, clockid_t id, const struct timespec *deadline) {
+    UNLESS_PYTHON(REAL(sem_clockwait)(semaphore, id, deadline));
     long until = real_deadline(deadline, ERA.factor);
     return REAL(sem_clockwait)(semaphore, CLOCK_MONOTONIC, TIMESPEC(until));
 }
 
 int clock_nanosleep(clockid_t id, int flags, const struct timespec *time, struct timespec *left) {
+    UNLESS_PYTHON(REAL(clock_nanosleep)(id, flags, time, left));
     long until = flags & TIMER_ABSTIME ? real_deadline(time, ERA.factor) : ns(time) * ERA.factor;
     return REAL(clock_nanosleep)(CLOCK_MONOTONIC, flags, TIMESPEC(until), left);
 }

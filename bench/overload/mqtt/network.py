@@ -17,7 +17,7 @@ from bench.devices.clients import CONNACK, CONNECT, mqtt_packet, mqtt_text
 from bench.sweep.tls import TlsConnection
 
 PING, PINGRESP, DISCONNECT = b"\xc0\0", 0xD0, 0xE0
-CLEAN, WILL_WITH_QOS_1 = 0x02, 0x0C
+CLEAN, WILL_WITH_QOS_1, USER_AND_PASSWORD = 0x02, 0x0C, 0xC0
 """Flags of a CONNECT."""
 RECONNECT_S = 1.0
 EVENTS_PER_TURN = 64
@@ -28,13 +28,15 @@ class Address(NamedTuple):
     port: int
     authority: str | None
     """The path of the CA certificate, or None without TLS."""
+    host: str = "127.0.0.1"
+    credentials: tuple[str, str] | None = None
 
 
 class Network:
     """An event loop. Its public methods, and those of a subclass, can be called with `call`."""
 
     def __init__(self, address: Address) -> None:
-        self.port, self.tls = address.port, device_context(address.authority) if address.authority else None
+        self.address, self.tls = address, device_context(address.authority) if address.authority else None
         self.epoll = select.epoll()
         self.clients: dict[int, Client] = {}  # by file descriptor
         self.now = time.monotonic()
@@ -58,8 +60,11 @@ class Network:
                     if (request := pipe.recv()) is None:
                         return
                     pipe.send(getattr(self, request[0])(*request[1:]))
-            while self._timers[0][0] <= self.now:
-                heapq.heappop(self._timers)[2]()
+            self.run_timers()
+
+    def run_timers(self) -> None:
+        while self._timers[0][0] <= self.now:
+            heapq.heappop(self._timers)[2]()
 
     def _keep_alive(self) -> None:
         self.later(1.0, self._keep_alive)
@@ -90,7 +95,7 @@ class BufferedSocket:
         self.tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if send_buffer_bytes:
             self.tcp.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, send_buffer_bytes)
-        self.tcp.connect_ex(("127.0.0.1", network.port))
+        self.tcp.connect_ex((network.address.host, network.address.port))
         self._epoll.register(self.tcp, select.EPOLLIN)
         self.recv = self.tcp.recv
 
@@ -139,10 +144,12 @@ class Client:
 
     def connect_packet(self, flags: int, properties: bytes | None = None, will: bytes = b"") -> bytes:
         """Encode a CONNECT, with MQTT 5 if it has properties."""
+        login = b"".join(map(mqtt_text, self.network.address.credentials or ()))
+        flags |= USER_AND_PASSWORD if login else 0
         head = mqtt_text("MQTT") + bytes([4 if properties is None else 5, flags]) + self.keep_alive_s.to_bytes(2)
         if properties is not None:
             head += bytes([len(properties)]) + properties
-        return mqtt_packet(CONNECT, head + mqtt_text(self.name) + will)
+        return mqtt_packet(CONNECT, head + mqtt_text(self.name) + will + login)
 
     def send(self, data: bytes) -> None:
         self.sent_at = self.network.now

@@ -8,8 +8,6 @@ import ssl
 import msgspec
 import pytest
 
-from bench.autoscale.devices import clean_subscriber
-from bench.autoscale.devices.deployments import Deployment
 from bench.common.brokers import command_of, command_process
 from bench.common.certificates import certificates
 from bench.common.servers import LOOPBACK, serving, unused_port
@@ -154,27 +152,3 @@ def test_devices_that_keep_reconnecting_miss_nothing():
 
     with mosquitto(port := unused_port()):
         asyncio.run(exercise(port))
-
-
-@pytest.mark.full
-def test_the_clean_subscriber_counts_only_the_disconnects_that_it_has_not_planned(monkeypatch):
-    async def exercise(port):
-        clean = clean_subscriber.CleanSubscriber(Deployment(None, LOOPBACK, port, ("user", "secret"), None), 10)
-        await clean.start()
-        await asyncio.sleep(0)
-        await clean.reconnect()
-        planned = clean.results()
-        clean._subscriber.transport.abort()
-        while not clean.results()["clean_subscriber_disconnects"]:
-            await asyncio.sleep(0.01)
-        clean._timeout_s = 0.1
-        await clean.stop()
-        await clean.close()
-        return planned, clean.results()
-
-    monkeypatch.setattr(clean_subscriber, "INTERVAL_S", 0.001)
-    with mosquitto(port := unused_port()):
-        planned, cut = asyncio.run(asyncio.wait_for(exercise(port), 30))
-    assert planned["sent_to_clean_subscriber"] > 0
-    assert (planned["missed_by_clean_subscriber"], planned["clean_subscriber_disconnects"]) == (0, 0)
-    assert cut["clean_subscriber_disconnects"] == 1

@@ -2,7 +2,6 @@
 
 import json
 
-from bench.autoscale.devices import report
 from bench.common.printing import exit_status, show
 
 
@@ -15,7 +14,6 @@ def test_only_the_json_has_thresholds(capsys):
 
 
 def test_a_failed_check_is_named_apart_from_the_results(capsys):
-    assert report.text({"wills": 3}).split() == ["wills", "published", "3"]
-    assert exit_status(report.missed_goals({"wills": 0})) == 0
-    assert exit_status(report.missed_goals({"wills": 3})) == 1
+    assert exit_status([]) == 0
+    assert exit_status(["wills"]) == 1
     assert capsys.readouterr() == ("", "outside the accepted range: wills\n")

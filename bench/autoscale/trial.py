@@ -1,0 +1,179 @@
+"""One run, in a process on the slowed clock: `python -m bench.autoscale.trial FOLDER`.
+
+It reads `case.json` from the folder, prints a line per second, and writes `result.json`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import json
+import os
+import resource
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+from typing import IO, Any
+
+import msgspec
+
+from bench.autoscale.case import LOW, Case, Phase
+from bench.autoscale.clock import FACTOR_MIN, Clock
+from bench.autoscale.deployment import one_machine
+from bench.autoscale.fleet import Fleet
+from bench.autoscale.results import HEADER, OBJECTIVE_MS, Row, has_backlog, line_of, quantile_ms, summary_of
+from bench.common.brokers import inside
+
+HERE = Path(__file__).parent
+TURN_S = 0.002
+"""The generator sleeps until this long after the start of its last turn, so that it reads many sockets at a time."""
+LEAD_S = 4
+"""The seconds at the load LOW before the shape."""
+LOGIN_S, DRAIN_S = 120, 20
+
+
+class Trial:
+    """Offers a case's load, and records the timeline.
+
+    Args:
+        samples: The watcher's output.
+    """
+
+    def __init__(self, case: Case, fleet: Fleet, clock: Clock, samples: IO[bytes]) -> None:
+        self._case, self._fleet, self._clock, self._samples = case, fleet, clock, samples
+        self._sample: dict[str, Any] = json.loads(samples.readline())
+        os.set_blocking(samples.fileno(), False)
+        self.first_workers: int = self._sample["workers"]
+        self.rows: list[Row] = []
+        self.began_s = self._longest_turn_s = 0.0
+        self._totals: dict[str, float] = {}
+
+    def log_in(self) -> None:
+        deadline_s = time.monotonic() + LOGIN_S
+        for _ in self._fleet.log_in():
+            self._turn()
+            if self._fleet.now > deadline_s:
+                raise TimeoutError(f"the clients have not logged in within {LOGIN_S} s")
+
+    def lead_in(self) -> None:
+        self.began_s, self._totals = self._fleet.now + LEAD_S, self._read_totals()
+        print(HEADER, file=sys.stderr)
+        self._offer(Phase(LOW, LEAD_S), -1)
+
+    def follow_shape(self) -> None:
+        for number, phase in enumerate(self._case.phases):
+            self._offer(phase, number)
+        end_s = self._fleet.now + 1
+        while self._fleet.now < end_s:  # the last second's readings need time to arrive, under the same load
+            self._fleet.offer(phase.load * self._case.capacity, self._turn())
+        self._fleet.discard_unsent()
+        while self._fleet.now < end_s + DRAIN_S and not self._fleet.is_settled():
+            self._turn()
+
+    def _offer(self, phase: Phase, number: int) -> None:
+        fleet, first_s, held_s = self._fleet, len(self.rows) - LEAD_S, 0
+        fleet.begin(phase.event)
+        for second in range(first_s + 1, first_s + phase.seconds + 1):
+            while (now_s := fleet.now - self.began_s) < second:
+                risen = min((now_s - first_s) / phase.ramp_s, 1) if phase.ramp_s else 1
+                fleet.offer((LOW + risen * (phase.load - LOW)) * self._case.capacity, self._turn())
+            row = self._record(second, number)
+            is_settled = not has_backlog(row) and (row["p99_ms"] or OBJECTIVE_MS) < OBJECTIVE_MS
+            holds = {"settled": is_settled and risen == 1, "shrunk": row["workers"] <= 2}
+            held_s = held_s + 1 if holds.get(phase.until) else 0
+            if held_s > phase.hold_s:
+                return
+
+    def _turn(self) -> float:
+        """Wait for the next turn, handle what has arrived, and return the time since the last turn."""
+        time.sleep(max(self._fleet.now + TURN_S - time.monotonic(), 0))
+        before_s, self._fleet.now = self._fleet.now, time.monotonic()
+        self._longest_turn_s = max(self._longest_turn_s, self._clock.turned(self._fleet.now, self._sample["workers"]))
+        self._fleet.receive()
+        return self._fleet.now - before_s
+
+    def _read_totals(self) -> dict[str, float]:
+        return {**self._fleet.totals(), "lost_s": self._clock.lost_s}
+
+    def _record(self, second: int, phase: int) -> Row:
+        fleet, before, self._totals = self._fleet, self._totals, self._read_totals()
+        while line := self._samples.readline():
+            self._sample = json.loads(line)
+        row = self._sample | {key: total - before[key] for key, total in self._totals.items()}
+        row |= {"s": second, "phase": phase, "backlog": fleet.backlog(), "factor": round(self._clock.factor, 1)}
+        row |= {"p99_ms": quantile_ms(fleet.latencies_s, 0.99), "alarm_ms": quantile_ms(fleet.alarms_s, 1)}
+        row["turn_ms"], self._longest_turn_s = round(1e3 * self._longest_turn_s), 0.0
+        del fleet.latencies_s[:], fleet.alarms_s[:]
+        self.rows.append(row)
+        print(line_of(row), file=sys.stderr)
+        return row
+
+    def result(self) -> dict[str, Any]:
+        """Add the latencies by the second in which the readings were due to the timeline, and summarise it."""
+        readings, alarms = self._fleet.latencies()
+        ends_s = [self.began_s + row["s"] for row in self.rows]
+        quantiles = readings.quantiles_ms(ends_s, 0.99), alarms.quantiles_ms(ends_s, 1)
+        for row, p99_ms, alarm_ms in zip(self.rows, *quantiles, strict=True):
+            row |= {"due_p99_ms": p99_ms, "due_alarm_ms": alarm_ms}
+        return {
+            "case": self._case,
+            "summary": summary_of(self.rows, self._case.devices),
+            "ledger": self._fleet.ledger(),
+            "first_workers": self.first_workers,
+            "rows": self.rows,
+        }
+
+
+def _operations(folder: Path, began_unix_s: float) -> list[dict[str, Any]]:
+    """Return the cluster's operations, with their times since the start of the shape."""
+    path = folder / "operations.json"
+    return [
+        {
+            "at_s": round(one["started_ms"] / 1e3 - began_unix_s, 1),
+            "took_s": round(one["duration_ms"] / 1e3, 1),
+            "connection_points": len(one["wanted"]["connection_point"]),
+            "state": one["state"],
+            "cause": one["reason"] or one.get("cause"),
+        }
+        for one in (json.loads(path.read_text()) if path.exists() else ())
+    ]
+
+
+async def run(folder: Path) -> None:
+    case, clock = msgspec.json.decode((folder / "case.json").read_bytes(), type=Case), Clock()
+    slowed = {"LD_PRELOAD": os.environ.pop("LD_PRELOAD")}  # Ray's own processes and the launcher keep the real time
+    os.environ["PYTHONPATH"] = str(HERE / "site")
+    (data := folder / "data").mkdir()
+    async with one_machine(case, data) as deployment:
+        (folder / "broker.log").hardlink_to(data / "stderr")
+        command, place = (
+            [sys.executable, "-P", HERE / "watcher.py", deployment.config, folder],
+            inside(Path(case.checkout)),
+        )
+        place["env"] |= slowed
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **place) as watcher:
+            assert watcher.stdin is not None
+            assert watcher.stdout is not None
+            try:
+                trial = Trial(case, Fleet(deployment.mqtt, case.devices), clock, watcher.stdout)
+                gc.disable()
+                trial.log_in()
+                trial.lead_in()
+                os.write(watcher.stdin.fileno(), b"resume\n")
+                trial.follow_shape()
+                watcher.stdin.close()
+                watcher.wait()
+            finally:
+                clock.set(FACTOR_MIN)
+    result = trial.result() | {"operations": _operations(folder, trial.began_s + time.time() - time.monotonic())}
+    (folder / "result.json").write_bytes(msgspec.json.encode(result))
+    shutil.rmtree(data)
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # stops the cluster
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    asyncio.run(run(Path(sys.argv[1])))
