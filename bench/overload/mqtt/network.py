@@ -89,12 +89,14 @@ async def call(workers: Workers, name: str, method: str, *arguments: Any) -> Any
 class BufferedSocket:
     """A non-blocking socket whose `sendall` keeps what the kernel does not accept."""
 
-    def __init__(self, network: Network, send_buffer_bytes: int | None) -> None:
+    def __init__(self, network: Network, send_buffer_bytes: int | None, source_host: str | None = None) -> None:
         self.tcp, self._epoll, self.unsent = socket.socket(), network.epoll, b""
         self.tcp.setblocking(False)
         self.tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if send_buffer_bytes:
             self.tcp.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, send_buffer_bytes)
+        if source_host:
+            self.tcp.bind((source_host, 0))
         self.tcp.connect_ex((network.address.host, network.address.port))
         self._epoll.register(self.tcp, select.EPOLLIN)
         self.recv = self.tcp.recv
@@ -125,6 +127,7 @@ class Client:
 
     keep_alive_s = 60
     send_buffer_bytes: int | None = None
+    source_host: str | None = None
 
     def __init__(self, network: Network, name: str) -> None:
         self.network, self.name = network, name
@@ -133,7 +136,7 @@ class Client:
         self.sent_at = 0.0
 
     def connect(self) -> None:
-        self.socket, self._rest = BufferedSocket(self.network, self.send_buffer_bytes), b""
+        self.socket, self._rest = BufferedSocket(self.network, self.send_buffer_bytes, self.source_host), b""
         tls = self.network.tls
         self._stream = TlsConnection(cast(socket.socket, self.socket), tls) if tls else self.socket
         self.network.clients[self.socket.tcp.fileno()] = self
