@@ -16,7 +16,8 @@ time to spare makes them shorter.
 
 In an overloaded process, a turn that served every socket could take seconds. So once a turn has enough work, the
 publications of busy MQTT clients wait in the backlog (`backlog.py`), and each batch takes only some of them. Everything
-else goes first: acknowledgements, pings, logins, and a short message of a client that has been silent.
+else goes first: acknowledgements, pings, logins, and a short message of a client that has been silent. A client that
+was silent only because it waited for its PUBACK is busy: in a large fleet, that wait alone takes a second.
 """
 
 from __future__ import annotations
@@ -73,6 +74,8 @@ BACKLOG_PAUSE_US = 60_000
 """How long the backlog waits for deliveries at most, because other processes can keep those coming."""
 LIGHT_PACKETS, LIGHT_US_MAX = 4, 1_000_000
 """A small read with this many packets skips the backlog if its client was silent for as long as the others wait."""
+REPLY_US = 250_000
+"""A publication within this time of the last write to its client has waited for that write, as for a PUBACK."""
 
 
 class Pace(Enum):
@@ -93,7 +96,7 @@ class Gathering:
         self.awaited: Mapping[int, object] = {}
         """The connections of the subscribers whose acknowledgements the state machine waits for."""
         self.has_undelivered: Callable[[], bool] = lambda: False
-        """Returns whether this process is behind with what it has accepted. The backlog then waits."""
+        """Returns whether this process is behind with what it has accepted, or is moving clients. The backlog waits."""
         self._taken_us = 0  # when the backlog was last served
         self._waiting_bytes = 0  # what has been added to `_waiting` since the last batch
         self._backlog_bytes = TURN_BYTES  # the size of a batch from the backlog
@@ -105,6 +108,7 @@ class Gathering:
         self._waiting: dict[int, ClientBytes] = {}  # the delayed reads by connection, oldest first
         self._heard_us: dict[int, int] = {}
         """Time of each connection's last read, or of its last turn in the backlog."""
+        self._written_us: dict[int, int] = {}  # the time of each connection's last write while the process is saturated
         self._was_sporadic: set[int] = set()
         """The connections whose last read was sporadic and delayed."""
         self._timer: asyncio.Handle | None = None
@@ -137,9 +141,10 @@ class Gathering:
             return True
         if (
             self.backlog.reads
+            or len(self._waiting) > SATURATED_READS_MAX // 2
             or self._waiting_bytes > self._scale * TURN_BYTES
             or now_us - self.turn_began_us > self.backlog_us
-        ) and (is_mqtt and self._is_heavy(data, silent_us)):
+        ) and (is_mqtt and self._is_heavy(read, silent_us)):
             if connection in self._waiting:
                 self.backlog.add(self._waiting.pop(connection))
             self.backlog.add(read)
@@ -172,13 +177,15 @@ class Gathering:
             self._dispatch_soon()
         return True
 
-    def _is_heavy(self, data: bytes, silent_us: int) -> bool:
+    def _is_heavy(self, read: ClientBytes, silent_us: int) -> bool:
         """Return whether an MQTT read is part of a stream of publications. It may begin in the middle of a packet."""
+        connection, data, now_us = read
         kind, first_bytes = data[0] & 0xF0, int.from_bytes(data[1:2]) + 2
         if first_bytes >= 130:  # the packet's length has a second byte
             first_bytes += 128 * (int.from_bytes(data[2:3]) - 1)
         if len(data) <= SMALL_BYTES:
-            return kind in (PUBLISH, PUBREL) and (len(data) > LIGHT_PACKETS * first_bytes or silent_us < self._light_us)
+            is_eager = silent_us < self._light_us or now_us - self._written_us.get(connection, 0) < REPLY_US
+            return kind in (PUBLISH, PUBREL) and (is_eager or len(data) > LIGHT_PACKETS * first_bytes)
         if kind == CONNECT:
             return b"MQ" not in data[:9]
         return not (kind in (PUBACK, PUBREC, PUBCOMP) and first_bytes <= 6)
@@ -209,6 +216,8 @@ class Gathering:
 
     def write_polled(self, out: dict[int, list[bytes]]) -> dict[int, list[bytes]]:
         """Write to those of the connections whose sockets are polled, and return what the event loop must write."""
+        if self.pace is Pace.SATURATED or self.backlog.reads:
+            self._written_us |= dict.fromkeys(out, time_ns() // 1000)
         return self._polled.write(out) if self._polled else out
 
     def held_bytes(self, connection: int) -> int:
@@ -317,6 +326,7 @@ class Gathering:
         if self._polled is not None:
             self._polled.closed(connection)
         self._heard_us.pop(connection, None)
+        self._written_us.pop(connection, None)
         self._was_sporadic.discard(connection)
         self._pass_on(connection)
 

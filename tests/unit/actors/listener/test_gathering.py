@@ -236,6 +236,16 @@ async def test_light_clients_overtake_the_backlog(monkeypatch, number, data):
 
 
 @simulated
+async def test_a_client_that_was_silent_only_until_its_puback_does_not_overtake_the_backlog(monkeypatch):
+    process = Overloaded(monkeypatch)
+    process.gathering.write_polled({100: [b"\x40\2\0\1"]})
+    process.gathering.take(ClientBytes(100, b"\x32 the next of many", NOW_US))
+    assert list(process.gathering.backlog.reads)[-1] == 100
+    await asyncio.sleep(0.001)
+    assert process.bytes_of(100) == b"\x32 the next of many"
+
+
+@simulated
 async def test_the_backlog_waits_for_deliveries_but_not_for_ever(monkeypatch):
     process = Overloaded(monkeypatch)
     process.gathering.has_undelivered = lambda: True
