@@ -39,10 +39,10 @@ import msgspec
 from autoscaler.decision import Decision, Estimate, LayerDecision, Stage
 from autoscaler.grid import Bounds, Grid, Ladder, grid_of
 from autoscaler.inputs.history import History
-from autoscaler.inputs.signals import LAYERS, WORKER, Signals
+from autoscaler.inputs.signals import LAYERS, WORKER, Signals, by_load
 from autoscaler.model.fitted import FittedCapacity
 from autoscaler.periods import excluded, period_of
-from autoscaler.policy import LayerPolicy, ScalingPolicy, Slo, SplitMerge
+from autoscaler.policy import LayerPolicy, Load, ScalingPolicy, Slo, SplitMerge
 from autoscaler.stages.burn import Level, Watch
 from autoscaler.stages.effectiveness import Effectiveness
 from autoscaler.stages.forecast import PolicyForecast
@@ -55,6 +55,7 @@ from autoscaler.stages.shortage import Shortage, count_unplaced
 from autoscaler.stages.triggers import Scene, incurable_causes
 from autoscaler.workers import worker_decision, worker_policy, worker_signals
 from cluster.messages import CONNECTION_POINT, MATCHER
+from cluster.metrics.load import DRAINING
 
 HORIZON_S = 30.0
 """How far ahead to forecast the load until the duration of a resize has been measured."""
@@ -98,6 +99,9 @@ class Decider:
         self._watches = {one.name: Watch(one) for one in policy.slo}
         peaks = Peaks(policy.guards.hold_peaks_s)
         layers = _layers_of(policy)
+        loaded = [layer for layer, one in layers.items() if any(isinstance(kind, Load) for kind in one.triggers)]
+        self._by_load = LAYERS if loaded and self.scales_workers else loaded
+        """The layers for which all stages see the load instead of the busy time."""
         self._rise = Rise(policy.scale_down_window_s, policy.look_back_period_s)
         self._layers = {layer: LayerMachine(layer, one, policy, peaks, self._rise) for layer, one in layers.items()}
         self._shortage = Shortage(layers, policy, self._rise) if grow else None
@@ -117,7 +121,8 @@ class Decider:
         old, new = former.policy, self.policy
         self.effectiveness.blocks.update(former.effectiveness.blocks)
         self._resize_durations_s, self._had_transition = former._resize_durations_s, True
-        if old.capacity == new.capacity and former.scales_workers == self.scales_workers:
+        has_same_signals = (former.scales_workers, former._by_load) == (self.scales_workers, self._by_load)
+        if old.capacity == new.capacity and has_same_signals:
             self._capacity = former._capacity
         if all(getattr(old, key) == getattr(new, key) for key in ("forecast", "timezone", "look_back_period_s")):
             self._forecast = former._forecast
@@ -135,6 +140,7 @@ class Decider:
         """
         self._now_s = now_s = max(now_s, self._now_s)
         clock_s = now_s if clock_s is None else clock_s
+        signals = by_load(signals, self._by_load)
         signals = worker_signals(signals) if self.scales_workers else signals
         held = self._collect(now_s, signals)
         elapsed_s = None if self._evaluated_s is None else now_s - self._evaluated_s
@@ -174,6 +180,9 @@ class Decider:
         if left > 1e-6:
             self._clear_measurements()
             return f"warm-up, {left:.0f} s left"
+        if self._by_load and signals.saturation == DRAINING:  # these latencies are due to the former size
+            for watch in self._watches.values():
+                watch.unsettled()
         self._history.add(now_s, signals)
         self._capacity.observe(now_s, signals)
         if self.mode == "manual":

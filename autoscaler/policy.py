@@ -138,6 +138,18 @@ class Utilization(Settings, frozen=True, tag_field="type", tag="utilization"):
     max: Share | None = None
 
 
+class Load(Utilization, frozen=True, tag="load"):
+    """Like `utilization`, but without the busy time that larger batches would save. The layer's other triggers follow.
+
+    Saturated workers or connection points hide their demand. They keep their number while that may be a spike, and
+    then grow to eight, or to twice as many, in one step.
+
+    target: the desired load of a slice or worker, as a fraction of its capacity.
+    min: the load below which the layer shrinks. Defaults to target * (1 - tolerance.down).
+    max: the load above which the layer grows. Defaults to target * (1 + tolerance.up).
+    """
+
+
 class Slo(Settings, frozen=True, tag_field="type", tag="slo"):
     """Adds a slice while the named objective's burn rate alert fires and this layer is the bottleneck.
 
@@ -219,7 +231,7 @@ class Ratio(Settings, frozen=True, tag_field="type", tag="ratio"):
     one_per: Annotated[float, Meta(gt=0)]
 
 
-Trigger = Utilization | Slo | Queue | SplitMerge | MemoryUse | ConnectionCount | Ratio
+Trigger = Load | Utilization | Slo | Queue | SplitMerge | MemoryUse | ConnectionCount | Ratio
 
 
 # --- layers -----------------------------------------------------------------------------------------------------------

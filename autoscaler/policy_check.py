@@ -12,6 +12,7 @@ from autoscaler.periods import period_of
 from autoscaler.policy import (
     ConnectionCount,
     LayerPolicy,
+    Load,
     MatcherPolicy,
     MemoryUse,
     Ratio,
@@ -98,11 +99,13 @@ def _layer(policy: ScalingPolicy, layer: str, one: LayerPolicy) -> Found:
         for key, text in _trigger(policy, layer, trigger):
             yield (*path, "triggers", place, key), text
     kinds = [type(trigger) for trigger in one.triggers]
+    if Load in kinds and Utilization in kinds:
+        yield (*path, "triggers", kinds.index(Load)), "load replaces utilization; name one of them"
     for place, kind in enumerate(kinds):
-        if kind in (Utilization, SplitMerge) and kind in kinds[:place]:
+        if kind in (Load, Utilization, SplitMerge) and kind in kinds[:place]:
             yield (*path, "triggers", place), f"a second {kind.__struct_config__.tag}; one is allowed"
     if all(isinstance(trigger, Slo) for trigger in one.triggers) and one.max_replicas > one.min_replicas:
-        yield (*path, "triggers"), "an slo trigger alone never scales in; add another, such as utilization"
+        yield (*path, "triggers"), "an slo trigger alone never scales in; add another, such as load"
 
 
 def _grid(one: MatcherPolicy) -> Found:

@@ -18,6 +18,7 @@ from actors.monitoring.status_text import (
     copied_grid,
     grid_change,
     grid_words,
+    load_in,
     reason_of,
     shared_processes,
     use_of,
@@ -66,7 +67,7 @@ class _Row:
 
     @property
     def use(self) -> float:
-        return self.metrics.get("useful_share") or 0.0
+        return load_in(self.metrics) or 0.0
 
 
 @dataclass(frozen=True)
@@ -138,6 +139,9 @@ def _summary(view: TopView, width: int) -> list[list[Segment]]:
         waits = {"PUBACK": measures.get("publish_ack_ms"), "queue age": measures.get("queue_age_ms")}
         if parts := [f"{name} {_quantiles(one)}" for name, one in waits.items() if one and one["count"]]:
             lines.append([(GAP.join(parts), "")])
+    if (load := status.get("load")) and load["capacity_per_s"]:
+        text = f"load {load['share']:.0%} of about {rate(load['capacity_per_s'])} publications/s"
+        lines.append([(text + (", saturated" if load["saturation"] else ""), _use_style(load["share"]))])
     if grid := copied_grid(status):
         lines.append([(f"matchers: {grid_words(grid)}", "")])
     processes = shared_processes(status)
@@ -222,7 +226,7 @@ def _layer_summary(rows: list[_Row], shown: int) -> _Row:
         values = [value for value in (row.metrics.get(name) for row in rows) if value is not None]
         if not values:
             measures[name] = None
-        elif name == "useful_share":
+        elif name in ("useful_share", "load_share"):
             measures[name] = max(values)
         elif first.layer == MATCHER and name == "publications_per_s":  # every partition receives all publications
             measures[name] = max(sum(copies) for copies in _by_partition(rows, name))
@@ -280,7 +284,7 @@ def _state(row: _Row) -> Segment:
 
 
 def _share(row: _Row) -> Segment:
-    share = row.metrics.get("useful_share")
+    share = load_in(row.metrics)
     return "-" if share is None else f"{share:.0%}", _use_style(row.use)
 
 

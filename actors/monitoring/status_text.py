@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.helpers.quantities import plural
-from cluster.messages.documents import ClusterStatus, MatcherGrid, MemberStatus, OperationStatus
+from cluster.messages.documents import ClusterStatus, Document, MatcherGrid, MemberStatus, OperationStatus
 
 BUSY, OVERLOADED = 0.7, 0.85
 """Utilisation thresholds for yellow and red. They match the dashboards and the KittiwakeSliceBusy alert."""
@@ -41,12 +41,18 @@ def shared_processes(status: ClusterStatus) -> list[list[MemberStatus]]:
 
 
 def use_of(slices: list[MemberStatus]) -> float:
-    """Return the utilisation of a shared process, whose slices take turns on one thread."""
-    return min(sum(one.get("measures", {}).get("useful_share") or 0.0 for one in slices), 1.0)
+    """Return the load of a shared process, whose slices take turns on one thread."""
+    return min(sum(load_in(one.get("measures", {})) or 0.0 for one in slices), 1.0)
+
+
+def load_in(measures: Document) -> float | None:
+    """Return the load in a slice's measures. A running cluster of an earlier release has only the busy time."""
+    load: float | None = measures.get("load_share", measures.get("useful_share"))
+    return load
 
 
 def worker_uses(status: ClusterStatus) -> dict[int, float]:
-    """Return the utilisation of each worker by its number."""
+    """Return the load of each worker by its number."""
     return {slices[0]["worker"]: use_of(slices) for slices in shared_processes(status) if "worker" in slices[0]}
 
 

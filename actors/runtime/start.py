@@ -312,7 +312,9 @@ async def start_role(
             shell.clients.descriptors_max = point.parts.connections.descriptors_max
             prompt, gathering = point.parts.prompt_subscribers, shell.clients.gathering
             gathering.awaited = prompt.awaited
-            gathering.has_undelivered = lambda: bool(handover and handover.due) or prompt.needs_cpu
+            moves = point.parts.client_moves  # a batch takes ten turns, and brings more relief than the backlog
+            gathering.has_undelivered = lambda: bool(handover and handover.due) or prompt.needs_cpu or moves.is_busy
+            point.parts.shedding.unread = gathering.backlog.reads.keys()
             shell.clients.waiting_fill = point.parts.connections.waiting_fill
             await shell.clients.configure(config.client_port, secret)
             if shell.clients.is_shared:

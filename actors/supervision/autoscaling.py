@@ -119,7 +119,8 @@ class Autoscaling:
 
     def _report_policy(self) -> None:
         """Report whether the policy scales workers, and its fewest connection points, of which the status warns."""
-        self._machine.policy_scales_workers = self.policy.layers.worker is not None
+        workers = self.policy.layers.worker
+        self._machine.policy_workers_max = 0 if workers is None else workers.max_replicas
         if self._machine.reloads.config.is_detached:
             points = self.policy.layers.connection_point or self.policy.layers.worker
             self._machine.environment["connection_points_min"] = None if points is None else points.min_replicas

@@ -152,6 +152,11 @@ class History:
         """Whether clients were being moved in the look-back period, so that its averages show an outdated spread."""
         return any(one.signals.rebalancing for one in self._recent())
 
+    @property
+    def was_saturated(self) -> bool:
+        """Whether the look-back period includes saturation, so that its averages include the work on a backlog."""
+        return any(one.signals.saturation for one in self._recent())
+
     def processed(self, layer: str) -> float | None:
         """Return a layer's throughput in publications per second, or None unless all its processes reported.
 

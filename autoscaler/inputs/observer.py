@@ -29,7 +29,7 @@ from autoscaler.inputs.signals import (
 )
 from cluster.health.verdict import NOTICED_SOCKET_WAIT_US
 from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Report
-from cluster.metrics.aggregates import PROCESSED_COUNTERS, backlogs, load_of, rate
+from cluster.metrics.aggregates import PROCESSED_COUNTERS, backlogs, busy_of, rate
 from cluster.metrics.observed import Observed
 
 STALE = 3.0
@@ -96,6 +96,7 @@ class Observer:
             sizes=dict(observed.sizes),
             transition=observed.changing,
             rebalancing=observed.rebalancing,
+            saturation=observed.saturation,
             placeable=placeable,
             cores=None if cores is None else sum(cores.values()),
             nodes=self._nodes(observed, slices, cores or {}),
@@ -152,6 +153,7 @@ class Observer:
                     backlog_bytes=size,
                     rss_bytes=(latest.signals.rss_bytes or 0) // observed.slices[peer].in_process or None,
                     partition=partitions.get(peer),
+                    process_load=observed.slices[peer].process_load,
                 )
             )
         return self._with_process_shares(observed, slices)
@@ -209,7 +211,7 @@ def _signals_of(peer: Peer, earlier: Report | None, report: Report) -> SliceSign
     return SliceSignals(
         layer=peer.layer,
         slot=peer.slot,
-        useful_share=load_of((earlier, report)),
+        useful_share=busy_of((earlier, report)),
         match_ms=_match_times(earlier, report) if peer.layer == MATCHER else None,
         publications_per_s=rate((earlier, report), *PROCESSED_COUNTERS[peer.layer]),
         notifications_per_s=rate((earlier, report), "notifications") if sends_notifications else None,

@@ -73,6 +73,8 @@ SCHEMA: Final = pa.schema(
         ("rebalancing", pa.bool_()),
         ("publish_ack_counts", pa.list_(pa.int64())),
         ("queue_age_counts", pa.list_(pa.int64())),
+        ("process_load", pa.float64()),
+        ("saturation", pa.string()),
     ],
     metadata={"kittiwake.recording": str(VERSION), "kittiwake.delay_bounds_ms": json.dumps(DELAY_BOUNDS_MS)},
 )
@@ -81,7 +83,7 @@ _OF_NODE: Final = ("host", "cores", "busy", "slices")
 
 LATER: Final = (
     *("cores", "partition", "changes_per_s", "divided_per_s", "process_share"),
-    *("mqtt_per_s", "write_ms", "rebalancing", "publish_ack_counts", "queue_age_counts"),
+    *("mqtt_per_s", "write_ms", "rebalancing", "publish_ack_counts", "queue_age_counts", "process_load", "saturation"),
     *(f"node_{name}" for name in _OF_NODE),
 )
 """Columns that older recordings may lack."""
@@ -101,6 +103,7 @@ _OF_SLICE: Final = (
     "mqtt_per_s",
     "write_ms",
     "process_share",
+    "process_load",
 )
 
 Row = dict[str, Any]
@@ -126,6 +129,7 @@ def rows_of(at_s: float, signals: Signals) -> Iterator[Row]:
         "notifications_per_s": signals.notifications_per_s,
         **{f"size_{layer}": signals.sizes[layer] for layer in LAYERS},
         "rebalancing": signals.rebalancing,
+        "saturation": signals.saturation,
         "delay_counts": signals.delay,
         "publish_ack_counts": signals.publish_ack,
         "queue_age_counts": signals.queue_age,
@@ -189,6 +193,7 @@ def intervals_of(rows: Iterable[Row], name: str) -> Iterator[tuple[float, Signal
                 sizes=sizes,
                 transition=bool(cluster["transition"]),
                 rebalancing=bool(cluster.get("rebalancing")),
+                saturation=cluster.get("saturation") or "",
                 placeable=cluster["placeable"],
                 cores=cluster.get("cores"),
                 nodes=tuple(_nodes(cluster, name, at_s)),

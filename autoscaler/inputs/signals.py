@@ -9,7 +9,7 @@ the last count is the overflow bucket.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -56,6 +56,8 @@ class SliceSignals(msgspec.Struct, frozen=True, kw_only=True):
     """The busy fraction (0 to 1): the time for which the event loop does not sleep."""
     process_share: float | None = None
     """The busy fraction of the slice's process, if it shares that process with other slices."""
+    process_load: float | None = None
+    """The load of the slice's process (`cluster/metrics/load.py`), which is its busy fraction at most."""
     backlog_messages: int | None = None
     """Publications or match results queued on the links into this process at the interval's end."""
     backlog_bytes: int | None = None
@@ -100,6 +102,8 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a scale, replace or recovery operation ran at any time in the interval."""
     rebalancing: bool = False
     """Whether clients are being moved to even out the load of the connection points."""
+    saturation: str = ""
+    """The state of saturation (`cluster/coordinator/demand.py`)."""
     placeable: int | None = None
     """How many more broker processes the Ray cluster has room for.
 
@@ -163,6 +167,18 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
     def _once(self, value: Callable[[SliceSignals], float | None]) -> float | None:
         known = [[found for one in copies if (found := value(one)) is not None] for copies in self.partitions]
         return sum(map(max, known)) if known and all(known) else None
+
+
+def by_load(signals: Signals, layers: Collection[str]) -> Signals:
+    """Return the signals with these layers' busy time reduced to their load, where that is known."""
+
+    def reduced(one: SliceSignals) -> SliceSignals:
+        if one.layer not in layers or one.process_load is None or not one.useful_share:
+            return one
+        share = one.useful_share * one.process_load / (one.process_share or one.useful_share)
+        return msgspec.structs.replace(one, useful_share=share, process_share=one.process_share and one.process_load)
+
+    return msgspec.structs.replace(signals, slices=tuple(map(reduced, signals.slices))) if layers else signals
 
 
 def added(histograms: Iterable[Histogram | None]) -> Histogram | None:

@@ -28,6 +28,7 @@ from autoscaler.model.fitted import FittedCapacity
 from autoscaler.policy import (
     ConnectionCount,
     LayerPolicy,
+    Load,
     MemoryUse,
     Queue,
     Ratio,
@@ -38,6 +39,7 @@ from autoscaler.policy import (
 )
 from autoscaler.stages.burn import PUBACK, QUEUES, ROUTING, Level
 from cluster.messages import CONNECTION_POINT, MATCHER
+from cluster.metrics.load import BRIEF, LASTING, LOADED, leap
 
 OF_LOAD = (Utilization, Slo, Queue)
 """Triggers that react to load."""
@@ -157,6 +159,9 @@ def propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) -> 
     proposal = _propose(trigger, layer, policy, scene)
     if layer != CONNECTION_POINT or proposal.wanted is None:
         return proposal
+    if isinstance(trigger, Load) and _must_leap(scene):
+        reason = "connection points stay saturated, which hides the demand"
+        return msgspec.structs.replace(proposal, wanted=float(leap(scene.sizes[layer])), reason=reason)
     if isinstance(trigger, OF_LOAD):
         most, why = useful_points(policy, scene)
     elif isinstance(trigger, ConnectionCount) and (why := _empty_point(scene)):
@@ -184,6 +189,11 @@ def _in_processes(partitions: Proposal, grid: Grid) -> Proposal:
     return msgspec.structs.replace(partitions, wanted=float(more.size), reason=f"{partitions.reason}; so {more}")
 
 
+def _must_leap(scene: Scene) -> bool:
+    loads = [one.useful_share or 0.0 for one in scene.history.last.of(CONNECTION_POINT)]
+    return scene.history.last.saturation == LASTING and sum(loads) >= LOADED * len(loads)
+
+
 def useful_points(policy: LayerPolicy, scene: Scene, growth: float = 1.0) -> tuple[int, str]:
     """Return the most connection points worth running, and the reason.
 
@@ -192,9 +202,14 @@ def useful_points(policy: LayerPolicy, scene: Scene, growth: float = 1.0) -> tup
     """
     size = scene.sizes[CONNECTION_POINT]
     trigger = next((one for one in policy.triggers if isinstance(one, Utilization)), None)
+    if isinstance(trigger, Load) and scene.history.was_saturated:
+        may_be_spike = scene.history.last.saturation == BRIEF
+        return size, "the saturation may be a spike" if may_be_spike else "the load includes work on a backlog"
     high = BUSY if trigger is None else band(trigger, policy)[1]
     shares = scene.history.shares(CONNECTION_POINT) or [0.0]
     mean = sum(shares) / len(shares)
+    if isinstance(trigger, Load) and max(shares) * growth <= trigger.target:
+        return size, "more would not lower the latency, because the load is within the target"
     readings = scene.history.sum_of(CONNECTION_POINT, lambda one: one.divided_per_s).value or 0.0
     cores = READING_S * readings * growth  # the CPU load of the divided conditions
     most = size  # how many connection points the divided conditions alone justify
@@ -308,9 +323,10 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
 
     During a surge the latest intervals replace the mean, so that one scale-out suffices.
     """
+    name = "load" if isinstance(trigger, Load) else "utilization"
     busy, all_reported = scene.history.busiest(layer)
     if busy is None:
-        return _missing("utilization", "useful_share")
+        return _missing(name, "useful_share")
     target, surge = trigger.target, scene.history.surge()
     demand = busy * surge
     if surge > 1:
@@ -326,7 +342,7 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
         reason = f"{reason}: within {_percent(use.low)} to {_percent(use.high)}"
         if not use.low <= use.share <= use.high:
             reason = f"{reason} in the long run, {_percent(use.long_run)}"
-        return _guarded("utilization", float(size), size, reason, all_reported)
+        return _guarded(name, float(size), size, reason, all_reported)
     # From here on, the utilisation is the one that is expected once the other layers have their planned sizes.
     demand *= use.share / busy if busy else 1.0
     busy, high = use.share, use.high
@@ -343,7 +359,7 @@ def _utilization(trigger: Utilization, layer: str, policy: LayerPolicy, size: in
         wanted = max(measured, float(sizing.best))
     # Keep the size if the model and the measurements disagree on the direction.
     wanted = max(wanted, float(size)) if busy > high else min(wanted, float(size))
-    return _guarded("utilization", wanted, size, reason, all_reported)
+    return _guarded(name, wanted, size, reason, all_reported)
 
 
 class Use(NamedTuple):

@@ -94,6 +94,9 @@ class ProcessSettings(Settings, frozen=True):
     again when they stay quiet. With a size above 1 in `layers`, `ray.address` or `store.url`, it is the same as
     `separate`, which gives each slice its own process until you scale by workers. `shared` keeps all slices in one
     process.
+    follows: What `busy_cores` is compared with. `load` leaves out the time that larger batches would save. `cpu` is the
+    CPU time, and the number of workers then doubles in each step. The default is `cpu` if the configuration sets
+    `busy_cores` or `split_after_s`, and otherwise `load`.
     busy_cores: The shared process is busy while it uses at least this much of one core. Separate processes are quiet
     while they use less than half of this in total.
     split_after_s: How long the shared process must be busy before it is split or workers are added.
@@ -104,6 +107,13 @@ class ProcessSettings(Settings, frozen=True):
     busy_cores: Annotated[float, Meta(gt=0, le=1)] = 0.8
     split_after_s: Annotated[float, Meta(gt=0, le=86_400)] = 5.0
     merge_after_s: Annotated[float, Meta(gt=0, le=366 * 86_400)] = 600.0
+    follows: Literal["load", "cpu"] | None = None
+
+    @property
+    def follows_load(self) -> bool:
+        usual = ProcessSettings()
+        is_usual = (self.busy_cores, self.split_after_s) == (usual.busy_cores, usual.split_after_s)
+        return is_usual if self.follows is None else self.follows == "load"
 
 
 class ClientLimits(Settings, frozen=True):

@@ -273,13 +273,12 @@ class ConditionKeeper:
         keys = self._divide_keys
         return "folding.divide_keys is null" if keys is None else f"it has fewer than {keys:,} keys"
 
-    def tick(self, *, is_rebalancing: bool) -> None:
-        """Remove shared rules whose lease has expired, and start and divide conditions.
+    def is_dividing(self) -> bool:
+        """Return whether any keys of a divided condition have yet to reach their connection point."""
+        return self._planner.has_work()
 
-        Args:
-            is_rebalancing: Postpone the divisions. Each would keep its donor from moving clients to new connection
-                points, which relieves an overloaded cluster more.
-        """
+    def tick(self) -> None:
+        """Remove shared rules whose lease has expired, and start and divide conditions."""
         now_ms = self._shared.now_ms
         names = [name for name, one in self._list.by_name.items() if one.kind == "shared"]
         # Leases do not expire during a recovery, because a failed connection point cannot renew them.
@@ -291,7 +290,7 @@ class ConditionKeeper:
         self._advance()
         # Once the list is in force, no donor can restart with a division that the list has finished.
         is_due = any(one.parts for one in self._list.by_name.values()) and self._operations.is_settled
-        if is_due and not is_rebalancing and self._is_cluster_ready and self._version_in_force() == self._sent_version:
+        if is_due and self._is_cluster_ready and self._version_in_force() == self._sent_version:
             self._planner.propose()
 
     def _new_part_number(self) -> int:

@@ -85,6 +85,11 @@ class DivisionPlanner:
             self._proposed[condition.generation] = proposal
             shared.out.append(Send(Peer(CONNECTION_POINT, homes[proposal.donor]), proposal))
 
+    def has_work(self) -> bool:
+        slots = self._shared.current_view.connection_points
+        divided = ((one.parts, self._homes(one)) for one in self._shared.stored.conditions.values() if one.parts)
+        return any(homes is None or next_division(parts, homes, slots) for parts, homes in divided)
+
     def _homes(self, definition: Definition) -> dict[int, int] | None:
         """Return the slot of each part, or None while a part is new or migrating."""
         homes = {}

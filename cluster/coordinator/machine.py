@@ -33,6 +33,7 @@ from cluster.coordinator.arrivals import ProcessArrivals
 from cluster.coordinator.attributes import AttributeQueries
 from cluster.coordinator.balancing import Balancing
 from cluster.coordinator.conditions import ConditionKeeper
+from cluster.coordinator.demand import Demand
 from cluster.coordinator.drains import Drains
 from cluster.coordinator.groups import GroupLeases
 from cluster.coordinator.health import HealthWatch
@@ -179,13 +180,16 @@ class Coordinator:
         arrivals = self._arrivals = ProcessArrivals(shared, config, roster, steps, recoveries)
         if cold and shared.view is not None:
             sharing.regroup()
-        self._splitting = Splitting(shared, config, operations, scaling) if sharing.placement == "auto" else None
+        demand = self._demand = Demand(shared)
+        self._splitting = None
+        if sharing.placement == "auto":
+            self._splitting = Splitting(shared, config, operations, scaling, demand)
         self.watcher = SliceWatcher(shared, queries, newcomers, leavers, steps, recoveries, arrivals)
         self._balancing = None if config.store.url is None else Balancing(shared, placement, operations, scaling)
-        self._rebalancing = Rebalancing(shared, config, operations, scaling)
+        self._rebalancing = Rebalancing(shared, config, operations, scaling, demand, conditions.is_dividing)
         self.drains = Drains(shared, config, operations, scaling)
-        self._measures = ClusterMeasures(shared, operations)
-        self._status = StatusDocument(shared, config.name, operations, recoveries, placement)
+        self._measures = ClusterMeasures(shared, operations, demand)
+        self._status = StatusDocument(shared, config.name, operations, recoveries, placement, demand)
         self.sinks = SinkReports(shared, config)
         self.reloads = Reloads(shared, config, roster, conditions)
         self.sinks.stored = lambda: self.groups.stored
@@ -218,8 +222,8 @@ class Coordinator:
         """The pids, hosts and restart counters of the coordinator and its standby. Set by the hosting actor."""
         self.metrics_address = ""
         self.autoscaler: Autoscaler | None = None
-        self.policy_scales_workers = False
-        """Whether the autoscaler decides the number of workers, so that no process is split or merged."""
+        self.policy_workers_max = 0
+        """The most workers if the autoscaler decides their number, so that no process is split or merged, or else 0."""
         self.resources: Resources | None = None
         """Set by the actor that hosts the coordinator. Without it, no workers are added automatically."""
 
@@ -256,7 +260,13 @@ class Coordinator:
     @property
     def workers_expected(self) -> int:
         """The number of further workers that the load will probably need soon, so that their processes can start."""
-        return int(any(self.health.slowing.gauges()[f"slowed_by_{limit}"] for limit in ("process",)))
+        if not (wanted := self._demand.workers_soon()):
+            return 0
+        most = self.policy_workers_max
+        if self._splitting is not None and self.resources is not None:
+            fitting = self._splitting.workers_possible(self.resources, by_policy=self.autoscaler is not None)
+            most = min(most, fitting) if self.autoscaler is not None else fitting
+        return max(min(wanted, most) - len(self._shared.current_view.connection_points), 0)
 
     def spares_on(self, machines: int) -> int:
         """Return the total number of spare processes that the cluster would keep on this many machines."""
@@ -328,8 +338,9 @@ class Coordinator:
                 if self._balancing is not None:
                     self._balancing.tick()
                 self._logins.tick()
+                self._demand.tick()
                 self._rebalancing.tick()
-                self._conditions.tick(is_rebalancing=self._rebalancing.is_filling)
+                self._conditions.tick()
                 self.groups.tick()
                 self._unread.tick()
                 if self._partition_homes is not None:
@@ -359,7 +370,8 @@ class Coordinator:
                 record.counters = counters
             case Report():
                 record.measured_before, record.measured = record.measured, message
-                if self._splitting is not None and not self.policy_scales_workers:
+                self._demand.reported()
+                if self._splitting is not None and not self.policy_workers_max:
                     resources = self.resources if self.autoscaler is None else None
                     self._splitting.reported(resources, is_rebalancing=self._rebalancing.is_filling)
             case Installed():

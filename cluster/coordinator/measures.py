@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from cluster.coordinator.demand import Demand
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.shared import SharedState
 from cluster.health.verdict import SOCKET_WAIT_GAUGE
@@ -12,7 +13,8 @@ from cluster.metrics.observed import Observed, Slice
 class ClusterMeasures:
     """Derives metrics from the coordinator's state without modifying it."""
 
-    def __init__(self, shared: SharedState, operations: Operations) -> None:
+    def __init__(self, shared: SharedState, operations: Operations, demand: Demand) -> None:
+        self._demand = demand
         self._shared = shared
         self._operations = operations
 
@@ -29,7 +31,8 @@ class ClusterMeasures:
                 sharing = 1 if record is None else len(shared.in_process_of(member.peer))
                 process = record.process if record else ""
                 wait_us = 0 if record is None else record.counters.get(SOCKET_WAIT_GAUGE, 0)
-                slices[member.peer] = Slice(incarnation, measured, member.host, sharing, process, wait_us)
+                load = self._demand.of_process.get(member.peer)
+                slices[member.peer] = Slice(incarnation, measured, member.host, sharing, process, wait_us, load)
         return Observed(
             shared.now_ms,
             0 if view is None else view.epoch,
@@ -38,6 +41,7 @@ class ClusterMeasures:
             slices,
             None if last_done is None else (last_done.number, last_done.duration_ms),
             () if view is None else view.partitions,
+            saturation=self._demand.saturation,
             workers=tuple(shared.workers()),
         )
 

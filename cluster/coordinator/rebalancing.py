@@ -28,6 +28,7 @@ import msgspec
 
 from cluster.config import Config
 from cluster.coordinator.budgets import QUOTAS, RULES
+from cluster.coordinator.demand import Demand
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
@@ -36,7 +37,6 @@ from cluster.health.verdict import NEAR_PERCENT
 from cluster.helpers.quantities import plural
 from cluster.messages import CONNECTION_POINT, Log, Peer, Report, Send
 from cluster.messages.rebalancing import ChooseClients, ClientsChosen, LoadMeasured, MeasureLoad, Share, ShedClients
-from cluster.metrics.aggregates import load_of
 
 EVEN, UNEVEN, LOPSIDED = 1.07, 1.15, 1.25
 """The multiples of the mean load at which a run ends, a run starts, and the autoscaler should wait for the run."""
@@ -59,6 +59,7 @@ LEVEL_GAP = 0.05  # a plan is complete when all loads differ by at most this fra
 CLIENT_GAP_MAX = 0.6  # a client with more than this fraction of the gap between donor and taker would overshoot
 FIXED_WEIGHT = 0.9  # the fraction of the fixed clients' load that counts towards a hot slot
 HOT_SHARE = 0.8  # the fraction of a hot slot's load that cannot be spread
+HOT_PUBLISHER = 0.25  # a publisher with this fraction of a slot's load may be the cause of its saturation
 BATCH_MAX = 250  # the most clients that a donor moves at once
 ROUNDS_MAX = 8
 STUCK_MS = 60_000
@@ -159,8 +160,18 @@ class Rebalancing:
     `_begin_interval`, `_await_interval`, `_measure`, `_plan`, `_begin_moves`, and `_shed` once per batch.
     """
 
-    def __init__(self, shared: SharedState, config: Config, operations: Operations, scaling: ScaleRequests) -> None:
+    def __init__(
+        self,
+        shared: SharedState,
+        config: Config,
+        operations: Operations,
+        scaling: ScaleRequests,
+        demand: Demand,
+        is_dividing: Callable[[], bool],
+    ) -> None:
         self._shared = shared
+        self._demand = demand
+        self._is_dividing = is_dividing
         self._settings = config.rebalancing
         self._operations = operations
         self._scaling, self._budgets = scaling, scaling.budgets
@@ -215,6 +226,9 @@ class Rebalancing:
             return
         self._awaited.remove(slot)
         if isinstance(reply, LoadMeasured):
+            # Conditions that are being divided spread by themselves. Otherwise their donor would lose all its clients.
+            if reply.divided and self._is_dividing():
+                reply = msgspec.structs.replace(reply, load=reply.load - reply.divided, hottest=reply.hottest_publisher)
             self._measured[slot] = reply
         else:
             self._chosen[slot] = reply
@@ -250,21 +264,16 @@ class Rebalancing:
     def _may_start_run(self) -> bool:
         """Return whether a run may start automatically."""
         shared = self._shared
-        if not self._settings.automatic or len(self._slots) < 2 or shared.now_ms < self._no_run_until_ms:
+        if not self._settings.automatic or not self._slots or shared.now_ms < self._no_run_until_ms:
             return False
-        return len(shared.sessions) >= CLIENTS_MIN or max(self._utilisations().values()) >= BUSY_MIN
+        # A single connection point is measured too, because `Demand` must know whether one publisher is the cause.
+        has_many = len(self._slots) > 1 and len(shared.sessions) >= CLIENTS_MIN
+        return has_many or max(self._utilisations().values()) >= BUSY_MIN
 
     def _utilisations(self) -> dict[int, float]:
-        return {slot: self._utilisation(slot) for slot in self._slots}
-
-    def _utilisation(self, slot: int) -> float:
-        """Return the utilisation of a connection point's process, whose slices take turns on one thread."""
-        load = 0.0
-        for peer in self._shared.in_process_of(Peer(CONNECTION_POINT, slot)):
-            if (record := self._shared.records[peer]).measured is not None:
-                earlier = self._interval_reports.get(peer) or record.measured_before
-                load += load_of((earlier, record.measured)) or 0
-        return min(load, 1)
+        """Return the load of each connection point's process in the measured interval."""
+        load_since, reports = self._demand.load_since, self._interval_reports
+        return {slot: load_since(Peer(CONNECTION_POINT, slot), reports) for slot in self._slots}
 
     def _abandon_round(self) -> None:
         """Abandon the round. A batch in flight ends by itself."""
@@ -292,7 +301,7 @@ class Rebalancing:
         if self._is_result_awaited() or self._may_start_run():
             self._measure(self._await_interval)
         else:
-            self._busy_since_ms = {}
+            self._busy_since_ms, self._demand.hot_slots = {}, ()
 
     def _await_interval(self) -> None:
         self._interval_reports = {peer: record.measured for peer, record in self._shared.records.items()}
@@ -352,7 +361,8 @@ class Rebalancing:
 
     def _plan(self, *, is_confirmed: bool = False) -> None:
         """Act on a measurement: measure again, end the run, or ask the donors to choose clients."""
-        busy = self._utilisations()
+        busy, measured = self._utilisations(), self._measured.items()
+        self._demand.hot_slots = [slot for slot, one in measured if one.hottest_publisher > HOT_PUBLISHER * one.load]
         if self._replace_overloaded(busy):
             self._abandon_round()
             return
@@ -360,7 +370,7 @@ class Rebalancing:
         for slots in self._machines() if self._shared.now_ms < self._no_crossing_until_ms else [self._slots]:
             shares = plan_filling({slot: self._measured[slot] for slot in slots}) | shares
         self._is_lopsided = bool(self._shares(busy, LOPSIDED))
-        is_confirmed |= max(busy.values()) > BACKLOGGED and min(busy.values()) < BUSY_MIN
+        is_confirmed |= (max(busy.values()) > BACKLOGGED or self._demand.is_saturated) and min(busy.values()) < BUSY_MIN
         if not self._is_result_awaited():  # between runs, only a lasting overload starts one
             self._overloaded = Counter({slot: self._overloaded[slot] + 1 for slot in shares})
             if not self._may_start_run():

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from cluster.coordinator.demand import Demand
 from cluster.coordinator.operations import Operations
 from cluster.coordinator.placement import Placement, in_flow_order
 from cluster.coordinator.records import SliceRecord, State
@@ -35,7 +36,9 @@ class StatusDocument:
         operations: Operations,
         recoveries: Recoveries,
         placement: Placement,
+        demand: Demand,
     ) -> None:
+        self._demand = demand
         self._shared = shared
         self._name = name
         self._operations = operations
@@ -56,7 +59,8 @@ class StatusDocument:
         for peer in in_flow_order(shared.records):
             row = self._row(peer, shared.records[peer])
             if peer in measures and shared.records[peer].has_joined:
-                row["measures"] = measures[peer]
+                load = self._demand.of_slice.get(peer)
+                row["measures"] = measures[peer] | {"load_share": None if load is None else round(load, 4)}
                 row["totals"] = totals(peer.layer, pairs[peer][1])
             if peer in worker_numbers:
                 row["worker"] = worker_numbers[peer]
@@ -78,6 +82,7 @@ class StatusDocument:
             "operation": None if operation is None else msgspec.to_builtins(self._operations.with_duration(operation)),
             "metrics_address": metrics_address or None,
             "measures": of_cluster(pairs, () if view is None else view.partitions),
+            "load": self._demand.document(),
             "members": members,
             "machines": self._machines(),
         }

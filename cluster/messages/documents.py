@@ -128,6 +128,7 @@ class ClusterStatus(TypedDict):
     operation: OperationStatus | None
     metrics_address: str | None
     measures: Document
+    load: NotRequired[Document]
     members: list[MemberStatus]
     machines: list[MachineStatus]
     coordinator: NotRequired[Document]

@@ -28,6 +28,10 @@ class LoadMeasured(Message, frozen=True, array_like=True, tag=191, gc=False):
     """The standard deviation of `load` if messages arrive at random times."""
     fixed: float = 0
     """The load of the clean MQTT subscribers whose sockets cannot be passed. They move only if this slice leaves."""
+    hottest_publisher: float = 0
+    """Like `hottest`, but among the sessions that mostly publish."""
+    divided: float = 0
+    """The load of the parts of divided conditions."""
 
 
 class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):

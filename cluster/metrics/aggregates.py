@@ -42,8 +42,8 @@ def rate(pair: Pair, *keys: str) -> float | None:
     return grown * 1000 / (report.at_ms - earlier.at_ms)
 
 
-def load_of(pair: Pair) -> float | None:
-    """Return the fraction of the time between two reports that a slice needed for its work, without spare time."""
+def busy_of(pair: Pair) -> float | None:
+    """Return the fraction of the time between two reports for which a slice was busy, without spare time."""
     useful_us = rate(pair, "useful_us")
     return None if useful_us is None else min(max(useful_us - (rate(pair, "spare_us") or 0), 0) / 1e6, 1.0)
 
@@ -65,10 +65,10 @@ def of_slices(pairs: Mapping[Peer, Pair]) -> dict[Peer, dict[str, Any]]:
     rows = {}
     for peer, pair in pairs.items():
         counters = pair[1].counters
-        load = load_of(pair)
+        busy = busy_of(pair)
         messages, size = queued.get(peer, (0, 0))
         rows[peer] = {
-            "useful_share": None if load is None else round(load, 4),
+            "useful_share": None if busy is None else round(busy, 4),
             "publications_per_s": _rounded(rate(pair, *PROCESSED_COUNTERS[peer.layer])),
             "notifications_per_s": _rounded(rate(pair, "notifications")),
             "backlog_messages": messages,

@@ -362,6 +362,11 @@ LOAD = (
         "would be saved at a higher load. The autoscaler and `status` subtract it.",
         "spare_us",
     ),
+    _counter(
+        "events",
+        (*_ALL, COORDINATOR),
+        "Events that a slice has handled, such as a batch of any size. Their fixed cost is busy time, but not load.",
+    ),
     _counter("cpu_seconds", (*_ALL, COORDINATOR), "CPU time of the slice's process, over all threads.", "cpu_us"),
     _gauge("resident_bytes", (*_ALL, COORDINATOR), "Resident memory of the slice's process."),
     _gauge(

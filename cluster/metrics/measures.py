@@ -43,6 +43,7 @@ class Measures:
             Histogram(metric.buckets) if layer in metric.layers else None
             for metric in (DELAY, AGE, MATCH, SUBSCRIBE_ACK)
         )
+        self._events = 0
         self._messages = 0  # counts only messages that carry publications
         self._match_ns: tuple[float, float] | None = None  # min and max per publication in this interval
         self.useful_ns = 0
@@ -82,6 +83,7 @@ class Measures:
     def took(self, event: Event, now_us: int, spent_ns: int, decoding_ns: int = 0) -> None:
         """Record that handling `event` took `spent_ns` and ended at `now_us` (Unix microseconds)."""
         self.useful_ns += spent_ns + decoding_ns
+        self._events += 1
         if type(event) is not Received:
             if type(event) is Stored:
                 self.stored_upto = event.upto
@@ -153,6 +155,7 @@ class Measures:
         totals = {
             "useful_us": self.useful_ns // 1000,
             "spare_us": self.spare_ns // 1000,
+            "events": self._events,
             "cpu_us": self.cpu_us,
             "resident_bytes": self.resident_bytes,
             "messages_taken": self._messages,

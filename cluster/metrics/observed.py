@@ -24,6 +24,8 @@ class Slice:
     """The name of its process, if that is shared."""
     socket_wait_us: int = 0
     """How long the bytes of a device with a backlog wait to be read."""
+    process_load: float | None = None
+    """The load of its whole process (`coordinator/demand.py`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +48,8 @@ class Observed:
     """Whether clients are moving to even out the connection points' load, or are about to after growth."""
     floor: tuple[int, str] = (1, "")
     """The fewest connection points whose limits hold what the present ones hold, and the reason."""
+    saturation: str = ""
+    """The state of saturation (`coordinator/demand.py`)."""
     workers: tuple[tuple[Peer, ...], ...] = ()
     """The slices of each process that has one of every layer, with the connection point first."""
 

@@ -58,16 +58,16 @@ data:
       connection_point:
         min_replicas: 3
         max_replicas: 8
-        triggers: [{type: utilization, target: 0.6}]
+        triggers: [{type: load, target: 0.6}]
       access_point:
         min_replicas: 2
         max_replicas: 8
-        triggers: [{type: utilization, target: 0.6}]
+        triggers: [{type: load, target: 0.6}]
       matcher:
         min_replicas: 2
         max_replicas: 16
-        triggers: [{type: utilization, target: 0.6}]
+        triggers: [{type: load, target: 0.6}]
       exit_point:
         min_replicas: 2
         max_replicas: 8
-        triggers: [{type: utilization, target: 0.6}]
+        triggers: [{type: load, target: 0.6}]

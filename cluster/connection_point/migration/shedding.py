@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict, deque
-from collections.abc import Generator, Iterator
+from collections.abc import Collection, Generator, Iterator
 
 import numpy as np
 
@@ -26,17 +26,13 @@ from cluster.connection_point.state.table import ClientTable
 from cluster.messages import COORDINATOR_PEER, Send
 from cluster.messages.ids import SESSION_MASK
 from cluster.messages.rebalancing import ChooseClients, ClientsChosen, LoadMeasured, MeasureLoad, Share, ShedClients
+from cluster.metrics.load import BATCHED_US, MESSAGE_US, READING_US
 
-MESSAGE_US, BATCHED_US, READING_US = 100, 3, 30
-"""The cost of a publication that arrives alone, of one in an SDK batch, and of a reading in a rule.
-
-These are rounded from the benchmarks. Only their ratios matter.
-"""
 NOTIFICATION = 1 / 3
 """The cost of a notification, in publications. That of a durable session is 1, because it is stored and settled."""
 UNBATCHED_PER_S = 20
 """The rate up to which an SDK client's messages are assumed to travel alone."""
-CONNECTED_US, OFFLINE_US = 5, 1
+CONNECTED_US, OFFLINE_US = 2, 0.4
 """The load of a session without traffic."""
 PER_TICK = 1000  # sessions examined per tick
 BATCH_SUBSCRIPTIONS = 1000
@@ -60,8 +56,11 @@ class Shedding:
         self._out = out
         self._moves = moves
         self.request: Iterator[None] | None = None
+        self.unread: Collection[int] = ()
+        """The connections whose publications wait for their turn, because the process is overloaded."""
         self._keys: list[int] = []
         """The keys of the sessions in the last measurement."""
+        self._backlogged: set[int] = set()  # a copy of `unread` if it had most clients when the choice began
         self._loads = np.zeros(0)
         """The load of each of these sessions."""
         self._chosen: dict[int, deque[int]] = {}
@@ -88,7 +87,9 @@ class Shedding:
     def _measure(self, request: MeasureLoad) -> Iterator[None]:
         sessions = list(self._sessions.values())
         self._keys, self._chosen = [], {}
-        loads, variances, is_fixed = np.zeros((3, len(sessions)))  # each has one entry per session
+        loads, variances, is_fixed, is_publisher, is_part = np.zeros(
+            (5, len(sessions))
+        )  # each has one entry per session
         for first in range(0, len(sessions), PER_TICK):
             if first:
                 yield
@@ -96,16 +97,22 @@ class Shedding:
             batch = sessions[span]
             loads[span], variances[span] = np.transpose([_sample(session, self._clock.now_ms) for session in batch])
             is_fixed[span] = [self._moves.is_unpassable_subscriber(session) for session in batch]
+            is_publisher[span] = [_mostly_publishes(session) for session in batch]
+            is_part[span] = [_is_part(session) for session in batch]
             self._keys += [session.key for session in batch]
         self._loads = loads
         hottest, noise = float(loads.max(initial=0)), math.sqrt(variances.sum())
-        fixed = float((loads * is_fixed).sum())
-        self._reply(LoadMeasured(request.number, len(loads), float(loads.sum()), hottest, noise, fixed))
+        fixed, publisher = float((loads * is_fixed).sum()), float((loads * is_publisher).max(initial=0))
+        total, divided = float(loads.sum()), float((loads * is_part).sum())
+        self._reply(LoadMeasured(request.number, len(loads), total, hottest, noise, fixed, publisher, divided))
 
     def _choose(self, request: ChooseClients) -> Iterator[None]:
         order, reconnects = np.argsort(-self._loads, kind="stable"), 0
-        for share in request.shares:
-            chosen = yield from self._choose_for(share, order.tolist(), share.taker not in request.without_rules)
+        # An overload slows the busy devices to the rate of the quiet ones. But those have no backlog.
+        self._backlogged = set(self.unread) if 2 * len(self.unread) > len(self._sessions) else set()
+        for index, share in enumerate(request.shares):
+            with_rules = share.taker not in request.without_rules
+            chosen = yield from self._choose_for(request.shares[index:], order.tolist(), with_rules)
             if chosen:
                 self._chosen[share.taker] = deque(self._keys[index] for index in chosen)
                 reconnects += sum(map(bool, chosen.values()))  # every disruption but UNNOTICED (0) is a reconnect
@@ -114,8 +121,11 @@ class Shedding:
                 order = order[~np.isin(order, list(chosen))]
         self._reply(ClientsChosen(request.number, self._chosen_counts(), reconnects))
 
-    def _choose_for(self, share: Share, order: list[int], with_rules: bool) -> Generator[None, None, dict[int, int]]:
-        """Choose the sessions for one share. Return the disruption of each, by its index in the measurement."""
+    def _choose_for(
+        self, shares: list[Share], order: list[int], with_rules: bool
+    ) -> Generator[None, None, dict[int, int]]:
+        """Choose the sessions for the first share. Return the disruption of each, by its index in the measurement."""
+        share = shares[0]
         movable: defaultdict[tuple[int, bool, bool, bool], list[int]] = defaultdict(list)  # in the order of the keys
         loads, missing = self._loads.tolist(), share.load
         quiet_load = QUIET * loads[order[len(order) // 2]] if order else 0
@@ -124,14 +134,17 @@ class Shedding:
                 session = self._sessions[self._keys[index] & SESSION_MASK]
                 if with_rules or not session.rule_subscriptions:
                     has_received = session.traffic.durable_sent + session.outbox.flight.sent > 0
-                    is_quiet = disruption > 0 and loads[index] < quiet_load
+                    is_idle = bool(self._backlogged) and not has_received and session.connection not in self._backlogged
+                    is_quiet = disruption > 0 and (loads[index] < quiet_load or is_idle)
                     movable[disruption, is_quiet, session.queue.queued > LONG_QUEUE, has_received].append(index)
             if count % PER_TICK == 0:
                 yield
         chosen: dict[int, int] = {}
         single: dict[int, int] = {}  # the fallback: one session with more load than the share
         for (disruption, *_), indexes in sorted(movable.items()):
-            taken = _cross_section(indexes, loads, missing)
+            # Each taker gets its part of each kind. Otherwise, the last ones would get all the subscribers.
+            part = sum(loads[index] for index in indexes) * share.load / sum(one.load for one in shares)
+            taken = _cross_section(indexes, loads, min(missing, part) if len(indexes) > 2 * len(shares) else missing)
             if (load := sum(loads[index] for index in taken)) > 2 * SLACK * share.load:  # else not worth the moves
                 chosen |= dict.fromkeys(taken, disruption)
                 missing -= load
@@ -148,7 +161,7 @@ class Shedding:
     def _disruption(self, key: int, taker: int) -> int | None:
         session = self._session(key)
         # The division planner spreads the parts of divided conditions, and would undo such a move.
-        if session is None or any(rule.is_part for rule in session.rule_subscriptions.values()):
+        if session is None or _is_part(session):
             return None
         return self._moves.disruption(session, taker)
 
@@ -157,8 +170,11 @@ class Shedding:
         # request is answered without waiting, and repeated.
         batch: list[Session] = []
         # One batch serves several takers, because in an overloaded cluster each batch waits seconds for its barrier.
+        # Each gets its part, so that they log clients in at the same time, and the subscribers of all come last.
+        waiting = sum(len(self._chosen.get(taker, ())) for taker in request.takers) or 1
         for taker, address in () if self._moves.is_busy else request.takers.items():
-            if sessions := self._take_chosen(taker, request.count - len(batch)):
+            count = math.ceil(request.count * len(self._chosen.get(taker, ())) / waiting)
+            if sessions := self._take_chosen(taker, min(count, request.count - len(batch))):
                 self._moves.move(sessions, taker, address)
                 batch += sessions
         until_ms = self._clock.now_ms + WAIT_LIMIT_MS
@@ -199,6 +215,15 @@ def _cross_section(indexes: list[int], loads: list[float], wanted: float) -> lis
             taken.append(index)
             owed, wanted = owed - load, wanted - load
     return taken
+
+
+def _is_part(session: Session) -> bool:
+    return any(rule.is_part for rule in session.rule_subscriptions.values())
+
+
+def _mostly_publishes(session: Session) -> bool:
+    traffic = session.traffic
+    return not session.is_condition and traffic.published > traffic.durable_sent + session.outbox.flight.sent
 
 
 def _sample(session: Session, now_ms: int) -> tuple[float, float]:

@@ -132,7 +132,7 @@ def test_the_balanced_policy_scales_every_layer() -> None:
             "{type: sla, name: delay}",
             15,
             "layers.matcher.triggers[1].type",
-            "write one of connections, memory, queue, ratio, slo, split_merge, utilization",
+            "write one of connections, load, memory, queue, ratio, slo, split_merge, utilization",
         ),
         ("{type: slo, name: delay}", "{name: delay}", 15, "layers.matcher.triggers[1].type", "write one of conn"),
         ("        merge_below_ms: 1.0\n", "", 16, "layers.matcher.triggers[2]", "merge_below_ms is missing"),

@@ -4,6 +4,7 @@ import json
 from datetime import datetime
 
 import pytest
+import yaml
 from click.testing import CliRunner
 from msgspec.structs import replace
 
@@ -17,7 +18,6 @@ from autoscaler.explain import document, text_of
 from autoscaler.inputs.observer import Observer
 from autoscaler.inputs.signals import LAYERS
 from autoscaler.model.fitted import FittedCapacity
-from autoscaler.policy import Slo
 from autoscaler.policy_check import contradictions
 from autoscaler.policy_file import load_policy
 from autoscaler.simulation.replay import fit, replay
@@ -116,12 +116,13 @@ def test_what_workers_cannot_do_is_refused(layers, words):
     assert words in text
 
 
-def test_the_shipped_policy_has_the_rules_of_the_balanced_one():
+def test_the_shipped_policy_has_the_objectives_of_the_balanced_one_and_shows_its_delays():
     own, balanced = (load_policy(ROOT / f"configs/{name}.yaml") for name in ("workers", "autoscaler"))
-    points = balanced.layers.connection_point
-    assert own.layers.worker == replace(points, triggers=(*points.triggers, Slo("delay"), Slo("subscribing")))
+    written = yaml.safe_load((ROOT / "configs/workers.yaml").read_text())["layers"]["worker"]
+    assert {"upscale_delay_s", "downscale_delay_s"} <= written.keys()
+    assert [list(one) for one in written["behavior"].values()] == 2 * [["stabilization_window_s", "policies"]]
     assert replace(own, layers=balanced.layers, metadata=balanced.metadata) == balanced
-    assert "worker: 1 to 8" in summary(own)
+    assert "worker: 1 to 64" in summary(own)
 
 
 @pytest.mark.full

@@ -510,14 +510,39 @@ def test_an_empty_cluster_is_even_and_a_bad_request_is_refused(size):
 
 
 @pytest.mark.usefixtures("_watched")
-def test_divisions_wait_until_the_clients_have_filled_a_new_connection_point(monkeypatch):
-    model, seen = Model(1), []
-    monkeypatch.setattr(
-        model.machine._conditions, "tick", lambda is_rebalancing: seen.append((is_rebalancing, model.counts()))
-    )
+def test_a_condition_that_is_being_divided_does_not_cost_its_donor_the_clients():
+    model = Model(1)
     model.add(200, 1.0)
-    model.run(1)
+    (part,) = model.add(1, 200.0)
+    model.points[0].table.sessions[part].rule_subscriptions = {1: SimpleNamespace(is_part=True)}
+    model.points[0].table.sessions[part].traffic.durable_sent = 1e9
+    model.machine._rebalancing._is_dividing = lambda: True
     model.command("scale", connection_points=2)
     model.run(30)
-    assert (True, [200]) in seen
-    assert seen[-1] == (False, [100, 100])
+    assert sorted(model.counts()) == [100, 101]
+
+
+@pytest.mark.usefixtures("_watched")
+def test_each_taker_gets_its_part_of_the_subscribers_and_gets_them_last():
+    model = Model(1)
+    model.add(800, 1.0, disruption=RESUMES)
+    subscribers = model.add(16, 50.0, disruption=RESUMES)
+    for key in subscribers:
+        model.points[0].table.sessions[key].traffic.durable_sent = 1
+    model.command("scale", connection_points=4)
+    model.run(30)
+    assert sorted(len(one.table.sessions.keys() & subscribers) for one in model.points[1:4]) == [2, 3, 3]
+    assert set(model.moved[:700]).isdisjoint(subscribers)
+
+
+@pytest.mark.usefixtures("_watched")
+def test_in_an_overload_the_devices_without_a_backlog_stay():
+    model = Model(1)
+    keys = model.add(200, 1.0, disruption=RESUMES)
+    for key in keys:
+        model.points[0].table.sessions[key].connection = key
+    model.points[0].shedding.unread = keys[20:]
+    model.command("scale", connection_points=2)
+    model.run(30)
+    assert len(model.moved) == 100
+    assert set(model.moved).isdisjoint(keys[:20])

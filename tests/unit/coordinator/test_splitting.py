@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from autoscaler.inputs.observer import Observer
-from cluster.config import Config, Layers, RaySettings, StoreSettings, config_from
+from cluster.config import Config, Layers, RaySettings, RebalancingSettings, StoreSettings, config_from
 from cluster.config.changes import fingerprints
 from cluster.coordinator.stored_state import StoredState, decode_state
 from cluster.errors import ConfigError
@@ -68,7 +68,7 @@ def test_the_state_of_an_earlier_release_opens():
 
 
 def test_a_load_that_rises_and_falls_splits_and_merges_once():
-    control = cluster()
+    control = cluster(rebalancing=RebalancingSettings(automatic=False))  # these slices do not measure their clients
     home = control.running[CP], control.machine.process_of(CP)
     load(control, 0.7, 10)
     assert history(control) == []

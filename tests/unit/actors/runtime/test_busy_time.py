@@ -6,7 +6,7 @@ import time
 import uvloop
 
 from actors.runtime.busy_time import BusyTime, busy_time
-from cluster.metrics.aggregates import load_of
+from cluster.metrics.aggregates import busy_of
 from cluster.metrics.measures import Measures
 
 
@@ -48,4 +48,4 @@ def test_spare_time_is_busy_time_but_no_load():
         busy.update(measures)
     after = measures.report({}, 4)
     assert (after.counters["useful_us"], after.counters["spare_us"]) == (2000, 500)
-    assert load_of((before, after)) == 1.5 / 4
+    assert busy_of((before, after)) == 1.5 / 4

@@ -1,0 +1,162 @@
+"""The load of the cluster's processes, and whether they are saturated. Every decision about size starts from here.
+
+A process is *saturated* while it has no idle time and publishers wait. Its load then only shows that the demand is at
+least its capacity, because the rest is queued in the devices. How long that lasts tells a spike from a rise:
+
+    state       is left when                                    for
+    ""          a process is saturated                          BRIEF
+    BRIEF       that has lasted LASTING_MS                      LASTING, which calls for a large step of growth
+    DRAINING    it has lasted DRAIN_MS since the resize         LASTING
+    any         the number of connection points has changed     DRAINING, because the backlog and the moves saturate
+    any         no process has been saturated for CALM_MS       ""
+
+A process that one publisher keeps busy does not count, because more workers would not help.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from statistics import fmean
+from typing import Any
+
+from cluster.coordinator.shared import SharedState
+from cluster.health.verdict import SLOWED_GAUGE
+from cluster.messages import CONNECTION_POINT, DATA_LAYERS, Peer, Report
+from cluster.metrics.aggregates import rate
+from cluster.metrics.load import BRIEF, DRAINING, LASTING, LOADED, Work, leap, work_of
+
+LASTING_MS, DRAIN_MS, CALM_MS = 12_000, 45_000, 3000
+"""A worker needs LASTING_MS to clear the backlog of four seconds at three times its capacity."""
+UPDATE_MS = 200
+LOGIN_WEIGHT = 0.25
+"""Time that is spent on logins counts for this much, because a reconnect storm ends by itself."""
+NO_IDLE = 0.9
+"""Small batches keep a process at most this busy. From here to 1, its load rises to 1 whatever its work is."""
+LEARNING = 0.2  # the weight of one measurement in `_message_factor`
+NEARLY_LOADED = 0.7  # from this mean load on, the next worker's process is started in advance
+MEASURABLE = 0.03  # below this load, the capacity is not estimated
+
+
+class Demand:
+    """Follows the slices' reports."""
+
+    def __init__(self, shared: SharedState) -> None:
+        self._shared = shared
+        self.of_slice: dict[Peer, float] = {}
+        """The load of each slice that has reported twice."""
+        self.of_process: dict[Peer, float] = {}
+        """By slice, the load of its whole process."""
+        self.saturation = ""
+        self.is_saturated = False  # at the latest update
+        self.hot_slots: Collection[int] = ()
+        """The connection points at which one publisher causes much of the load, as rebalancing has measured."""
+        self._message_factor = 0.0
+        """What a connection point's messages took at the last high load, as a multiple of their usual cost.
+
+        Small batches hide that messages are expensive, as large ones are. The cluster would then shrink too far.
+        """
+        self._left_ms = 0.0  # of saturation, until it is LASTING
+        self._updated_ms = self._saturated_ms = 0  # the latest update, and the latest one that found saturation
+        self._has_news = False
+        self._size = 0  # the number of connection points then
+
+    def reported(self) -> None:
+        """Take a slice's new report into account."""
+        self._has_news = True
+
+    def tick(self) -> None:
+        shared = self._shared
+        # With many workers, visiting all slices for each report would keep the coordinator busy.
+        if not self._has_news or shared.now_ms - self._updated_ms < UPDATE_MS:
+            return
+        self._has_news = False
+        elapsed_ms, self._updated_ms = shared.now_ms - (self._updated_ms or shared.now_ms), shared.now_ms
+        processes: dict[object, dict[Peer, Work]] = {}
+        for peer, work in self._works(shared.records, {}).items():
+            processes.setdefault(shared.records[peer].process or peer, {})[peer] = work
+        self.of_slice, self.of_process = {}, {}
+        for works in processes.values():
+            self.of_slice |= (loads := self._loads(works))
+            self.of_process |= dict.fromkeys(loads, load := sum(loads.values()))
+            if load >= LOADED:
+                self._learn(works, elapsed_ms)
+        weights = list(map(self._saturation_weight, processes.values())) if self._do_publishers_wait() else []
+        self.is_saturated = any(weights)
+        self._advance(max(weights, default=0.0), elapsed_ms)
+
+    def load_since(self, peer: Peer, reports: Mapping[Peer, Report | None]) -> float:
+        """Return the mean load of a slice's process since these earlier reports."""
+        return sum(self._loads(self._works(self._shared.in_process_of(peer), reports)).values())
+
+    def _works(self, peers: Iterable[Peer], earlier: Mapping[Peer, Report | None]) -> dict[Peer, Work]:
+        works = {}
+        for peer in peers:
+            record = self._shared.records[peer]
+            before = earlier.get(peer) or record.measured_before
+            if record.measured and (work := work_of(peer.layer, (before, record.measured))):
+                works[peer] = work
+        return works
+
+    def _loads(self, works: dict[Peer, Work]) -> dict[Peer, float]:
+        """Return the loads of the slices of one process."""
+        loads = {peer: one.load(self._message_factor * (peer.layer == CONNECTION_POINT)) for peer, one in works.items()}
+        total, busy = sum(loads.values()), sum(one.busy for one in works.values())
+        whole = min(max(total, (busy - NO_IDLE) / (1 - NO_IDLE)), 1.0)
+        return {peer: whole * (load / total if total else 1 / len(loads)) for peer, load in loads.items()}
+
+    def _learn(self, works: dict[Peer, Work], elapsed_ms: int) -> None:
+        for peer, work in works.items():
+            # Only large batches show the cost, and only if the messages are the cause of the load.
+            if peer.layer == CONNECTION_POINT and work.messages > work.events / 2 + 10 * work.logins:
+                weight = LEARNING * min(elapsed_ms / 1000, 1)
+                self._message_factor += weight * (work.needed / work.messages - self._message_factor)
+
+    def _do_publishers_wait(self) -> bool:
+        records = self._shared.records.values()
+        return any(SLOWED_GAUGE + limit in one.counters for one in records for limit in ("process", "elsewhere"))
+
+    def _saturation_weight(self, works: dict[Peer, Work]) -> float:
+        """Return how much a process's time counts towards lasting saturation, from 0 to 1."""
+        busy, messages, logins, _ = map(sum, zip(*works.values(), strict=True))
+        if busy < NO_IDLE or any(peer.layer == CONNECTION_POINT and peer.slot in self.hot_slots for peer in works):
+            return 0.0
+        return LOGIN_WEIGHT if logins > messages else 1.0
+
+    def _advance(self, weight: float, elapsed_ms: int) -> None:
+        now_ms, view = self._shared.now_ms, self._shared.view
+        former, self._size = self._size, len(view.connection_points) if view else 0
+        if former and former != self._size:
+            self.saturation, self._left_ms, self._saturated_ms = DRAINING, DRAIN_MS, now_ms + CALM_MS
+        elif weight and not self.saturation:
+            self.saturation, self._left_ms, self._saturated_ms = BRIEF, LASTING_MS, now_ms
+        elif weight:
+            self._left_ms -= weight * elapsed_ms
+            self._saturated_ms = max(self._saturated_ms, now_ms)
+            self.saturation = LASTING if self._left_ms <= 0 else self.saturation
+        elif now_ms - self._saturated_ms >= CALM_MS:
+            self.saturation = ""
+
+    @property
+    def total(self) -> float:
+        """The load of all processes together: the number of workers that it would fill."""
+        return sum(self.of_slice.values())
+
+    @property
+    def level(self) -> float:
+        """The mean load of the workers, or else that of the processes of the most loaded layer."""
+        loads = ([load for peer, load in self.of_process.items() if peer.layer == layer] for layer in DATA_LAYERS)
+        return max(map(fmean, filter(None, loads)), default=0.0)
+
+    def workers_soon(self) -> int:
+        """Return the number of workers that the load may soon call for, or 0 if that is no more than there are."""
+        if self.level < NEARLY_LOADED or self.saturation == DRAINING:
+            return 0
+        return leap(self._size) if self.saturation else self._size + 1
+
+    def document(self) -> dict[str, Any]:
+        """Return the key `load` of the status."""
+        points = [one for peer, one in self._shared.records.items() if peer.layer == CONNECTION_POINT]
+        per_s = sum(rate((one.measured_before, one.measured), "accepted") or 0 for one in points if one.measured)
+        level = self.level
+        capacity = round(per_s / level) if per_s and level >= MEASURABLE else None
+        return {"share": round(level, 4), "capacity_per_s": capacity, "saturation": self.saturation or None}

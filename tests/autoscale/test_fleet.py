@@ -1,0 +1,75 @@
+"""The built-in growth and the shipped policy react to load shapes, in the model of `fleet.py`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from autoscaler.policy_file import load_policy
+from tests.autoscale.fleet import Fleet
+
+WORKERS = load_policy(Path(__file__).parents[2] / "configs/workers.yaml")
+both = pytest.mark.parametrize("policy", [None, WORKERS], ids=["default", "policy"])
+
+
+def sizes_of(outcome):
+    return [size for _, size in outcome.sizes]
+
+
+@both
+@pytest.mark.parametrize("shape", ["step", pytest.param("ramp", marks=pytest.mark.full)])
+def test_a_steep_rise_gets_one_large_step(policy, shape):
+    outcome = Fleet(policy).play(shape)
+    assert sizes_of(outcome) == [1, 8]
+    assert outcome.backlog_gone_s <= 60
+    assert outcome.reconnects <= 1.5
+
+
+@both
+@pytest.mark.parametrize(("shape", "sizes"), [("spike", [1]), ("storm", [1]), ("hot", [1, 2])])
+def test_what_passes_or_cannot_be_spread_gets_no_large_step(policy, shape, sizes):
+    assert sizes_of(Fleet(policy).play(shape)) == sizes
+
+
+@both
+def test_small_batches_cause_no_growth(policy):
+    fleet = Fleet(policy)
+    assert sizes_of(fleet.play("steady", until_s=60)) == [1]
+    status = fleet.machine.status()
+    assert status["members"][0]["measures"]["useful_share"] > 0.8
+    assert status["load"] == {
+        "share": pytest.approx(0.35, abs=0.07),
+        "capacity_per_s": pytest.approx(5000, rel=0.2),
+        "saturation": None,
+    }
+
+
+@pytest.mark.parametrize("written", [{"busy_cores": 0.8}, {"split_after_s": 5}])
+def test_written_settings_still_follow_the_cpu_time_and_double(written):
+    assert sizes_of(Fleet(config={"processes": written}).play("steady", until_s=20))[:2] == [1, 2]
+
+
+def test_processes_are_expected_from_the_beginning_of_saturation():
+    fleet = Fleet()
+    fleet.play("spike", until_s=4)
+    assert fleet.machine.workers_expected == 7
+    fleet.play("spike", until_s=20)
+    assert fleet.machine.workers_expected == 0
+
+
+@pytest.mark.full
+@both
+@pytest.mark.parametrize("heaviness", [1, 4])
+def test_the_cluster_shrinks_after_a_peak_and_stays_small(policy, heaviness):
+    outcome = Fleet(policy, heaviness=heaviness).play("peak", until_s=1400)
+    assert [size for at_s, size in outcome.sizes if at_s <= 90 + 660][-1] <= 2
+    assert outcome.turns == 1
+
+
+@pytest.mark.slow
+@both
+def test_a_wave_costs_little_more_than_it_must(policy):
+    outcome = Fleet(policy).play("wave")
+    assert outcome.oracle_ratio <= 1.5
+    assert outcome.turns == 1
