@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import errno
 import gc
+import logging
 import socket
 import time
 from collections import deque
@@ -68,6 +69,8 @@ Python collects them when allocations exceed deallocations. That does not happen
 collection would later scan the new objects of all devices.
 """
 
+log = logging.getLogger("kittiwake")
+
 
 class Clients:
     """Owns a connection point's listening ports and client sockets.
@@ -95,6 +98,8 @@ class Clients:
         """Returns the number of file descriptors for all client sockets, up to which the lobbies are filled."""
         self.waiting_fill: Callable[[], float] = lambda: 0.0
         """Returns the used fraction of `client_limits.waiting_clients`. Set it before binding a port."""
+        self.why_unavailable: Callable[[str, int], str] = lambda host, port: ""
+        """Returns why this connection point must leave a port to others, or ""."""
         self.tick_if_overdue: Callable[[], None] = lambda: None
         self._handshakes: Handshakes | None = None
         """The TLS handshakes of the client port and the main MQTT port, which share a certificate."""
@@ -137,40 +142,48 @@ class Clients:
         if self._siblings is not None:
             self.moving = MovingSockets(self._siblings, slot, incarnation, self.gathering, self._attach)
 
-    async def bind(self, address: tuple[str, int] | None = None, *, is_own: bool = False) -> tuple[str, int]:
+    async def bind(
+        self, address: tuple[str, int] | None = None, *, or_any: bool = False, is_own: bool = False
+    ) -> tuple[str, int]:
         """Bind a port for SDK clients and return its address. Raises OSError.
 
         Args:
             address: Replaces the constructor's address.
-            is_own: Never share this port. The other `bind` methods take the same argument.
+            or_any: Fall back to any free port if this one is unavailable.
+            is_own: Never share this port. The other `bind` methods take the same two arguments.
         """
         assert self._address is not None, "this role has no client port"
         self._handshakes = self._handshakes or self._handshakes_with(self._files)
         self.acceptor = self._acceptor(lambda: ClientSocket(self), self._handshakes, is_own, "sdk")
-        return await self.acceptor.bind(*(address or self._address))
+        listen = or_any and self._may_queue(self.acceptor)  # workers that start together could all bind an idle port
+        return await self._bind(self.acceptor, *(address or self._address), listen=listen, or_any=or_any)
 
     async def bind_mqtt(
         self, host: str, port: int, rules: WebRules, *, or_any: bool = False, is_own: bool = False
     ) -> tuple[str, int]:
-        """Bind the MQTT port and return its address. Call this after `bind`. Clients queue until `open`.
-
-        Args:
-            or_any: Fall back to any free port if this one is in use.
-        """
+        """Bind the MQTT port and return its address. Call this after `bind`. Clients queue until `open`."""
         acceptor = self._acceptor(lambda: MqttSocket(self, rules), self._handshakes, is_own, "mqtt")
-        try:
-            return await acceptor.bind(host, port, listen=self._may_queue(acceptor))
-        except OSError as error:
-            if not or_any or error.errno != errno.EADDRINUSE:
-                raise
-        return await acceptor.bind(host, 0, listen=self._may_queue(acceptor))
+        return await self._bind(acceptor, host, port, listen=self._may_queue(acceptor), or_any=or_any)
 
     async def bind_listener(
         self, host: str, port: int, make: Callable[[], ClientSocket], files: CertificateFiles | None, *, is_own: bool
     ) -> None:
         """Bind an additional port with its own certificate, or without TLS. Clients queue until `open`."""
         acceptor = self._acceptor(make, self._handshakes_with(files), is_own)
-        await acceptor.bind(host, port, listen=self._may_queue(acceptor))
+        await self._bind(acceptor, host, port, listen=self._may_queue(acceptor), or_any=is_own)
+
+    async def _bind(self, acceptor: Acceptor, host: str, port: int, *, listen: bool, or_any: bool) -> tuple[str, int]:
+        obstacle = self.why_unavailable(host, port) if or_any and port else ""
+        if not obstacle:
+            try:
+                return await acceptor.bind(host, port, listen=listen)
+            except OSError as error:
+                if not or_any or error.errno != errno.EADDRINUSE:
+                    raise
+        address = await acceptor.bind(host, 0, listen=listen)
+        if not isinstance(acceptor, SharedAcceptor):  # `kittiwake up` prints the shared ports
+            log.warning("%s port %d %s; using port %d instead", host, port, obstacle or "is in use", address[1])
+        return address
 
     def _may_queue(self, acceptor: Acceptor) -> bool:
         return self._queues_early and acceptor not in self._without_certificate

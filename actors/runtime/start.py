@@ -13,6 +13,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from secrets import token_bytes, token_hex
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -41,7 +42,7 @@ from actors.storage.session_stores import open_sessions
 from actors.storage.session_writer import Writer
 from cluster.config import Config
 from cluster.config.mqtt_limits import mqtt_limits
-from cluster.config.ports import MQTT_PORT
+from cluster.config.ports import MQTT_PORT, why_unavailable
 from cluster.config.sections import MAX_SLOTS
 from cluster.coordinator.records import State
 from cluster.coordinator.watcher import STALL_MS
@@ -266,7 +267,7 @@ async def start_role(
         The shell, the role, and the client address, which is "" except for connection points.
 
     Raises:
-        OSError: A port is in use.
+        OSError: A port is in use, and no other may take its place.
         StoreError: The durable sessions cannot be read.
         OutputError: The matched output cannot be read.
         ConfigError: The metrics token or the TLS certificate is unusable.
@@ -322,7 +323,8 @@ async def start_role(
                 known = " ".join(client_address.split(" ")[2:])  # the shared addresses follow the slice's own two
                 own = shared = await _bind_ports(shell.clients, config, 0, known, host, files_of)
             if not shell.clients.is_shared or (peer.slot and not config.client_port.is_shared):
-                own = await _bind_ports(shell.clients, config, peer.slot, client_address, host, files_of)
+                known = client_address if is_replacement or not peer.slot else ""  # a new worker tries port + slot
+                own = await _bind_ports(shell.clients, config, peer.slot, known, host, files_of)
             shell.clients.allow_moves(peer.slot, incarnation)
         if config.metrics.enabled:
             exporter = Exporter(
@@ -390,15 +392,19 @@ async def _bind_ports(
     """Bind all ports with this slot number, and return the addresses for SDK and MQTT clients.
 
     The ports of slot 0 are the configured ones, and only they can be shared. That slot gets no other port instead,
-    because no firewall or container would expose it.
+    because no firewall or container would expose it. The others do, so that no port stands in the way of growth.
+    Only a replacement insists on its `known` SDK port, which its predecessor may be about to release.
     """
-    host, port = await clients.bind(_client_port(slot, config, known), is_own=slot > 0)
+    is_own = slot > 0
+    if is_own:
+        clients.why_unavailable = partial(why_unavailable, config)
+    host, port = await clients.bind(_client_port(slot, config, known), or_any=is_own and not known, is_own=is_own)
     sdk_address = f"{_named_host(host, lane_host)}:{port}"
     rules = WebRules(config.mqtt.origins, mqtt_limits(config).packet_bytes + config.client_limits.frame_bytes)
     await bind_listeners(clients, config, slot, rules, files_of)
     if (mqtt := _mqtt_port(slot, config, known)) is None:
         return sdk_address, ""
-    host, port = await clients.bind_mqtt(mqtt.host, mqtt.port, rules, or_any=mqtt.or_any, is_own=slot > 0)
+    host, port = await clients.bind_mqtt(mqtt.host, mqtt.port, rules, or_any=mqtt.or_any or is_own, is_own=is_own)
     return sdk_address, f"{_named_host(host, lane_host)}:{port}"
 
 

@@ -71,8 +71,9 @@ class ClientPort(ListeningPort, frozen=True):
     insecure: Allows a non-loopback host without users (`no-users`), without TLS (`no-tls`, for use behind a proxy that
     terminates TLS), or without both (true).
     shared: With null, all connection points listen on `port`, `mqtt.port` and the ports of `mqtt.listeners`, and
-    connection point k also on each port + k. true opens only the shared ports, and false only port + k. Sharing needs
-    Linux; elsewhere null means false.
+    connection point k also on each port + k. true opens only the shared ports, and false only port + k. An added
+    connection point whose port + k is in use takes a free port, and logs it. Sharing needs Linux; elsewhere null means
+    false.
     advertise: The `HOST:PORT` at which SDK clients reach the cluster: a load balancer, or a name with several
     addresses. Clients are given no other address. It implies `shared: true`.
     proxies: Addresses or networks of load balancers that report each client's address. Their connections to the SDK

@@ -13,21 +13,37 @@ MAIN_PORTS = ("client_port", "mqtt.port")
 PORT_PER_SLOT = "connection point k listens on port + k, unless client_port.shared is true"
 
 
-def port_collisions(config: Config, slots: Collection[int]) -> Iterator[tuple[str, str]]:
-    """Yield the key to change and the reason for each port that connection points with these slots could not open."""
-    clients, metrics = config.client_port, config.metrics
+def _client_ports(config: Config) -> list[tuple[str, str, int]]:
+    """Return the name, host and number of each fixed port that is configured for the connection points."""
+    clients = config.client_port
     ports = [
         ("client_port", clients.host, clients.port),
         ("mqtt.port", clients.host, config.mqtt.port if config.mqtt.enabled else None),
         *((key, one.host, one.port) for key, one in config.mqtt_listeners.items()),
         ("client_port.ready_port", clients.host, clients.ready_port if clients.is_shared else None),
     ]
-    taken = [("metrics.port", metrics.host, {metrics.port})] if metrics.enabled and config.ray.address is None else []
-    for name, host, first in ports:
-        if not first:  # not opened (None), or any free port (0)
-            continue
-        # With `shared: null`, the configured port itself is open even if no connection point has slot 0.
-        numbers = {clients.port_of(first, slot) for slot in (*slots, *([0] if clients.shared is None else []))}
+    return [(name, host, port) for name, host, port in ports if port]  # None is not opened, and 0 is any free port
+
+
+def _metrics_ports(config: Config) -> list[tuple[str, str, int]]:
+    metrics = config.metrics
+    return [("metrics.port", metrics.host, metrics.port)] if metrics.enabled and config.ray.address is None else []
+
+
+def why_unavailable(config: Config, host: str, port: int) -> str:
+    """Return why a further connection point must not take this port for itself even if it is free, or ""."""
+    for name, other_host, other in (*_client_ports(config), *_metrics_ports(config)):
+        if port == other and _share_an_address(host, other_host):
+            return f"is that of {name}"
+    return "is above 65535" if port > 65535 else ""
+
+
+def port_collisions(config: Config, slots: Collection[int]) -> Iterator[tuple[str, str]]:
+    """Yield the key to change and the reason for each port that connection points with these slots could not open."""
+    clients = config.client_port
+    taken = [(name, host, {port}) for name, host, port in _metrics_ports(config)]
+    for name, host, first in _client_ports(config):
+        numbers = {clients.port_of(first, slot) for slot in slots}
         key = f"{name}.port" if name in config.mqtt_listeners else name
         for other, other_host, other_numbers in taken:
             if not numbers.isdisjoint(other_numbers) and _share_an_address(host, other_host):

@@ -13,7 +13,7 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from cluster.config import OFFERED_STRATEGIES, STRATEGIES, Config
-from cluster.config.ports import port_collisions, ports_of_slot_zero
+from cluster.config.ports import ports_of_slot_zero
 from cluster.coordinator.budgets import QUEUES, QUOTAS, RETAINED, Budgets
 from cluster.coordinator.operations import MERGE, Operations
 from cluster.coordinator.records import State
@@ -149,7 +149,6 @@ class ScaleRequests:
         """Return the target of `evacuate`, or raise TargetError if it would refuse."""
         shared = self._shared
         wanted = wanted_target(without(shared.stored.target, peers), sizes, [], {*peers, *self._taken_slots()})
-        self._check_ports(wanted.slots[CONNECTION_POINT])
         self._check_leavers(wanted.slots[CONNECTION_POINT], shrinks=False)
         return self._with_workers(wanted, peers)
 
@@ -287,7 +286,6 @@ class ScaleRequests:
         if strategy == "stop_swap" and len(shared.view.access_points) > 1 and slots != present.slots[CONNECTION_POINT]:
             strategy = "waves"  # for the same reason: the clients change their access points
             shared.out.append(Log("stop_swap cannot reassign the access points, so the strategy is waves"))
-        self._check_ports(slots)
         self._check_leavers(slots, shrinks=len(slots) < len(present.slots[CONNECTION_POINT]))
         return wanted, strategy
 
@@ -360,13 +358,6 @@ class ScaleRequests:
         skip = () if shrinks else (QUEUES, RETAINED, QUOTAS)
         if reason := self.budgets.refusal(leavers, slots, skip=skip, spreads=not shrinks):
             raise TargetError(f"{reason}, or retry when less is in use")
-
-    def _check_ports(self, slots: list[int]) -> None:
-        """Refuse to start a connection point whose port another connection point, old or new, already uses."""
-        running = {peer.slot for peer in self._shared.records if peer.layer == CONNECTION_POINT}
-        if not running.issuperset(slots):
-            for key, reason in port_collisions(self._config, {*running, *slots}):
-                raise TargetError(f"another connection point cannot open its ports: {key}: {reason}")
 
     def _taken_slots(self) -> set[Peer]:
         """Return the slots that are still occupied by processes about to stop."""

@@ -1,6 +1,8 @@
 """Without any setting, the configured ports serve for as long as the cluster does."""
 
 import asyncio
+import contextlib
+import re
 import socket
 
 import pytest
@@ -12,6 +14,7 @@ from actors.runtime import start
 from actors.startup.addresses import member_addresses
 from cluster.client import connect
 from cluster.config import ClientPort, Config, Layers, MqttListener, MqttSettings
+from cluster.config.ports import why_unavailable
 from cluster.errors import KittiwakeError
 from cluster.messages import CONNECTION_POINT, Peer
 from tests.support.brokers.listeners import free_ports
@@ -62,6 +65,66 @@ async def test_all_configured_ports_are_shared_beside_those_per_slice():
         for port in ports:
             assert await reached(cluster, port) == {(0, False), (1, False)}
             assert await reached(cluster, port + 1) == {(1, True)}
+
+
+def advertised(cluster):
+    """Return the last connection point's own SDK and MQTT addresses."""
+    status = cluster.coordinator.status()
+    return [member_addresses(status, key, per_slice=True)[-1] for key in ("client_address", "mqtt_address")]
+
+
+def fallbacks(caplog):
+    """Return the port that a connection point has logged in place of each unavailable one."""
+    return {int(old): int(new) for old, new in re.findall(r"port (\d+) is .*; using port (\d+) instead", caplog.text)}
+
+
+@pytest.mark.parametrize("shared", [None, False])
+@conversation
+async def test_a_further_worker_takes_free_ports_only_while_the_following_ones_are_in_use(caplog, shared):
+    ports = sdk, mqtt, listener = free_ports(3)
+    settings = MqttSettings(port=mqtt, listeners=[MqttListener(port=listener)])
+    peer = Peer(CONNECTION_POINT, 1)
+    async with sockets(client_port=ClientPort(port=sdk, shared=shared), mqtt=settings) as cluster:
+        with contextlib.ExitStack() as others:
+            for port in ports:
+                others.enter_context(socket.create_server((LOOPBACK, port + 1)))
+            await cluster.admin.scale(connection_points=2)
+            instead = fallbacks(caplog)
+            assert instead.keys() == {port + 1 for port in ports}
+            addresses = [f"{LOOPBACK}:{instead[port + 1]}" for port in (sdk, mqtt)]
+            assert advertised(cluster) == addresses
+            for port in instead.values():
+                assert await reached(cluster, port) == {(1, True)}
+            await cluster.die(peer)
+            await until(lambda: peer in cluster.shells and cluster.coordinator.calm)
+            assert advertised(cluster) == addresses
+        await cluster.admin.scale(connection_points=1)
+        await until(lambda: peer not in cluster.roles)
+        await cluster.admin.scale(connection_points=2)
+        for port in ports:
+            assert await reached(cluster, port + 1) == {(1, True)}
+
+
+@conversation
+async def test_a_further_worker_leaves_a_configured_port_to_its_listener(caplog):
+    (first,) = free_ports(1)
+    settings = MqttSettings(listeners=[MqttListener(port=first), MqttListener(port=first + 1)])
+    async with sockets(client_port=ClientPort(port=0), mqtt=settings) as cluster:
+        await cluster.admin.scale(connection_points=2)
+        assert f"port {first + 1} is that of mqtt.listeners[1]" in caplog.text
+        assert await reached(cluster, first + 1) == {(0, False), (1, False)}
+
+
+@conversation
+async def test_a_port_that_does_not_exist_or_that_another_worker_is_about_to_open_is_replaced_too():
+    first, second, third = everyone = [Clients(lambda _: None, (LOOPBACK, 0)) for _ in range(3)]
+    address = await first.bind(or_any=True, is_own=True)
+    assert await second.bind(address, or_any=True, is_own=True) != address
+    third.why_unavailable = lambda host, port: why_unavailable(Config(), host, port)
+    await third.bind((LOOPBACK, 65536), or_any=True, is_own=True)
+    for one in everyone:
+        one.open()
+        one.close()
 
 
 @pytest.mark.full

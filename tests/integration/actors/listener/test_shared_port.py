@@ -14,7 +14,7 @@ from cluster.client import connect
 from cluster.config import ClientPort, MqttListener, MqttSettings, Timing, config_from
 from cluster.connection_point.endpoints.forwarded_clients import WINDOW_BYTES
 from cluster.connection_point.peer_messages import PeerMessages
-from cluster.errors import ConfigError, KittiwakeError
+from cluster.errors import ConfigError
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, Peer, Received, Serve, Users
 from cluster.mqtt.packets import Properties
 from cluster.mqtt.reasons import Reason
@@ -23,7 +23,7 @@ from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
 from cluster.wire.frames import VERSION, Bye, Done, Hello, Move, Ping, RenewToken, Subscribe, TokenRenewed, Welcome
 from tests.integration.actors.listener.one_address import MACHINES, ask_ready, shared_cluster, unused_ports
 from tests.support.brokers.listeners import SECRET, USERS, durable_hello, free_ports, leave_session
-from tests.support.brokers.shells import LOOPBACK, sockets
+from tests.support.brokers.shells import LOOPBACK
 from tests.support.conversation import conversation
 from tests.support.mqtt.device import Device
 from tests.support.waiting import until
@@ -169,17 +169,6 @@ async def test_adjacent_mqtt_listeners_serve_on_all_connection_points():
             listeners = {one.listener for one in cluster.point(slot).parts.table.connections.values()}
             assert listeners == {str(first), str(first + 1)}
         assert len(set(cluster.doors)) == 1
-
-
-@conversation
-async def test_scaling_onto_a_listeners_port_is_refused_without_shared_ports():
-    (first,) = free_ports(1)
-    async with sockets(
-        mqtt=MqttSettings(listeners=[MqttListener(port=first), MqttListener(port=first + 1)])
-    ) as cluster:
-        with pytest.raises(KittiwakeError, match=r"listeners\[0\] uses the same port.*client_port.shared"):
-            await cluster.admin.scale(connection_points=2)
-        assert Peer(CONNECTION_POINT, 1) not in cluster.shells
 
 
 @pytest.mark.parametrize(

@@ -240,8 +240,7 @@ async def test_each_extra_spare_ends_when_it_has_not_been_expected_for_a_while()
 @conversation
 async def test_a_lasting_expectation_does_not_hurry_the_retry_of_a_failed_start() -> None:
     ray = Ray()
-    ray.reason = "it cannot be warmed"
-    spares = ray.spares(0)
+    spares, ray.reason = ray.spares(0), "it cannot be warmed"
     spares.expect(1)
     await _until(lambda: bool(ray.killed))
     spares.expect(1)
