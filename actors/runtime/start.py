@@ -44,8 +44,7 @@ from cluster.config import Config
 from cluster.config.mqtt_limits import mqtt_limits
 from cluster.config.ports import MQTT_PORT, why_unavailable
 from cluster.config.sections import MAX_SLOTS
-from cluster.coordinator.records import State
-from cluster.coordinator.watcher import STALL_MS
+from cluster.coordinator.records import STALL_MS, State
 from cluster.health.verdict import FILE_GAUGE, NO_CERTIFICATE_GAUGE
 from cluster.helpers.loopback import EVERYWHERE, is_loopback
 from cluster.helpers.resources import usable_memory

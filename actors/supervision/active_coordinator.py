@@ -46,7 +46,7 @@ CALM_S = 10.0
 """The longest that a new coordinator delays its standby to leave the CPU to a recovery."""
 RECONNECT_S = 30.0
 """How long a cluster that replaces another one delays its spares, to leave the CPU to the returning clients."""
-SPARE_BYTES = 90 << 20
+SPARE_BYTES = 75 << 20
 """The memory of a loaded spare, without the libraries that it shares with the other processes."""
 METRICS_PORT_S = 0.2
 """How long to wait for the metrics port before falling back to another one."""

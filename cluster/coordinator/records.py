@@ -7,6 +7,12 @@ from enum import Enum
 
 from cluster.messages import Join, Member, Peer, Report, Witnesses
 
+STALL_MS = 250
+"""The gap between clock ticks above which the coordinator assumes that it was stalled itself.
+
+Ticks are normally 50 ms apart, and up to 200 ms in an idle cluster. A stall does not count as missed heartbeats.
+"""
+
 
 class State(Enum):
     """The cluster's lifecycle state; `machine.py` describes each value."""

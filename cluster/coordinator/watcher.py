@@ -14,18 +14,13 @@ from cluster.coordinator.arrivals import ProcessArrivals
 from cluster.coordinator.leavers import Leavers
 from cluster.coordinator.newcomers import Newcomers
 from cluster.coordinator.queries import Queries
-from cluster.coordinator.records import State
+from cluster.coordinator.records import STALL_MS, State
 from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.roster import send_witnesses
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
 from cluster.messages import Join, Peer
 
-STALL_MS = 250
-"""The gap between clock ticks above which the coordinator assumes that it was stalled itself.
-
-Ticks are normally 50 ms apart, and up to 200 ms in an idle cluster. A stall does not count as missed heartbeats.
-"""
 LATE_MS = 600
 """The silence from which a slice's wait for a core is measured. An idle slice sends a heartbeat every 520 ms."""
 MEASURE_EVERY_MS = 50
