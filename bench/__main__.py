@@ -13,7 +13,6 @@ HELPERS = {
     "spark.bulk",
     "spark.exit_point",
     "spark.load",
-    "throttle",
 }
 """Modules that are runnable only because a benchmark or a script starts them as processes."""
 

@@ -1,10 +1,10 @@
 """Measure the capacity of one condition with many keys, on different numbers of connection points.
 
-    python -m bench.divided --keys 1000000 --sizes 1,4 --share 0.1
+    python -m bench.divided --keys 1000000 --sizes 1,4
 
-Each slice is a process, and each connection point is throttled to `--share` of a core (`bench/throttle.py`). The other
-layers have one unthrottled slice each; their CPU time per reading shows when they would become the limit. Every key
-gets state before the throttled rounds begin. The run fails unless each key's alarms arrive once and in order.
+Each slice is a process, and each connection point has one core in slowed time (`bench/sweep/slow_time.c`). The other
+layers have one slice each, without that limit; their CPU time per reading shows when they would become the bottleneck.
+Every key gets state first. The run fails unless each key's alarms arrive once and in order.
 """
 
 from __future__ import annotations
@@ -12,16 +12,22 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import ctypes
+import os
 import statistics
+import subprocess
+import sys
 import tempfile
 import time
 from collections import Counter, defaultdict
+from pathlib import Path
 
 from bench.common.environment import environment
 from bench.common.machine_lock import run_alone
 from bench.common.printing import show
+from bench.common.process import processor_s
 from bench.sweep.processes import HOST, TIMEOUT_S, Processes
-from bench.throttle import Throttle, processor_s
+from bench.sweep.runner import pace, slow_environment
 from cluster import connect
 from cluster.client import Client, Subscription
 from cluster.config import Config, config_from
@@ -103,8 +109,12 @@ async def _spread(cluster: Processes, fleet: Fleet) -> None:
             await asyncio.sleep(0.5)
 
 
+def _slow_down(factor: float) -> None:
+    ctypes.CDLL(None).set_clock(ctypes.c_long(time.monotonic_ns()), ctypes.c_double(factor))
+
+
 async def measure(cluster: Processes, options: argparse.Namespace) -> dict[str, object]:
-    """Return the capacity in readings per second of whole cores, and the busiest slices' CPU time per reading."""
+    """Return the capacity in readings per second, and the busiest slices' CPU time per reading."""
     urls = [f"kittiwake://{row['client_address']}" for row in cluster.connection_points()]
     async with contextlib.AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(connect(urls[one % len(urls)])) for one in range(PUBLISHERS + 1)]
@@ -113,17 +123,18 @@ async def measure(cluster: Processes, options: argparse.Namespace) -> dict[str, 
         await _spread(cluster, fleet)
         await fleet.publish(turns=1)
         results, rates, costs = await fleet.check(alarms), [], defaultdict(list)
+        _slow_down(options.factor)
+        cluster.call(pace, [peer for peer in cluster.pids if peer.layer == CONNECTION_POINT])
         for _ in range(options.rounds):
-            with Throttle(options.share) as throttle:
-                throttle.limit(pid for peer, pid in cluster.pids.items() if peer.layer == CONNECTION_POINT)
-                used_s = {peer: processor_s(pid) for peer, pid in cluster.pids.items()}
-                began_s, before = time.monotonic(), fleet.acknowledged
-                await fleet.publish(seconds=options.seconds)
-                count = fleet.acknowledged - before
-                rates.append(round(count / (time.monotonic() - began_s) / options.share))
+            used_s = {peer: processor_s(pid) for peer, pid in cluster.pids.items()}
+            began_s, before = time.monotonic(), fleet.acknowledged
+            await fleet.publish(seconds=options.seconds)
+            count = fleet.acknowledged - before
+            rates.append(round(count / (time.monotonic() - began_s)))
             for peer, pid in cluster.pids.items():
                 costs[peer].append(1e6 * (processor_s(pid) - used_s[peer]) / count)
             results = await fleet.check(alarms)
+        _slow_down(1)
     busiest = {peer.layer: statistics.median(costs[peer]) for peer in sorted(costs, key=lambda one: sum(costs[one]))}
     return {
         "readings_per_s": statistics.median(rates),
@@ -133,16 +144,21 @@ async def measure(cluster: Processes, options: argparse.Namespace) -> dict[str, 
     }
 
 
-def main(arguments: list[str] | None = None) -> int:
+def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--sizes", default="1,4", help="numbers of connection points; the first is the baseline")
-    parser.add_argument("--share", type=float, default=0.1, help="of a core, for each connection point")
-    parser.add_argument("--seconds", type=float, default=20.0, help="of one round")
+    parser.add_argument("--factor", type=float, default=10.0, help="how many times slower the clocks run")
+    parser.add_argument("--seconds", type=float, default=2.0, help="of one round, in slowed time")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--json", action="store_true")
-    options = parser.parse_args(arguments)
-    measurements: dict[str, object] = {"keys": options.keys, "share": options.share}
+    options = parser.parse_args()
+    if "SLOW_TIME_FILE" not in os.environ:
+        with tempfile.TemporaryDirectory() as folder:
+            return subprocess.run(
+                [sys.executable, *sys.orig_argv[1:]], env=os.environ | slow_environment(Path(folder))
+            ).returncode
+    measurements: dict[str, object] = {"keys": options.keys, "factor": options.factor}
     baseline = 0.0
     for size in map(int, options.sizes.split(",")):
         with (

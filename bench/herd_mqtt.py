@@ -39,14 +39,13 @@ from actors.listener.open_files import allow_open_files
 from actors.storage.users_file import write_users
 from bench.common.brokers import LOSSLESS_MOSQUITTO, RunningBroker, command_of, other_broker, own_broker
 from bench.common.certificates import certificates, device_context
-from bench.common.process import run
+from bench.common.process import processor_s, run
 from bench.common.workers import Workers
 from bench.devices.clients import CONNECT, SUBSCRIBE, mqtt_packet, mqtt_text
 from bench.devices.load import CONNECTING, LAST_S
 from bench.fleet.load import FleetDevice
 from bench.recovery.report import finite, quantiles
 from bench.sweep.devices import SECRET, USERS
-from bench.throttle import processor_s
 
 GOAL_MS = 1000
 WITNESS_PER_S, WITNESS_KEEP_ALIVE_S = 100, 2

@@ -39,6 +39,11 @@ def cpu_s(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
 
 
+def processor_s(pid: int) -> float:
+    """Return the processor time of all threads of a process, to the nanosecond. Raises OSError if it is gone."""
+    return time.clock_gettime(~pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns
+
+
 def wake_ups(pid: int) -> int:
     """Return how often the threads of a process have gone to sleep, and thus been woken."""
     count = 0

@@ -8,9 +8,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, NamedTuple
 
 from bench.common.brokers import RunningBroker, SliceStatus
-from bench.common.process import process_tree
+from bench.common.process import process_tree, processor_s
 from bench.common.workers import Workers
-from bench.throttle import processor_s
 
 SAMPLE_S = 0.25
 """How often the CPU time is read, so that a process that exits is still counted."""

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import os
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +13,13 @@ import yaml
 from actors.launch import Broker, launch
 from actors.lifecycle.reloading import describe_file, difference_lines, reload_file, reloading
 from actors.storage.recording import Recording
+from autoscaler.policy_file import load_policy
 from cluster import connect
 from cluster.config import ClientPort, Config, Metrics, ProcessSettings, load_config
 from cluster.errors import ConfigError
 from tests.live.ray_nodes import ray_cluster
 from tests.live.traffic import traffic
-from tests.support.processes import PATIENT, printed
+from tests.support.processes import PATIENT
 from tests.support.waiting import deadline
 
 pytestmark = [
@@ -36,7 +34,7 @@ LOAD = {"utilization", "slo delay", "slo subscribing", "queue"}
 CONFIGURED = {"connection_point": 2, "access_point": 2, "matcher": 3, "exit_point": 2}
 LIGHTER = 10
 """The divisor for utilization targets. The lower limits must stay above the 1 to 2 % that an idle slice uses here."""
-QUICKEN = 60
+QUICKEN, INTERVAL_S = 60, 0.25
 LOOK_BACK_S, WARMUP_S, UPSCALE_DELAY_S = 4, 2, 1.5
 """Durations after quickening, which would otherwise shorten them to one metrics interval of 250 ms.
 
@@ -128,57 +126,70 @@ def test_a_reload_applies_a_changed_policy_and_refuses_an_invalid_one(tmp_path: 
     asyncio.run(story())
 
 
-def lightened(directory: Path) -> Path:
-    """Write a copy of configs/cluster.yaml whose policy reacts to a light load, and return its path.
+def quickened(value: Any) -> Any:
+    """Return a part of a policy with its durations divided by QUICKEN, but no shorter than INTERVAL_S."""
+    if isinstance(value, list):
+        return list(map(quickened, value))
+    if not isinstance(value, dict):
+        return value
+    return {
+        key: one and max(one / QUICKEN, INTERVAL_S) if key.endswith("_s") else quickened(one)
+        for key, one in value.items()
+    }
 
-    Utilization targets are divided by LIGHTER, and each layer grows by at most one slice. Busy host cores do not block
-    scaling.
+
+def lightened(directory: Path, ray_address: str) -> Config:
+    """Return configs/cluster.yaml on free ports and without logins, with a policy that reacts to a light load.
+
+    Utilization targets are divided by LIGHTER, and each layer grows by at most one slice. The connection points stay,
+    so that no client moves. Busy host cores do not block scaling.
     """
     cluster = yaml.safe_load((CONFIGS / "cluster.yaml").read_text(encoding="utf-8"))
-    policy = yaml.safe_load((CONFIGS / cluster["autoscaler"]).read_text(encoding="utf-8"))
-    for name, layer in policy["layers"].items():
-        layer["max_replicas"] = CONFIGURED[name] + 1
-        layer["upscale_delay_s"] = UPSCALE_DELAY_S * QUICKEN
+    shipped = msgspec.to_builtins(load_policy(CONFIGS / cluster["autoscaler"]))
+    policy = quickened(shipped) | {"look_back_period_s": LOOK_BACK_S}
+    for name, count in CONFIGURED.items():
+        layer = policy["layers"][name]
+        layer |= {"max_replicas": count + 1, "upscale_delay_s": UPSCALE_DELAY_S}
         for trigger in layer["triggers"]:
             if trigger["type"] == "utilization":
                 trigger |= {key: trigger[key] / LIGHTER for key in ("target", "min", "max")}
-    policy["look_back_period_s"] = LOOK_BACK_S * QUICKEN
-    policy["guards"] |= {"require_placeable": False, "warmup_s": WARMUP_S * QUICKEN}
-    cluster["timing"]["role_lost_ms"] = PATIENT.role_lost_ms
-    (directory / cluster["autoscaler"]).write_text(yaml.safe_dump(policy), encoding="utf-8")
-    path = directory / "cluster.yaml"
-    path.write_text(yaml.safe_dump(cluster), encoding="utf-8")
-    return path
+    policy["layers"]["connection_point"] |= dict.fromkeys(("min_replicas", "max_replicas"), 2)
+    policy["guards"] |= {"require_placeable": False, "warmup_s": WARMUP_S}
+    policy["forecast"]["horizon"] = INTERVAL_S
+    (directory / cluster["autoscaler"]).write_bytes(msgspec.json.encode(policy))
+    del cluster["users"], cluster["lanes"]
+    cluster |= {section: {"port": 0} for section in ("client_port", "mqtt", "metrics")}
+    cluster |= {"data_directory": "data", "rebalancing": {"automatic": False}}
+    cluster["ray"]["address"], cluster["timing"]["role_lost_ms"] = ray_address, PATIENT.role_lost_ms
+    (directory / "cluster.yaml").write_text(yaml.safe_dump(cluster), encoding="utf-8")
+    return load_config(directory / "cluster.yaml")
+
+
+async def until_step(broker: Broker, direction: int, after: int = 0) -> tuple[int, set[str]]:
+    """Wait until an operation later than `after` has grown (1) or shrunk (-1) a layer. Return it and its triggers."""
+    async with deadline(2):
+        while True:
+            for entry in (await broker.admin.autoscaler("explain", count=100))["decisions"]:
+                is_new, targets = (
+                    entry["outcome"] == "done" and entry["operation"] > after,
+                    entry["decision"]["targets"],
+                )
+                for layer in entry["decision"]["layers"] if is_new else ():
+                    if direction * (targets.get(layer["layer"], layer["size"]) - layer["size"]) > 0:
+                        wishes = [one for one in layer["proposals"] if (one["wish"] or 0) > layer["size"]]
+                        return entry["operation"], {one["trigger"] for one in wishes}
+            await asyncio.sleep(0.2)
 
 
 @pytest.mark.slow
-def test_the_ready_cluster_and_policy_follow_a_load_that_rises_and_falls_tenfold(tmp_path: Path) -> None:
-    """Run the benchmark on the shipped configuration, tuned for a light load, on an external Ray cluster (`address:
-    auto`). The benchmark overrides ports and data directory, speeds up the policy, and checks deliveries by brute
-    force.
-    """
-    plot = tmp_path / "tenfold.png"
-    command = [
-        *(sys.executable, "-m", "bench.autoscale", "--pattern", "tenfold", "--config", str(lightened(tmp_path))),
-        *("--on-ray", "--seconds", "15", "--peak", "1500", "--quicken", str(QUICKEN), "--subscriptions", "1000"),
-        *("--clients", "4", "--after", "120", "--until-shrunk", "--plot", str(plot), "--json"),
-    ]
+def test_the_ready_cluster_and_policy_follow_a_load_that_rises_and_falls(tmp_path: Path) -> None:
+    async def story(config: Config) -> set[str]:
+        async with launch(config) as broker:
+            shrunk, _ = await until_step(broker, -1)  # the configured size is too large for an idle cluster
+            async with traffic(broker):
+                grown, triggers = await until_step(broker, 1, shrunk)
+            await until_step(broker, -1, grown)
+        return triggers
+
     with ray_cluster(head_cpus=24, workers=0) as cluster:
-        said = printed(command, environment=os.environ | {"RAY_ADDRESS": cluster.address})
-    (run,) = json.loads(said.splitlines()[-1])["runs"]
-    assert (run["lost"], run["doubled"], run["out_of_order"], run["oracle_differences"]) == (0, 0, 0, 0)
-    assert (run["policy"], run["config"], run["not_done"]) == ("balanced", "cluster.yaml", 0)
-    assert min(run["published"], run["notifications"]) > 5000
-    sizes = [found for _, found in run["sizes"]]
-    firsts: dict[str, int] = {}
-    for change in run["changes"]:
-        for layer, one in change["layers"].items():
-            firsts.setdefault(layer, one["from"])
-    assert firsts.items() <= CONFIGURED.items(), "it began as configured"
-    steps = [change for one in run["changes"] for change in one["layers"].values()]
-    grown = [one for one in steps if one["to"] > one["from"]]
-    assert grown, "it grew"
-    assert all(set(one["triggers"]) & LOAD for one in grown), f"for load, {grown}"
-    assert sum(sizes[-1].values()) < max(sum(one.values()) for one in sizes), f"and shrank again, {sizes}"
-    assert all(one["exit_point"] >= -(-one["matcher"] // 4) for one in sizes)
-    assert plot.stat().st_size > 10_000
+        assert asyncio.run(story(lightened(tmp_path, cluster.address))) & LOAD

@@ -1,4 +1,4 @@
-"""The benchmark of a divided condition runs at a small size, without throttling."""
+"""The benchmark of a divided condition runs at a small size."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 @pytest.mark.slow
 def test_the_alarms_arrive_on_one_and_two_connection_points():
-    arguments = ["--keys", "4000", "--sizes", "1,2", "--share", "1", "--seconds", "0.3", "--rounds", "1", "--json"]
+    arguments = ["--keys", "4000", "--sizes", "1,2", "--factor", "2", "--seconds", "0.3", "--rounds", "1", "--json"]
     done = subprocess.run([sys.executable, "-m", "bench.divided", *arguments], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     found = json.loads(done.stdout)

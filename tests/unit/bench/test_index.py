@@ -8,7 +8,7 @@ from bench.__main__ import ROOT, index
 def test_every_benchmark_has_a_summary():
     listed = index()
     assert {"edge", "fleet", "fleet.mixed", "throughput"} <= listed.keys()
-    assert not {"throttle", "workloads", "fleet.load"} & listed.keys()
+    assert not {"autoscale.trial", "workloads", "fleet.load"} & listed.keys()
     assert all(listed.values())
 
 
