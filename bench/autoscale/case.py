@@ -47,6 +47,9 @@ class Case(msgspec.Struct, frozen=True):
     capacity: float = 0.0
     devices: int = 2000
     plain: bool = False
+    sdk: bool = False
+    filters: int = 10_000
+    hosts: int = 1
     seconds: int | None = None
     cores: int = 16
 

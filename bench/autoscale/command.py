@@ -1,6 +1,7 @@
 """Offer a changing load to `kittiwake up`, with a core for each process, and measure how the cluster follows it.
 
     python -m bench.autoscale --shape step --runs 3
+    sudo .venv/bin/python -m bench.autoscale --hosts 3 --policy configs/workers.yaml
     python -m bench.autoscale --shape peak --policy configs/workers.yaml --checkout ../released --capacity 5000
 
 The cluster's actors run in slowed time, so a run takes several times as long as its timeline says. A load of 1 is the
@@ -36,6 +37,8 @@ from bench.autoscale.case import CALIBRATION, SHAPES, Case
 from bench.autoscale.results import failures, table_of
 from bench.common.brokers import THIS_CHECKOUT
 from bench.common.printing import exit_status
+from bench.machines.site import NODE_CPUS
+from bench.overload.mqtt.case import LIGHT_DEVICES
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -47,8 +50,11 @@ def _parser() -> argparse.ArgumentParser:
     add("--capacity", type=float, default=0.0, help="readings per second at a load of 1; skips the calibration")
     add("--devices", type=int, default=default.devices)
     add("--plain", action="store_true", help="use no TLS")
+    add("--sdk", action="store_true", help="publish through SDK gateways, and add heavy filters")
+    add("--filters", type=int, default=default.filters, help="the number of heavy filters with --sdk")
+    add("--hosts", type=int, choices=(1, 3), default=1, help="3 needs root and --policy; the calibration uses 1")
     add("--seconds", type=int, help="a fixed length for the shape's last phase")
-    add("--cores", type=int, default=default.cores, help="the cores that the cluster sees")
+    add("--cores", type=int, default=default.cores, help="the cores that the cluster sees on one host")
     add("--runs", type=int, default=1)
     add("--folder", type=Path, help="where each run keeps its result, operations and log; by default a temporary one")
     add("--json", action="store_true", help="print the summaries as JSON")
@@ -56,7 +62,9 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _absolute(path: str) -> str:
-    return str(Path(path).resolve(strict=True))
+    if not Path(path).exists():
+        raise argparse.ArgumentTypeError(f"{path} does not exist")
+    return str(Path(path).resolve())
 
 
 def run_once(case: Case, parent: Path) -> dict[str, Any]:
@@ -66,7 +74,7 @@ def run_once(case: Case, parent: Path) -> dict[str, Any]:
     (folder / "case.json").write_bytes(msgspec.json.encode(case))
     print(f"{folder}: {case}", file=sys.stderr)
     with tempfile.TemporaryDirectory() as clocks:
-        variables = os.environ | clock.environment(Path(clocks), case.cores)
+        variables = os.environ | clock.environment(Path(clocks), case.cores if case.hosts == 1 else NODE_CPUS)
         command = [sys.executable, "-m", "bench.autoscale.trial", str(folder)]
         subprocess.run(command, env=variables, cwd=THIS_CHECKOUT, check=True)
     result: dict[str, Any] = json.loads((folder / "result.json").read_text())
@@ -85,13 +93,21 @@ def capacity_of(calibration: dict[str, Any]) -> float:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    options = _parser().parse_args(arguments)
+    options = (parser := _parser()).parse_args(arguments)
     case = msgspec.convert(vars(options), Case)
+    if case.hosts > 1 and (case.plain or case.sdk or not case.policy):
+        parser.error("--hosts 3 needs --policy, and allows neither --plain nor --sdk")
+    if case.sdk and case.shape == "storm":
+        parser.error("a storm needs MQTT devices")
+    if case.devices <= LIGHT_DEVICES or options.runs < 1:
+        parser.error(f"--devices must be above {LIGHT_DEVICES}, and --runs at least 1")
     folder = (options.folder or Path(tempfile.mkdtemp(prefix="autoscale-"))).resolve()
     calibrations = []
     if case.shape == CALIBRATION or not case.capacity:
         seconds = case.seconds if case.shape == CALIBRATION else None
-        calibrations.append(run_once(msgspec.structs.replace(case, shape=CALIBRATION, seconds=seconds), folder))
+        calibrations.append(
+            run_once(msgspec.structs.replace(case, shape=CALIBRATION, seconds=seconds, hosts=1), folder)
+        )
         case = msgspec.structs.replace(case, capacity=capacity_of(calibrations[0]))
     results = [] if case.shape == CALIBRATION else [run_once(case, folder) for _ in range(options.runs)]
     if options.json:

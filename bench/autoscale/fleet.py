@@ -1,95 +1,41 @@
-"""The MQTT devices and their subscribers. Every latency counts from when the reading was due."""
+"""The publishers and their MQTT subscribers. Every latency counts from when the reading was due."""
 
 from __future__ import annotations
 
-import json
 import random
 from array import array
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from typing import Any
 
+import msgspec
 import numpy as np
 
+from bench.autoscale.devices import SUBSCRIBERS, Device, Source
 from bench.autoscale.results import Latencies
-from bench.devices.clients import DUPLICATE, PUBACK, PUBLISH, mqtt_text
+from bench.devices.clients import DUPLICATE
 from bench.overload.mqtt.case import (
     ALARM_PERIOD_S,
-    DEVICE_AT,
     DEVICE_BASE,
     LIGHT_DEVICES,
     NO2_BASE,
-    NUMBER_AT,
     NUMBER_BASE,
-    READING,
-    no2_of,
 )
-from bench.overload.mqtt.fleet import PACKET_IDS
 from bench.overload.mqtt.ledger import NUMBER_BITS, Received, Sent, audit
-from bench.overload.mqtt.network import Address, Client, Network
+from bench.overload.mqtt.network import Address, Network
 from bench.overload.mqtt.subscribers import Subscriber
 from bench.sweep.devices import RANGE
 
-SUBSCRIBERS = 16
-WINDOW, FLOOD_WINDOW = 2, 1000
-"""The readings that a device has in flight at most, and those of the one that floods."""
-QUEUE_MAX = 100
-"""A device that has this many readings waiting to be sent skips the next ones."""
+FLOOD_WINDOW = 1000
+"""The readings that the one hot publisher has in flight."""
 LOGINS_PER_S, PARALLEL_LOGINS = 250, 20
 """The first logins are spread, so that they cause no growth."""
+_KEY = msgspec.json.Decoder(msgspec.defstruct("Key", [("id", int), ("n", int)]))
 
 
-class Device(Client):
-    """A persistent MQTT 3.1.1 session with QoS 1. Its readings are numbered from 0."""
-
-    def __init__(self, fleet: Fleet, index: int) -> None:
-        super().__init__(fleet, f"device-{index}")
-        self.fleet, self.index, self.window = fleet, index, WINDOW
-        self.due, self.delivered = array("d"), array("d")
-        """When each reading was due, and when it first reached its subscriber."""
-        self.sent = self.acknowledged = 0
-        self.is_flooding = False
-        self.interrupted: list[range] = []
-        """The readings that were unacknowledged at each disconnect."""
-        self._topic = mqtt_text(f"devices/{self.name}")
-
-    def login(self) -> bytes:
-        return self.connect_packet(0)
-
-    def queue(self, due_s: float) -> None:
-        self.due.append(due_s)
-        self.delivered.append(np.inf)
-
-    def pump(self) -> None:
-        """Send the readings that are due, as far as the window allows."""
-        end = self.acknowledged + self.window
-        while self.is_flooding and len(self.due) < end:
-            self.queue(np.nan)  # a flood has no schedule, and so no latency
-        if self.is_online and (end := min(end, len(self.due))) > self.sent:
-            self.send(b"".join(self._packets(range(self.sent, end), 0)))
-            self.sent = end
-
-    def _packets(self, numbers: range, flags: int) -> Iterator[bytes]:
-        for number in numbers:
-            degrees = 31 if self.index < LIGHT_DEVICES and not number % 2 else 21
-            reading = READING % (self.index, number, no2_of(self.index, number, SUBSCRIBERS), degrees)
-            body = self._topic + (number % PACKET_IDS + 1).to_bytes(2) + reading
-            yield bytes([PUBLISH | 2 | flags, len(body)]) + body
-
-    def on_data(self, data: bytes) -> None:
-        super().on_data(data)
-        self.pump()
-
-    def on_packet(self, kind: int, data: bytes, begin: int, end: int) -> None:
-        if kind == PUBACK:
-            assert data[begin] << 8 | data[begin + 1] == self.acknowledged % PACKET_IDS + 1, "a PUBACK is out of order"
-            self.acknowledged += 1
-
-    def on_connected(self, *, has_session: bool) -> None:
-        if self.sent > self.acknowledged:
-            self.send(b"".join(self._packets(range(self.acknowledged, self.sent), DUPLICATE)))
-
-    def on_disconnected(self) -> None:
-        self.interrupted.append(range(self.acknowledged, self.sent))
-        super().on_disconnected()
+def key_of(payload: bytes) -> tuple[int, int]:
+    """Return the publisher and the number of a reading, or of the reading that has caused an alarm."""
+    key: Any = _KEY.decode(payload)
+    return key.id - DEVICE_BASE, key.n - NUMBER_BASE
 
 
 class RangeSubscriber(Subscriber):
@@ -102,8 +48,7 @@ class RangeSubscriber(Subscriber):
         self.keys, self.resent = array("q"), array("q")
 
     def on_message(self, kind: int, data: bytes, begin: int, end: int) -> None:
-        index = int(data[begin + DEVICE_AT : begin + DEVICE_AT + 5])
-        number = int(data[begin + NUMBER_AT : begin + NUMBER_AT + 7])
+        index, number = key_of(data[begin:end])
         self.keys.append(index << NUMBER_BITS | number)
         if kind & DUPLICATE and self.disconnects:
             self.resent.append(self.keys[-1])
@@ -123,24 +68,29 @@ class AlarmSubscriber(Subscriber):
         self.arrivals: dict[tuple[int, int], float] = {}
 
     def on_message(self, kind: int, data: bytes, begin: int, end: int) -> None:
-        fleet, result = self._fleet, json.loads(data[begin:end])
-        if (key := (result["id"] - DEVICE_BASE, result["n"] - NUMBER_BASE)) not in self.arrivals:
+        fleet = self._fleet
+        if (key := key_of(data[begin:end])) not in self.arrivals:
             self.arrivals[key] = fleet.now
             fleet.alarms_s.append(fleet.now - fleet.devices[key[0]].due[key[1]])
 
 
 class Fleet(Network):
-    """All clients. The light devices come first, and follow their own schedule. The others report in turn."""
+    """All clients. The light devices come first, and follow their own schedule. The others report in turn.
 
-    def __init__(self, address: Address, devices: int) -> None:
+    Args:
+        devices: The number of MQTT devices, including the light ones.
+        others: Further publishers, whose indexes follow.
+    """
+
+    def __init__(self, address: Address, devices: int, others: Sequence[Source] = ()) -> None:
         super().__init__(address)
-        self.devices = [Device(self, index) for index in range(devices)]
+        self.devices: list[Source] = [*(Device(self, index) for index in range(devices)), *others]
         self.offered = self.delivered = 0
         self.latencies_s, self.alarms_s = array("d"), array("d")
         """The latencies of the readings and alarms that have arrived since the caller last cleared these."""
         self.skipped = array("d")
         """When each skipped reading was due."""
-        self._busy = random.Random(1).sample(self.devices[LIGHT_DEVICES:], devices - LIGHT_DEVICES)
+        self._busy = random.Random(1).sample(self.devices[LIGHT_DEVICES:], len(self.devices) - LIGHT_DEVICES)
         self._ranges = [RangeSubscriber(self, index) for index in range(SUBSCRIBERS)]
         self._alarms = AlarmSubscriber(self)
         self._subscribers = [*self._ranges, self._alarms]
@@ -158,10 +108,17 @@ class Fleet(Network):
             next_s = max(next_s + 1 / LOGINS_PER_S, self.now - 0.05)
             while self.now < next_s or device.index - self.delivered > PARALLEL_LOGINS:
                 yield
-            device.queue(np.nan)
+            device.queue()
             device.connect()
         while not self.is_settled():
             yield
+
+    async def open(self) -> None:
+        """Prepare what the logins need."""
+
+    async def close(self) -> None:
+        for client in list(self.clients.values()):
+            client.close()
 
     def receive(self) -> None:
         for descriptor, mask in self.epoll.poll(0, 256):
@@ -178,7 +135,7 @@ class Fleet(Network):
             device, due_s = self._busy[self._turn % len(self._busy)], self.now - (later + self._owed) / per_s
             if device.is_flooding:
                 continue
-            if len(device.due) - device.sent < QUEUE_MAX:
+            if len(device.due) - device.sent < device.queue_max:
                 device.queue(due_s)
                 device.pump()
             else:
@@ -193,10 +150,10 @@ class Fleet(Network):
         """Begin a phase's event, and end that of the previous phase."""
         for device in self._busy:
             device.is_flooding = event == "saturate" or (event == "flood" and device is self._busy[0])
-            device.window = FLOOD_WINDOW if device.is_flooding and event == "flood" else WINDOW
+            device.window = FLOOD_WINDOW if device.is_flooding and event == "flood" else type(device).window
             device.pump()
         for device in self.devices if event == "storm" else ():
-            if device.is_online:
+            if isinstance(device, Device) and device.is_online:
                 device.close()
                 device.on_disconnected()
 

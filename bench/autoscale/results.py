@@ -45,10 +45,14 @@ def has_backlog(row: Row) -> bool:
     return bool(row["backlog"] > max(row["offered"], 100) * OBJECTIVE_MS / 1000)
 
 
-def summary_of(rows: Sequence[Row], devices: int) -> dict[str, Any]:
-    """Summarise the seconds from the start of the shape. A time is None if the run has ended before it."""
+def summary_of(rows: Sequence[Row], devices: int, recovery_phases: int = 2) -> dict[str, Any]:
+    """Summarise the seconds from the start of the shape. A time is None if the run has ended before it.
+
+    Args:
+        recovery_phases: The times of the recovery consider only this many phases.
+    """
     rows = [row for row in rows if row["s"] > 0]
-    first = [row for row in rows if row["phase"] == 0] if rows[-1]["phase"] and len(rows) > 60 else rows
+    first = [row for row in rows if row["phase"] < recovery_phases]
     fullest = max(first, key=lambda row: row["backlog"])
     after = [row for row in first if row["s"] >= fullest["s"]] if has_backlog(fullest) else None
     late = [row["s"] for row in first if row["due_p99_ms"] >= OBJECTIVE_MS]

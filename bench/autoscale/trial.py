@@ -10,11 +10,12 @@ import gc
 import json
 import os
 import resource
-import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import time
+from collections.abc import Mapping
 from pathlib import Path
 from typing import IO, Any
 
@@ -22,13 +23,15 @@ import msgspec
 
 from bench.autoscale.case import LOW, Case, Phase
 from bench.autoscale.clock import FACTOR_MIN, Clock
-from bench.autoscale.deployment import one_machine
+from bench.autoscale.deployment import Deployment, one_machine, three_hosts
 from bench.autoscale.fleet import Fleet
 from bench.autoscale.results import HEADER, OBJECTIVE_MS, Row, has_backlog, line_of, quantile_ms, summary_of
+from bench.autoscale.sdk_fleet import SdkFleet
 from bench.common.brokers import inside
+from bench.machines.hosts import isolate
 
 HERE = Path(__file__).parent
-TURN_S = 0.002
+TURN_S = 0.0015
 """The generator sleeps until this long after the start of its last turn, so that it reads many sockets at a time."""
 LEAD_S = 4
 """The seconds at the load LOW before the shape."""
@@ -51,35 +54,36 @@ class Trial:
         self.began_s = self._longest_turn_s = 0.0
         self._totals: dict[str, float] = {}
 
-    def log_in(self) -> None:
+    async def log_in(self) -> None:
+        await self._fleet.open()
         deadline_s = time.monotonic() + LOGIN_S
         for _ in self._fleet.log_in():
-            self._turn()
+            await self._turn()
             if self._fleet.now > deadline_s:
                 raise TimeoutError(f"the clients have not logged in within {LOGIN_S} s")
 
-    def lead_in(self) -> None:
+    async def lead_in(self) -> None:
         self.began_s, self._totals = self._fleet.now + LEAD_S, self._read_totals()
         print(HEADER, file=sys.stderr)
-        self._offer(Phase(LOW, LEAD_S), -1)
+        await self._offer(Phase(LOW, LEAD_S), -1)
 
-    def follow_shape(self) -> None:
+    async def follow_shape(self) -> None:
         for number, phase in enumerate(self._case.phases):
-            self._offer(phase, number)
+            await self._offer(phase, number)
         end_s = self._fleet.now + 1
         while self._fleet.now < end_s:  # the last second's readings need time to arrive, under the same load
-            self._fleet.offer(phase.load * self._case.capacity, self._turn())
+            self._fleet.offer(phase.load * self._case.capacity, await self._turn())
         self._fleet.discard_unsent()
         while self._fleet.now < end_s + DRAIN_S and not self._fleet.is_settled():
-            self._turn()
+            await self._turn()
 
-    def _offer(self, phase: Phase, number: int) -> None:
+    async def _offer(self, phase: Phase, number: int) -> None:
         fleet, first_s, held_s = self._fleet, len(self.rows) - LEAD_S, 0
         fleet.begin(phase.event)
         for second in range(first_s + 1, first_s + phase.seconds + 1):
             while (now_s := fleet.now - self.began_s) < second:
                 risen = min((now_s - first_s) / phase.ramp_s, 1) if phase.ramp_s else 1
-                fleet.offer((LOW + risen * (phase.load - LOW)) * self._case.capacity, self._turn())
+                fleet.offer((LOW + risen * (phase.load - LOW)) * self._case.capacity, await self._turn())
             row = self._record(second, number)
             is_settled = not has_backlog(row) and (row["p99_ms"] or OBJECTIVE_MS) < OBJECTIVE_MS
             holds = {"settled": is_settled and risen == 1, "shrunk": row["workers"] <= 2}
@@ -87,9 +91,9 @@ class Trial:
             if held_s > phase.hold_s:
                 return
 
-    def _turn(self) -> float:
+    async def _turn(self) -> float:
         """Wait for the next turn, handle what has arrived, and return the time since the last turn."""
-        time.sleep(max(self._fleet.now + TURN_S - time.monotonic(), 0))
+        await asyncio.sleep(max(self._fleet.now + TURN_S - time.monotonic(), 0))
         before_s, self._fleet.now = self._fleet.now, time.monotonic()
         self._longest_turn_s = max(self._longest_turn_s, self._clock.turned(self._fleet.now, self._sample["workers"]))
         self._fleet.receive()
@@ -120,19 +124,19 @@ class Trial:
             row |= {"due_p99_ms": p99_ms, "due_alarm_ms": alarm_ms}
         return {
             "case": self._case,
-            "summary": summary_of(self.rows, self._case.devices),
+            "summary": summary_of(self.rows, len(self._fleet.devices), 1 if self._case.shape == "peak" else 2),
             "ledger": self._fleet.ledger(),
             "first_workers": self.first_workers,
             "rows": self.rows,
         }
 
 
-def _operations(folder: Path, began_unix_s: float) -> list[dict[str, Any]]:
+def _operations(folder: Path, began_s: float) -> list[dict[str, Any]]:
     """Return the cluster's operations, with their times since the start of the shape."""
     path = folder / "operations.json"
     return [
         {
-            "at_s": round(one["started_ms"] / 1e3 - began_unix_s, 1),
+            "at_s": round(one["started_ms"] / 1e3 - began_s, 1),
             "took_s": round(one["duration_ms"] / 1e3, 1),
             "connection_points": len(one["wanted"]["connection_point"]),
             "state": one["state"],
@@ -142,38 +146,53 @@ def _operations(folder: Path, began_unix_s: float) -> list[dict[str, Any]]:
     ]
 
 
-async def run(folder: Path) -> None:
-    case, clock = msgspec.json.decode((folder / "case.json").read_bytes(), type=Case), Clock()
+async def measure(case: Case, deployment: Deployment, folder: Path, slowed: Mapping[str, str]) -> dict[str, Any]:
+    """Offer the case's load to a running cluster, and return the result."""
+    command = [sys.executable, "-P", *map(str, (HERE / "watcher.py", deployment.config, folder))]
+    variables = inside(Path(case.checkout))["env"] | slowed
+    fleet = (
+        SdkFleet(deployment.mqtt, deployment.sdk, case.devices, case.filters)
+        if case.sdk
+        else Fleet(deployment.mqtt, case.devices)
+    )
+    clock = Clock()
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=variables) as watcher:
+        assert watcher.stdin is not None
+        assert watcher.stdout is not None
+        try:
+            trial = Trial(case, fleet, clock, watcher.stdout)
+            await trial.log_in()
+            gc.freeze()  # a collection that visited the whole fleet would delay its readings
+            await trial.lead_in()
+            os.write(watcher.stdin.fileno(), b"resume\n")
+            await trial.follow_shape()
+            watcher.stdin.close()
+            watcher.wait()
+        finally:
+            clock.set(FACTOR_MIN)
+            await fleet.close()
+    return trial.result() | {"operations": _operations(folder, trial.began_s)}
+
+
+async def run(case: Case, folder: Path) -> None:
     slowed = {"LD_PRELOAD": os.environ.pop("LD_PRELOAD")}  # Ray's own processes and the launcher keep the real time
     os.environ["PYTHONPATH"] = str(HERE / "site")
-    (data := folder / "data").mkdir()
-    async with one_machine(case, data) as deployment:
-        (folder / "broker.log").hardlink_to(data / "stderr")
-        command, place = (
-            [sys.executable, "-P", HERE / "watcher.py", deployment.config, folder],
-            inside(Path(case.checkout)),
-        )
-        place["env"] |= slowed
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **place) as watcher:
-            assert watcher.stdin is not None
-            assert watcher.stdout is not None
-            try:
-                trial = Trial(case, Fleet(deployment.mqtt, case.devices), clock, watcher.stdout)
-                gc.disable()
-                trial.log_in()
-                trial.lead_in()
-                os.write(watcher.stdin.fileno(), b"resume\n")
-                trial.follow_shape()
-                watcher.stdin.close()
-                watcher.wait()
-            finally:
-                clock.set(FACTOR_MIN)
-    result = trial.result() | {"operations": _operations(folder, trial.began_s + time.time() - time.monotonic())}
-    (folder / "result.json").write_bytes(msgspec.json.encode(result))
-    shutil.rmtree(data)
+    log = folder / "broker.log"
+    with tempfile.TemporaryDirectory(prefix="kw-") as name:  # Ray's sockets need a short path
+        data = Path(name)
+        cluster = one_machine(case, data, log) if case.hosts == 1 else three_hosts(case, data, log, slowed)
+        async with cluster as deployment:
+            (folder / "result.json").write_bytes(msgspec.json.encode(await measure(case, deployment, folder, slowed)))
+
+
+def main(folder: Path) -> None:
+    case = msgspec.json.decode((folder / "case.json").read_bytes(), type=Case)
+    if case.hosts > 1:
+        isolate("bench.autoscale.trial", [str(folder)])
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the cluster is stopped
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    asyncio.run(run(case, folder))
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # stops the cluster
-    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    asyncio.run(run(Path(sys.argv[1])))
+    main(Path(sys.argv[1]))

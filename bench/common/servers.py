@@ -12,7 +12,7 @@ import socket
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -86,15 +86,22 @@ class PostgresServer:
     Args:
         parent: Where to create the data directory.
         primary: A running server of which this server is a streaming standby.
+        variables: Additions to the server's environment.
         settings: Server settings, such as `fsync="off"`.
     """
 
     def __init__(
-        self, host: str = LOOPBACK, parent: Path | None = None, primary: PostgresServer | None = None, **settings: str
+        self,
+        host: str = LOOPBACK,
+        parent: Path | None = None,
+        primary: PostgresServer | None = None,
+        *,
+        variables: Mapping[str, str] | None = None,
+        **settings: str,
     ) -> None:
         self._primary = primary
         self.address = host, unused_port(host)
-        self._parent = parent
+        self._parent, self._variables = parent, variables or {}
         self._settings = {"listen_addresses": host, "port": self.address[1], "unix_socket_directories": ""} | settings
         self._account: dict[str, Any] = {"user": "postgres", "cwd": "/"} if os.geteuid() == 0 else {}
         self._running = contextlib.ExitStack()
@@ -122,7 +129,8 @@ class PostgresServer:
     def start(self) -> None:
         settings = [f"--{key}={value}" for key, value in self._settings.items()]
         command = [find_program("postgres"), "-D", self.directory, *settings]
-        self._running.enter_context(serving(command, self.address, stop=signal.SIGQUIT, **self._account))
+        options = self._account | {"env": {**os.environ, **self._variables}}
+        self._running.enter_context(serving(command, self.address, stop=signal.SIGQUIT, **options))
         ready = [find_program("pg_isready"), "--quiet", "--dbname", self.url("postgres")]
         deadline = time.monotonic() + START_S
         while subprocess.run(ready).returncode and time.monotonic() < deadline:

@@ -12,7 +12,7 @@ import secrets
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -120,12 +120,14 @@ class Site:
 
 
 @contextlib.contextmanager
-def install(work: Path, *, has_standby: bool = False, boots: bool = True) -> Iterator[Site]:
+def install(
+    work: Path, *, has_standby: bool = False, boots: bool = True, store_variables: Mapping[str, str] | None = None
+) -> Iterator[Site]:
     """Start the servers and, with `boots`, the hosts. The cluster itself is not started yet."""
     settings: dict[str, Any] = {"synchronous_standby_names": "*"} if has_standby else {}
     with contextlib.ExitStack() as stack:
         enter = stack.enter_context
-        postgres = enter(PostgresServer(BRIDGE_ADDRESS, **settings))
+        postgres = enter(PostgresServer(BRIDGE_ADDRESS, variables=store_variables, **settings))
         standby = enter(PostgresServer(BRIDGE_ADDRESS, primary=postgres, **settings)) if has_standby else None
         redis, s3 = enter(redis_server(BRIDGE_ADDRESS)), enter(s3_server(BRIDGE_ADDRESS))
         environment = _environment() | s3.environment

@@ -32,13 +32,18 @@ class Store:
         return Counter(store_us=round(1e6 * tree_cpu_s(self._pid)), store_commits=commits, store_wal_bytes=wal_bytes)
 
 
-@contextlib.contextmanager
-def running_store() -> Iterator[Store]:
-    """Run a server with the default settings, except that it accepts the connections of 64 workers."""
-    if "SLOW_TIME_FILE" in os.environ and os.geteuid() == 0:  # the server then runs as another user
+def share_clock() -> None:
+    """Let PostgreSQL open the slowed clock, if there is one. Under root, the server runs as another user."""
+    if "SLOW_TIME_FILE" in os.environ and os.geteuid() == 0:
         clock = Path(os.environ["SLOW_TIME_FILE"])
         shutil.chown(clock, "postgres")
         for folder in clock.parents[:2]:
             folder.chmod(0o711)
+
+
+@contextlib.contextmanager
+def running_store() -> Iterator[Store]:
+    """Run a server with the default settings, except that it accepts the connections of 64 workers."""
+    share_clock()
     with PostgresServer(max_connections="500") as server:
         yield Store(server)

@@ -47,7 +47,6 @@ def _restart_paced() -> None:
 
 
 if "SLOW_TIME_LIBRARY" in os.environ:
-    is_worker = any(word.endswith(WORKER_SCRIPTS) for word in sys.orig_argv[:3])
-    if is_worker and "SLOW_TIME_PACED" not in os.environ:
+    if sys.argv[0].endswith(WORKER_SCRIPTS) and "SLOW_TIME_PACED" not in os.environ:
         _restart_paced()
     sys.meta_path.insert(0, _Loader)

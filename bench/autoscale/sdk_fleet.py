@@ -1,0 +1,140 @@
+"""The load in which matching dominates: SDK publishers, and many filters that an index can hardly narrow down.
+
+Each filter compares every sensor of a reading with a value near the middle of its range. So half of the filters pass
+any one comparison, and few pass all. The light devices and the subscribers of the ranges stay MQTT clients.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Any
+
+import numpy as np
+
+from bench.autoscale.devices import SUBSCRIBERS, Source
+from bench.autoscale.fleet import Fleet
+from bench.overload.mqtt.case import DEVICE_BASE, LIGHT_DEVICES, NO2_BASE, NUMBER_BASE, no2_of
+from bench.overload.mqtt.network import Address
+from cluster import Client, connect
+from cluster.client.streams import SubscriptionGroup
+
+DEVICES_EACH = 20
+"""A publisher is a gateway, with the window and the queue of this many devices."""
+FILTER_CLIENTS = 4
+SENSORS = [f"s{number}" for number in range(18)]
+SAMPLES = np.random.default_rng(1).integers(0, 1000, (1009, len(SENSORS)))
+"""The sensors' values, through which each publisher cycles."""
+_SAMPLE_ATTRIBUTES = [dict(zip(SENSORS, row, strict=True)) for row in SAMPLES.tolist()]
+
+
+def sample_of(index: int, number: int) -> int:
+    return (index * 101 + number) % len(SAMPLES)
+
+
+def heavy_filters(count: int, seed: int) -> tuple[list[str], set[int]]:
+    """Return filters, and the samples that match any of them."""
+    rng = np.random.default_rng([2, seed])
+    bounds, signs = rng.integers(400, 600, (count, len(SENSORS))), rng.choice([-1, 1], (count, len(SENSORS)))
+    texts = [
+        " and ".join(
+            f"{name} {'>' if sign > 0 else '<'} {bound}" for name, bound, sign in zip(SENSORS, *one, strict=True)
+        )
+        for one in zip(bounds.tolist(), signs.tolist(), strict=True)
+    ]
+    return texts, {at for at, sample in enumerate(SAMPLES) if ((sample - bounds) * signs > 0).all(axis=1).any()}
+
+
+def _client(address: Address, name: str) -> Client:
+    user, password = address.credentials or (None, None)
+    url = (
+        f"kittiwakes://localhost:{address.port}" if address.authority else f"kittiwake://{address.host}:{address.port}"
+    )
+    return connect(
+        url, user=user, password=password, ca=address.authority, client_id=f"{user}/{name}", connect_timeout_s=60
+    )
+
+
+class Gateway(Source):
+    """An SDK publisher with one batch in flight."""
+
+    window, queue_max = DEVICES_EACH * Source.window, DEVICES_EACH * Source.queue_max
+
+    def __init__(self, address: Address, index: int) -> None:
+        super().__init__(index)
+        self._client = _client(address, f"gateway-{index}")
+        self._has_work = asyncio.Event()
+        self.task: asyncio.Task[None] | None = None
+
+    def connect(self) -> None:
+        self.task = asyncio.create_task(self._publish())
+
+    def pump(self) -> None:
+        self._has_work.set()
+
+    async def _publish(self) -> None:
+        async with self._client as client:
+            while True:
+                while numbers := self.take():
+                    await client.publish_many(list(map(self._reading, numbers)))
+                    self.acknowledged, self.disconnects = numbers.stop, client.reconnections
+                self._has_work.clear()
+                await self._has_work.wait()
+
+    def _reading(self, number: int) -> dict[str, Any]:
+        return _SAMPLE_ATTRIBUTES[sample_of(self.index, number)] | {
+            "topic": f"devices/gateway-{self.index}",
+            "id": DEVICE_BASE + self.index,
+            "n": NUMBER_BASE + number,
+            "no2": NO2_BASE + no2_of(self.index, number, SUBSCRIBERS),
+        }
+
+
+class SdkFleet(Fleet):
+    """A fleet whose busy devices are behind gateways."""
+
+    def __init__(self, mqtt: Address, sdk: Address, devices: int, filters: int) -> None:
+        self._gateways = [Gateway(sdk, LIGHT_DEVICES + one) for one in range(devices // DEVICES_EACH)]
+        super().__init__(mqtt, LIGHT_DEVICES, self._gateways)
+        self._sdk, self._stack = sdk, contextlib.AsyncExitStack()
+        self._filters = [heavy_filters(filters // FILTER_CLIENTS, one) for one in range(FILTER_CLIENTS)]
+        self._matches: list[tuple[int, int, int]] = []  # subscriber, publisher and number
+        self._readers: list[asyncio.Task[None]] = []
+
+    async def open(self) -> None:
+        """Subscribe with pauses, so that indexing the filters causes no growth."""
+        for place, (texts, _) in enumerate(self._filters):
+            client = await self._stack.enter_async_context(_client(self._sdk, f"filters-{place}"))
+            self._readers.append(asyncio.create_task(self._read(place, await client.subscribe_many(texts))))
+            await asyncio.sleep(2)
+
+    async def _read(self, place: int, matches: SubscriptionGroup) -> None:
+        async for one in matches:
+            reading: Any = one.attributes
+            self._matches.append((place, reading["id"] - DEVICE_BASE, reading["n"] - NUMBER_BASE))
+
+    async def close(self) -> None:
+        """Disconnect the clients, and raise the error of any that has failed."""
+        await super().close()
+        tasks = [*self._readers, *(one.task for one in self._gateways if one.task)]
+        for task in tasks:
+            task.cancel()
+        for task in tasks:
+            with contextlib.suppress(asyncio.CancelledError):
+                await task
+        await self._stack.aclose()
+
+    def ledger(self) -> dict[str, int]:
+        owed = {
+            (place, gateway.index, number)
+            for place, (_, samples) in enumerate(self._filters)
+            for gateway in self._gateways
+            for number in range(gateway.acknowledged)
+            if sample_of(gateway.index, number) in samples
+        }
+        counts, received = super().ledger(), set(self._matches)
+        counts["owed"] += len(owed)
+        counts["missed"] += len(owed - received)
+        counts["duplicates"] += len(self._matches) - len(received)
+        counts["unexpected"] += sum(sample_of(*key) not in self._filters[place][1] for place, *key in received)
+        return counts
