@@ -208,8 +208,6 @@ def useful_points(policy: LayerPolicy, scene: Scene, growth: float = 1.0) -> tup
     high = BUSY if trigger is None else band(trigger, policy)[1]
     shares = scene.history.shares(CONNECTION_POINT) or [0.0]
     mean = sum(shares) / len(shares)
-    if isinstance(trigger, Load) and max(shares) * growth <= trigger.target:
-        return size, "more would not lower the latency, because the load is within the target"
     readings = scene.history.sum_of(CONNECTION_POINT, lambda one: one.divided_per_s).value or 0.0
     cores = READING_S * readings * growth  # the CPU load of the divided conditions
     most = size  # how many connection points the divided conditions alone justify

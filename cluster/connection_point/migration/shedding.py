@@ -60,13 +60,15 @@ class Shedding:
         """The connections whose publications wait for their turn, because the process is overloaded."""
         self._keys: list[int] = []
         """The keys of the sessions in the last measurement."""
-        self._backlogged: set[int] = set()  # a copy of `unread` if it had most clients when the choice began
+        self._unread_seen: deque[set[int]] = deque(maxlen=3)  # `unread` at the latest requests
+        self._backlogged: set[int] = set()  # their union when the choice began, if that has most clients
         self._loads = np.zeros(0)
         """The load of each of these sessions."""
         self._chosen: dict[int, deque[int]] = {}
         """The keys of the sessions to move, by taker."""
 
     def handle(self, message: MeasureLoad | ChooseClients | ShedClients) -> None:
+        self._unread_seen.append(set(self.unread))
         match message:
             case MeasureLoad():
                 self.request = self._measure(message)
@@ -109,7 +111,8 @@ class Shedding:
     def _choose(self, request: ChooseClients) -> Iterator[None]:
         order, reconnects = np.argsort(-self._loads, kind="stable"), 0
         # An overload slows the busy devices to the rate of the quiet ones. But those have no backlog.
-        self._backlogged = set(self.unread) if 2 * len(self.unread) > len(self._sessions) else set()
+        backlogged = set[int]().union(*self._unread_seen)
+        self._backlogged = backlogged if 2 * len(backlogged) > len(self._sessions) else set()
         for index, share in enumerate(request.shares):
             with_rules = share.taker not in request.without_rules
             chosen = yield from self._choose_for(request.shares[index:], order.tolist(), with_rules)
@@ -143,15 +146,16 @@ class Shedding:
         single: dict[int, int] = {}  # the fallback: one session with more load than the share
         for (disruption, *_), indexes in sorted(movable.items()):
             # Each taker gets its part of each kind. Otherwise, the last ones would get all the subscribers.
-            part = sum(loads[index] for index in indexes) * share.load / sum(one.load for one in shares)
-            taken = _cross_section(indexes, loads, min(missing, part) if len(indexes) > 2 * len(shares) else missing)
-            if (load := sum(loads[index] for index in taken)) > 2 * SLACK * share.load:  # else not worth the moves
+            fraction = share.load / sum(one.load for one in shares) if len(indexes) > 2 * len(shares) else 1
+            taken = _cross_section(indexes, loads, min(missing, fraction * sum(loads[index] for index in indexes)))
+            if (load := sum(loads[index] for index in taken)) > 2 * SLACK * fraction * share.load:  # else not worth it
                 chosen |= dict.fromkeys(taken, disruption)
                 missing -= load
             elif not single:
                 larger = [index for index in indexes if share.load < loads[index] <= share.single]
                 single = dict.fromkeys(larger[-1:], disruption)  # the lightest of them, if any
-            yield
+            if len(indexes) > 5 * PER_TICK:
+                yield
         return chosen or single
 
     def _session(self, key: int) -> Session | None:

@@ -199,6 +199,7 @@ def test_the_status_holds_the_last_interval_of_each_slice_and_of_all() -> None:
     rows = {(row["layer"], row["slot"]): row for row in status["members"]}  # type: ignore[attr-defined]
     assert rows[door]["measures"] == {
         "useful_share": 0.2,
+        "load_share": None,  # the next tick estimates it
         "publications_per_s": 50.0,
         "notifications_per_s": 100.0,
         "backlog_messages": 2,
