@@ -47,6 +47,7 @@ class Case(msgspec.Struct, frozen=True):
     capacity: float = 0.0
     devices: int = 2000
     plain: bool = False
+    nat: bool = False
     sdk: bool = False
     filters: int = 10_000
     hosts: int = 1

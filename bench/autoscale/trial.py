@@ -29,6 +29,7 @@ from bench.autoscale.results import HEADER, OBJECTIVE_MS, Row, has_backlog, line
 from bench.autoscale.sdk_fleet import SdkFleet
 from bench.common.brokers import inside
 from bench.machines.hosts import isolate
+from bench.overload.mqtt.network import Client
 
 HERE = Path(__file__).parent
 TURN_S = 0.0015
@@ -155,6 +156,10 @@ async def measure(case: Case, deployment: Deployment, folder: Path, slowed: Mapp
         if case.sdk
         else Fleet(deployment.mqtt, case.devices)
     )
+    if not case.nat and case.hosts == 1:  # a TLS device that reconnects is recognised by its address
+        for index, device in enumerate(fleet.devices):
+            if isinstance(device, Client):
+                device.source_host = f"127.1.{index // 250}.{index % 250 + 1}"
     clock = Clock()
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=variables) as watcher:
         assert watcher.stdin is not None
