@@ -30,10 +30,10 @@ pytestmark = [
 ]
 
 CONFIGS = Path(__file__).parents[2] / "configs"
-LOAD = {"utilization", "slo delay", "slo subscribing", "queue"}
+LOAD = {"load", "slo delay", "slo subscribing", "queue"}
 CONFIGURED = {"connection_point": 2, "access_point": 2, "matcher": 3, "exit_point": 2}
 LIGHTER = 10
-"""The divisor for utilization targets. The lower limits must stay above the 1 to 2 % that an idle slice uses here."""
+"""The divisor for load targets. The lower limits must stay above the 1 to 2 % that an idle slice uses here."""
 QUICKEN, INTERVAL_S = 60, 0.25
 LOOK_BACK_S, WARMUP_S, UPSCALE_DELAY_S = 4, 2, 1.5
 """Durations after quickening, which would otherwise shorten them to one metrics interval of 250 ms.
@@ -141,7 +141,7 @@ def quickened(value: Any) -> Any:
 def lightened(directory: Path, ray_address: str) -> Config:
     """Return configs/cluster.yaml on free ports and without logins, with a policy that reacts to a light load.
 
-    Utilization targets are divided by LIGHTER, and each layer grows by at most one slice. The connection points stay,
+    Load targets are divided by LIGHTER, and each layer grows by at most one slice. The connection points stay,
     so that no client moves. Busy host cores do not block scaling.
     """
     cluster = yaml.safe_load((CONFIGS / "cluster.yaml").read_text(encoding="utf-8"))
@@ -151,7 +151,7 @@ def lightened(directory: Path, ray_address: str) -> Config:
         layer = policy["layers"][name]
         layer |= {"max_replicas": count + 1, "upscale_delay_s": UPSCALE_DELAY_S}
         for trigger in layer["triggers"]:
-            if trigger["type"] == "utilization":
+            if trigger["type"] == "load":
                 trigger |= {key: trigger[key] / LIGHTER for key in ("target", "min", "max")}
     policy["layers"]["connection_point"] |= dict.fromkeys(("min_replicas", "max_replicas"), 2)
     policy["guards"] |= {"require_placeable": False, "warmup_s": WARMUP_S}
@@ -186,8 +186,12 @@ def test_the_ready_cluster_and_policy_follow_a_load_that_rises_and_falls(tmp_pat
     async def story(config: Config) -> set[str]:
         async with launch(config) as broker:
             shrunk, _ = await until_step(broker, -1)  # the configured size is too large for an idle cluster
-            async with traffic(broker):
-                grown, triggers = await until_step(broker, 1, shrunk)
+            async with traffic(broker), connect(broker.endpoints[0]) as client:
+                growth = asyncio.create_task(until_step(broker, 1, shrunk))
+                while not growth.done():
+                    await client.publish_many([{"o3": 50}] * 1000)  # no filter of the traffic matches these
+                    await asyncio.sleep(0.01)
+                grown, triggers = growth.result()
             await until_step(broker, -1, grown)
         return triggers
 
