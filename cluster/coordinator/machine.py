@@ -266,6 +266,8 @@ class Coordinator:
         if self._splitting is not None and self.resources is not None:
             fitting = self._splitting.workers_possible(self.resources, by_policy=self.autoscaler is not None)
             most = min(most, fitting) if self.autoscaler is not None else fitting
+        elif self.resources is not None and len(self.machines.known) <= 1:
+            most = min(most, int(self.resources()[0]))  # more spares would take the cores of the busy workers
         return max(min(wanted, most) - len(self._shared.current_view.connection_points), 0)
 
     def spares_on(self, machines: int) -> int:

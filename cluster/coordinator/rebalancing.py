@@ -37,6 +37,7 @@ from cluster.health.verdict import NEAR_PERCENT
 from cluster.helpers.quantities import plural
 from cluster.messages import CONNECTION_POINT, Log, Peer, Report, Send
 from cluster.messages.rebalancing import ChooseClients, ClientsChosen, LoadMeasured, MeasureLoad, Share, ShedClients
+from cluster.metrics.load import DRAINING, LOADED
 
 EVEN, UNEVEN, LOPSIDED = 1.07, 1.15, 1.25
 """The multiples of the mean load at which a run ends, a run starts, and the autoscaler should wait for the run."""
@@ -60,7 +61,8 @@ CLIENT_GAP_MAX = 0.6  # a client with more than this fraction of the gap between
 FIXED_WEIGHT = 0.9  # the fraction of the fixed clients' load that counts towards a hot slot
 HOT_SHARE = 0.8  # the fraction of a hot slot's load that cannot be spread
 HOT_PUBLISHER = 0.25  # a publisher with this fraction of a slot's load may be the cause of its saturation
-BATCH_MAX = 250  # the most clients that a donor moves at once
+BATCH_MAX, SATURATED_BATCH_MAX = 250, 500
+"""The most clients that a donor moves at once. A batch of any size takes seconds to leave a saturated one."""
 ROUNDS_MAX = 8
 STUCK_MS = 60_000
 PAUSES_S = (15, 60, 300, 1800, 3600)
@@ -420,8 +422,7 @@ class Rebalancing:
         if not self._is_running:  # only a plan was requested
             self._abandon_round()
             return
-        busy = self._utilisations()
-        if self._reconnects and None not in self._requests.values() and not needs_relief(self._measured, busy):
+        if self._reconnects and None not in self._requests.values() and not self._is_worth_reconnects():
             self._end_run("even")
             return
         if self._was_undone():
@@ -440,12 +441,19 @@ class Rebalancing:
         self._last_plan = {slots: (self._sessions(slots), change) for slots, change in net.items()}
         self._schedule(ANNOUNCE_MS if self._reconnects and len(self._machines()) > 1 else 0, self._shed)
 
+    def _is_worth_reconnects(self) -> bool:
+        """Return whether the imbalance justifies disconnecting clients, whose messages then wait for seconds."""
+        busy = self._utilisations()
+        if self._demand.saturation == DRAINING and min(busy.values()) >= QUIET:
+            return False  # the measurement shows where backlog is left, and not the lasting load
+        return needs_relief(self._measured, busy) and (self._is_lopsided or max(busy.values()) >= LOADED)
+
     def _drop_refused(self) -> str:
         """Cancel the moves to each taker whose budgets have no space for the next batches. Return a reason, or ""."""
         reason = ""
         for taker in self._slots:
             fractions = {  # less than 1, which stands for a donor that leaves
-                slot: min(chosen.waiting[taker], BATCH_MAX) / (self._measured[slot].sessions + 1)
+                slot: min(chosen.waiting[taker], self._batch_max) / (self._measured[slot].sessions + 1)
                 for slot, chosen in self._chosen.items()
                 if taker in chosen.waiting
             }
@@ -454,6 +462,10 @@ class Rebalancing:
                 for slot in fractions:
                     del self._chosen[slot].waiting[taker]
         return reason
+
+    @property
+    def _batch_max(self) -> int:
+        return SATURATED_BATCH_MAX if self._demand.is_saturated else BATCH_MAX
 
     def _shed(self) -> None:
         self._drop_refused()
@@ -467,7 +479,7 @@ class Rebalancing:
         for donor, waiting in donors.items():
             slots = sorted(waiting, key=waiting.__getitem__, reverse=True)
             takers = {slot: self._shared.client_address(slot) for slot in slots}
-            count = min(sum(waiting.values()), BATCH_MAX, max(pace // len(donors), 1))
+            count = min(sum(waiting.values()), self._batch_max, max(pace // len(donors), 1))
             self._ask(donor, ShedClients(self._request_id, takers, count))
             self._next_step_ms += 1000 * count // pace
 

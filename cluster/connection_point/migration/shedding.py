@@ -40,11 +40,13 @@ BATCH_SUBSCRIPTIONS = 1000
 LONG_QUEUE = 10_000
 """A session with more queued notifications is chosen late, because its queue has to be copied."""
 QUIET = 0.1
-"""A client below this fraction of the median load reconnects last. Its move would delay its alarms for little gain."""
+"""A client below this fraction of the median of its kind reconnects last, as that delays alarms for little gain."""
 WAIT_LIMIT_MS = 1000
 """How long a batch waits for the SDK clients that move by themselves."""
 SLACK = 0.05
 """The fraction by which the chosen load may miss a share."""
+ROUNDING = 0.15
+"""The fraction by which a share may grow because the previous one could not be filled exactly."""
 
 
 class Shedding:
@@ -64,6 +66,7 @@ class Shedding:
         self._backlogged: set[int] = set()  # their union when the choice began, if that has most clients
         self._loads = np.zeros(0)
         """The load of each of these sessions."""
+        self._quiet_loads = [0.0, 0.0]  # the loads below which a publisher and a subscriber are QUIET
         self._chosen: dict[int, deque[int]] = {}
         """The keys of the sessions to move, by taker."""
 
@@ -89,9 +92,7 @@ class Shedding:
     def _measure(self, request: MeasureLoad) -> Iterator[None]:
         sessions = list(self._sessions.values())
         self._keys, self._chosen = [], {}
-        loads, variances, is_fixed, is_publisher, is_part = np.zeros(
-            (5, len(sessions))
-        )  # each has one entry per session
+        loads, variances, is_fixed, is_publisher, is_part, has_received = np.zeros((6, len(sessions)))
         for first in range(0, len(sessions), PER_TICK):
             if first:
                 yield
@@ -101,8 +102,11 @@ class Shedding:
             is_fixed[span] = [self._moves.is_unpassable_subscriber(session) for session in batch]
             is_publisher[span] = [_mostly_publishes(session) for session in batch]
             is_part[span] = [_is_part(session) for session in batch]
+            has_received[span] = [_has_received(session) for session in batch]
             self._keys += [session.key for session in batch]
         self._loads = loads
+        kinds = loads[has_received == 0], loads[has_received == 1]
+        self._quiet_loads = [QUIET * float(np.median(kind)) if len(kind) else 0 for kind in kinds]
         hottest, noise = float(loads.max(initial=0)), math.sqrt(variances.sum())
         fixed, publisher = float((loads * is_fixed).sum()), float((loads * is_publisher).max(initial=0))
         total, divided = float(loads.sum()), float((loads * is_part).sum())
@@ -113,9 +117,11 @@ class Shedding:
         # An overload slows the busy devices to the rate of the quiet ones. But those have no backlog.
         backlogged = set[int]().union(*self._unread_seen)
         self._backlogged = backlogged if 2 * len(backlogged) > len(self._sessions) else set()
+        left_over = 0.0  # what the previous share has missed by rounding. The donor would otherwise keep all of that
         for index, share in enumerate(request.shares):
             with_rules = share.taker not in request.without_rules
-            chosen = yield from self._choose_for(request.shares[index:], order.tolist(), with_rules)
+            chosen = yield from self._choose_for(request.shares[index:], left_over, order.tolist(), with_rules)
+            left_over = min(max(share.load + left_over - self._loads[list(chosen)].sum(), 0), ROUNDING * share.load)
             if chosen:
                 self._chosen[share.taker] = deque(self._keys[index] for index in chosen)
                 reconnects += sum(map(bool, chosen.values()))  # every disruption but UNNOTICED (0) is a reconnect
@@ -125,20 +131,19 @@ class Shedding:
         self._reply(ClientsChosen(request.number, self._chosen_counts(), reconnects))
 
     def _choose_for(
-        self, shares: list[Share], order: list[int], with_rules: bool
+        self, shares: list[Share], extra: float, order: list[int], with_rules: bool
     ) -> Generator[None, None, dict[int, int]]:
         """Choose the sessions for the first share. Return the disruption of each, by its index in the measurement."""
         share = shares[0]
         movable: defaultdict[tuple[int, bool, bool, bool], list[int]] = defaultdict(list)  # in the order of the keys
-        loads, missing = self._loads.tolist(), share.load
-        quiet_load = QUIET * loads[order[len(order) // 2]] if order else 0
+        loads, missing = self._loads.tolist(), share.load + extra
         for count, index in enumerate(order, 1):
             if (disruption := self._disruption(self._keys[index], share.taker)) is not None:
                 session = self._sessions[self._keys[index] & SESSION_MASK]
                 if with_rules or not session.rule_subscriptions:
-                    has_received = session.traffic.durable_sent + session.outbox.flight.sent > 0
+                    has_received = _has_received(session)
                     is_idle = bool(self._backlogged) and not has_received and session.connection not in self._backlogged
-                    is_quiet = disruption > 0 and (loads[index] < quiet_load or is_idle)
+                    is_quiet = disruption > 0 and (loads[index] < self._quiet_loads[has_received] or is_idle)
                     movable[disruption, is_quiet, session.queue.queued > LONG_QUEUE, has_received].append(index)
             if count % PER_TICK == 0:
                 yield
@@ -219,6 +224,10 @@ def _cross_section(indexes: list[int], loads: list[float], wanted: float) -> lis
             taken.append(index)
             owed, wanted = owed - load, wanted - load
     return taken
+
+
+def _has_received(session: Session) -> bool:
+    return session.traffic.durable_sent + session.outbox.flight.sent > 0
 
 
 def _is_part(session: Session) -> bool:

@@ -527,12 +527,14 @@ def test_each_taker_gets_its_part_of_the_subscribers_and_gets_them_last():
     model = Model(1)
     model.add(800, 1.0, disruption=RESUMES)
     subscribers = model.add(16, 50.0, disruption=RESUMES)
-    for key in subscribers:
+    (of_alarms,) = model.add(1, 2.0, disruption=RESUMES)
+    for key in (*subscribers, of_alarms):
         model.points[0].table.sessions[key].traffic.durable_sent = 1
     model.command("scale", connection_points=4)
     model.run(30)
-    assert sorted(len(one.table.sessions.keys() & subscribers) for one in model.points[1:4]) == [2, 3, 3]
+    assert sorted(len(one.table.sessions.keys() & subscribers) for one in model.points[1:4]) == [2, 2, 3]
     assert set(model.moved[:700]).isdisjoint(subscribers)
+    assert of_alarms not in model.moved
 
 
 @pytest.mark.usefixtures("_watched")
