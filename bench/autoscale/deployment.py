@@ -72,11 +72,11 @@ async def three_hosts(case: Case, folder: Path, log: Path, slowed: Mapping[str, 
     """Start one worker on a cluster of test hosts, with PostgreSQL and S3. The caller must have called `isolate`.
 
     Args:
-        slowed: The variables that put PostgreSQL, whose clock ends the cluster's leases, into slowed time.
+        slowed: The variables that put PostgreSQL and HAProxy into slowed time. They end leases and time health checks.
     """
     add_public_address()
     share_clock()
-    with install(folder, boots=False, store_variables=slowed) as site:
+    with install(folder, boots=False, variables=slowed) as site:
         site.ray.checkout, path = Path(case.checkout), site.image / "machines.yaml"
         document = yaml.safe_load(path.read_text())
         document |= settings(case) | {"output": document["output"] | {"all": True}, "layers": {}}

@@ -121,13 +121,17 @@ class Site:
 
 @contextlib.contextmanager
 def install(
-    work: Path, *, has_standby: bool = False, boots: bool = True, store_variables: Mapping[str, str] | None = None
+    work: Path, *, has_standby: bool = False, boots: bool = True, variables: Mapping[str, str] | None = None
 ) -> Iterator[Site]:
-    """Start the servers and, with `boots`, the hosts. The cluster itself is not started yet."""
+    """Start the servers and, with `boots`, the hosts. The cluster itself is not started yet.
+
+    Args:
+        variables: Additions to the environment of PostgreSQL and HAProxy.
+    """
     settings: dict[str, Any] = {"synchronous_standby_names": "*"} if has_standby else {}
     with contextlib.ExitStack() as stack:
         enter = stack.enter_context
-        postgres = enter(PostgresServer(BRIDGE_ADDRESS, variables=store_variables, **settings))
+        postgres = enter(PostgresServer(BRIDGE_ADDRESS, variables=variables, **settings))
         standby = enter(PostgresServer(BRIDGE_ADDRESS, primary=postgres, **settings)) if has_standby else None
         redis, s3 = enter(redis_server(BRIDGE_ADDRESS)), enter(s3_server(BRIDGE_ADDRESS))
         environment = _environment() | s3.environment
@@ -138,7 +142,8 @@ def install(
         for host in (head, *nodes) if boots else ():
             site.boot(host)
         (work / "haproxy.cfg").write_text(_balancer_configuration(nodes))
-        with serving([find_program("haproxy"), "-db", "-f", work / "haproxy.cfg"], (PUBLIC_ADDRESS, SDK_PORT)):
+        balancer = [find_program("haproxy"), "-db", "-f", work / "haproxy.cfg"]
+        with serving(balancer, (PUBLIC_ADDRESS, SDK_PORT), env={**os.environ, **(variables or {})}):
             yield site
 
 
