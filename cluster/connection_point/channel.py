@@ -12,6 +12,7 @@ are discarded, and the parts that wait for a reply are notified so that they can
 channel neither transmits nor delivers.
 
 Each pair of connection points has two streams, so that a large session migration does not delay small requests.
+Sessions move in batches, so the migration stream packs the messages of one round into lists, which share segments.
 """
 
 from __future__ import annotations
@@ -31,9 +32,11 @@ SEGMENT_BYTES = 32 << 10
 WINDOW_BYTES = 512 << 10
 """Maximum unacknowledged bytes in one stream."""
 RETRANSMIT_MS = 1_000
+ARRAY_BYTES = 3  # the header of an encoded list
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Relayed).decode
+_decode_bulk = msgspec.msgpack.Decoder(list[AboutSession]).decode
 
 Segment = tuple[bytes, bool]
 """Part of an encoded message, and whether it is the last part."""
@@ -45,6 +48,9 @@ class _Stream:
 
     slot: int
     is_bulk: bool  # whether this is the stream for session migrations
+    gathered: list[msgspec.Raw] = field(default_factory=list)
+    """The bulk messages of this round that are not in a segment yet."""
+    gathered_bytes: int = 0
     unsent: deque[Segment] = field(default_factory=deque)
     in_flight: deque[Segment] = field(default_factory=deque)
     in_flight_bytes: int = 0
@@ -74,12 +80,34 @@ class PeerChannel:
         self._incarnations: dict[int, int] = {}
         """The latest known incarnation (process generation) of each connection point, by slot."""
         self._streams: dict[tuple[int, bool], _Stream] = {}
+        self.needs_flush = False
         self.on_restart: list[Callable[[int], None]] = []
         """Callbacks that take the slot of a connection point whose process has been replaced."""
 
     def send(self, slot: int, message: Relayed) -> None:
-        """Queue a message for the connection point with this slot number."""
+        """Queue a message for the connection point with this slot number. One about a move waits for `flush`."""
         stream, data = self._stream(slot, isinstance(message, AboutSession)), _encode(message)
+        if not stream.is_bulk:
+            self._split(stream, data)
+            return
+        if stream.gathered_bytes + len(data) > SEGMENT_BYTES - ARRAY_BYTES:
+            self._pack(stream)
+        stream.gathered.append(msgspec.Raw(data))
+        stream.gathered_bytes += len(data)
+        self.needs_flush = True
+
+    def flush(self) -> None:
+        """Send the gathered messages. Call this at the end of a round."""
+        self.needs_flush = False
+        for stream in self._streams.values():
+            self._pack(stream)
+
+    def _pack(self, stream: _Stream) -> None:
+        if stream.gathered:
+            self._split(stream, _encode(stream.gathered))
+            stream.gathered, stream.gathered_bytes = [], 0
+
+    def _split(self, stream: _Stream, data: bytes) -> None:
         for start in range(0, len(data), SEGMENT_BYTES):
             stream.unsent.append((data[start : start + SEGMENT_BYTES], start + SEGMENT_BYTES >= len(data)))
         self._fill_window(stream)
@@ -156,7 +184,8 @@ class PeerChannel:
             stream.partial.append(data)
             if is_last:
                 whole, stream.partial = b"".join(stream.partial), []
-                yield stream.slot, _decode(whole)
+                for message in _decode_bulk(whole) if stream.is_bulk else (_decode(whole),):
+                    yield stream.slot, message
 
     def _fill_window(self, stream: _Stream) -> None:
         while stream.unsent and stream.in_flight_bytes < WINDOW_BYTES and self._is_open(stream):

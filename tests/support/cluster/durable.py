@@ -18,7 +18,7 @@ from cluster.messages import (
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from tests.support.cluster.connection_point import Edge
-from tests.support.cluster.peer import content_of
+from tests.support.cluster.peer import contents_of
 
 HOME = Peer(CONNECTION_POINT, 0)
 QUICK: dict[str, Any] = {"backoff_s": (0.001, 0.01)}
@@ -73,12 +73,11 @@ class Tap:
 
     def put(self, sender: Peer, receiver: Peer, message: Message) -> None:
         if isinstance(message, Relay) and sender.layer == CONNECTION_POINT:
-            self.seen.append(content_of(message))
+            self.seen += (contents := contents_of(message))
             if self.lost == message.receiver:
                 self.dropped += 1
                 return
-            act = self.at.pop(type(self.seen[-1]), None)
-            if act is not None and not act():
+            if not all(self.at.pop(type(one))() for one in contents if type(one) in self.at):
                 return
         if self.held is not None and sender.layer == EXIT_POINT and receiver == LEAVER:
             self.held.append((sender, receiver, message))

@@ -5,18 +5,19 @@ import msgspec
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, AboutSession, Peer, Received, Relay, Relayed
 
 
-def content_of(relay):
-    """Return the relay's message if the relay holds a complete one, otherwise None."""
+def contents_of(relay):
+    """Return the relay's messages, or [None] if it holds no complete one."""
     try:
-        return msgspec.msgpack.decode(relay.data, type=Relayed)
+        found = msgspec.msgpack.decode(relay.data, type=list[AboutSession] if relay.is_bulk else Relayed)
     except msgspec.DecodeError:
-        return None
+        return [None]
+    return found if relay.is_bulk else [found]
 
 
 def relayed(sent):
     """Return the messages to other connection points among (peer, message) pairs, without retransmissions."""
     relays = {(one.receiver, one.is_bulk, one.number): one for _, one in sent if isinstance(one, Relay) and one.data}
-    return [content_of(one) for one in relays.values()]
+    return [content for one in relays.values() for content in contents_of(one)]
 
 
 def from_peer(machine, slot, content):
@@ -26,5 +27,6 @@ def from_peer(machine, slot, content):
     incarnation = machine.parts.membership.view.member(Peer(CONNECTION_POINT, slot)).incarnation
     ends = slot, incarnation, machine.parts.membership.slot, channel._incarnation
     acknowledged = stream.acknowledged + len(stream.in_flight)
-    relay = Relay(*ends, is_bulk, acknowledged, stream.received, msgspec.msgpack.encode(content), True)
+    data = msgspec.msgpack.encode([content] if is_bulk else content)
+    relay = Relay(*ends, is_bulk, acknowledged, stream.received, data, True)
     return Received(Peer(ACCESS_POINT, 0), relay)

@@ -26,6 +26,7 @@ class End:
         self.channel.on_restart.append(self.restarted.append)
 
     def take(self):
+        self.channel.flush()
         relays, self.out[:] = [one.message for one in self.out], []
         return relays
 
@@ -66,6 +67,17 @@ def test_a_migration_does_not_delay_small_messages_or_exceed_the_window():
     assert sum(len(relay.data) for relay in relays if relay.is_bulk) == channel.WINDOW_BYTES
     receiver.receive(*relays)
     assert receiver.delivered == [ToClient(1, b"ping")]
+
+
+def test_the_moves_of_one_round_share_their_segments():
+    sender, receiver = End(0), End(1)
+    messages = [TransferSession(number, "lab", MemoryCut([], [], None, bytes(100))) for number in range(500)]
+    for message in messages:
+        sender.channel.send(1, message)
+    relays = sender.take()
+    receiver.receive(*relays)
+    assert len(relays) <= 3
+    assert receiver.delivered == messages
 
 
 def test_a_restarted_peer_gets_nothing_that_was_sent_to_its_predecessor():
