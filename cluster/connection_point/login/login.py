@@ -459,6 +459,9 @@ class Login:
         if home == own_slot and connection.had_session_here and self._resident_sessions.find(client_id) is None:
             self._look_up_home(connection.number, hello)  # this outdated answer would create a second session
             return None
+        if connection.is_mqtt and home != own_slot and self._has_arrived(client_id):
+            # The device was faster than its session. Forwarding it would involve the donor, which may be overloaded.
+            home, address = (own_slot, address) if self._resident_sessions.find(client_id) else (UNKNOWN_HOME, "")
         if home == own_slot and self._is_frozen(client_id):
             home, address = UNKNOWN_HOME, ""  # the session is moving away
         if self.is_shared and not self._membership.has_slot(home):
@@ -521,6 +524,11 @@ class Login:
         else:
             bye = Bye("unavailable", f"the durable session lives at {Peer(CONNECTION_POINT, home)}, which is away")
         self._connections.refuse(connection, bye)
+
+    def _has_arrived(self, client_id: str) -> bool:
+        """Return whether a session is here, or its cut is being stored here."""
+        durable = self._resident_sessions.find_any(client_id)
+        return durable is not None and not durable.residence.is_in_transit
 
     def _is_frozen(self, client_id: str) -> bool:
         durable = self._resident_sessions.find(client_id)

@@ -62,6 +62,11 @@ class DurableCargo(Cargo):
             # After a restart, the device may be connected at the receiver, and the crash may have lost its hold.
             self._durable.mqtt.will_hold_s = max(self._durable.mqtt.will_hold_s, STEP_MS // 1000)
 
+    @property
+    def needs_barrier(self) -> bool:
+        # Only a subscriber has notifications in flight. A departure reports its progress by asking for barriers.
+        return bool(self._durable.subscriptions) or self._redirect is not None
+
     def offer(self) -> DurableOffer:
         durable, login = self._durable, self.session.guest
         subscriptions = [(number, *held.encoded()) for number, held in sorted(durable.subscriptions.items())]

@@ -91,7 +91,7 @@ def test_a_retransmission_through_its_former_exit_point_precedes_the_next_messag
 def test_a_delayed_will_follows_the_last_message_from_before_its_session_moved():
     site = SkewedSite()
     will = Will("will", b"1", properties=Properties(will_delay_interval=3))
-    device = site.device("sensor", will=will, **PERSISTENT)
+    device = site.device("sensor", "commands", will=will, **PERSISTENT)
     site.move_session()
     while site.assembly.coordinator._shared.transition is None:
         site.step()

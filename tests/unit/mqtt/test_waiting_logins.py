@@ -154,7 +154,7 @@ def test_a_forwarded_login_follows_a_session_that_has_moved_meanwhile(users, lea
 
 def test_reconnects_are_announced_for_as_long_as_their_move_takes():
     site, orders = Site(), []
-    device, parts = site.device("lamp", slot=1, **PERSISTENT), parts_of(site, HOME)
+    device, parts = site.device("lamp", "switch", slot=1, **PERSISTENT), parts_of(site, HOME)
     site.assembly.instruct = lambda peer, given: (
         orders.extend(one for one in given if type(one) is DivertClients and peer == HOME) or given
     )

@@ -12,7 +12,7 @@ import pytest
 from cluster.connection_point.migration import client_moves, handover, session_receiver
 from cluster.connection_point.queue import residence
 from cluster.connection_point.queue.recent_publishers import LISTED_IN_MEMORY
-from cluster.messages import EXIT_POINT, Acknowledge, Peer, RoundEnded, TransferSession
+from cluster.messages import COORDINATOR_PEER, EXIT_POINT, Acknowledge, Peer, Received, RoundEnded, TransferSession
 from cluster.mqtt.packets import PublishPacket
 from cluster.testing import LocalCluster
 from tests.support import manual
@@ -155,12 +155,37 @@ def return_elsewhere(site, name, *topics, home=0):
     return site.device(name, slot=1 - home, **PERSISTENT)
 
 
-def test_sessions_follow_their_sockets_in_common_batches():
+def test_a_session_without_subscriptions_follows_its_socket_without_a_barrier(monkeypatch):
+    monkeypatch.setattr(client_moves, "FOLLOW_PERIOD_US", 10**18)
+    site = Site()
+    return_elsewhere(site, "first", "water/#")
+    site.run_until(lambda: not forwarded(site))
+    epoch = site.assembly.coordinator.status()["epoch"]
+    return_elsewhere(site, "sensor")
+    site.wait(3)
+    assert (forwarded(site), site.assembly.coordinator.status()["epoch"]) == (0, epoch)
+
+
+def test_a_device_whose_session_arrives_during_its_login_is_not_forwarded(monkeypatch):
+    site, replies = Site(), []
+    site.device("sensor", **PERSISTENT).drop()
+    points = site.assembly.connection_points()
+    donor, receiver = (site.assembly.roles[peer].machine.parts for peer in points)
+    with monkeypatch.context() as patch:
+        patch.setattr(receiver.login, "home_found", replies.append)
+        site.device("sensor", slot=1, **PERSISTENT)
+    donor.client_moves.move(list(donor.table.sessions.values()), 1, "")
+    site.run_until(lambda: not donor.table.sessions)
+    site.assembly.feed(points[1], Received(COORDINATOR_PEER, *replies))
+    assert (replies[0].home, forwarded(site), list(receiver.table.by_client_id)) == (0, 0, ["sensor"])
+
+
+def test_subscribers_follow_their_sockets_in_common_batches():
     site = Site()
     epoch = site.assembly.coordinator.status()["epoch"]
     began_ms = site.now_ms
     for number in range(30):
-        return_elsewhere(site, f"d{number}", home=number % 2)
+        return_elsewhere(site, f"d{number}", "air/#", home=number % 2)
         site.wait(0.6)
     site.run_until(lambda: not forwarded(site))
     periods = 1 + 1000 * (site.now_ms - began_ms) // client_moves.FOLLOW_PERIOD_US
@@ -170,7 +195,7 @@ def test_sessions_follow_their_sockets_in_common_batches():
 def test_a_busy_subscriber_does_not_wait_for_the_next_batch(monkeypatch):
     monkeypatch.setattr(client_moves, "FOLLOW_PERIOD_US", 10**18)
     site = Site()
-    return_elsewhere(site, "first")
+    return_elsewhere(site, "first", "water/#")
     site.run_until(lambda: not forwarded(site))
     subscriber, sensor = return_elsewhere(site, "backend", "air/#"), site.device("sensor")
     site.wait(30)
