@@ -202,14 +202,20 @@ class Clients:
         self._ports[port] = make, handshakes
 
         async def enter(accepted: socket.socket) -> None:
-            header = None
+            is_queued = False
             try:
-                header = await self._proxies.header_of(accepted)
+                if (header := await self._proxies.header_of(accepted)) is not None and self._acceptors:
+                    passed = PassedSocket(port, header, is_pinned=siblings is None)
+                    # A socket is diverted ahead of the lobby, because an overloaded process admits only a few per turn.
+                    if (
+                        not (self.moving is not None and await self.moving.diverts(accepted, passed))
+                        and self._acceptors
+                    ):
+                        lobby.add(accepted, passed)
+                        is_queued = True
             finally:
-                if header is None or not self._acceptors:
+                if not is_queued:
                     accepted.close()
-                else:
-                    lobby.add(accepted, PassedSocket(port, header, is_pinned=siblings is None))
 
         acceptor = Acceptor(enter) if siblings is None else SharedAcceptor(enter, siblings, name)
         lobby = Lobby(acceptor, handshakes, self._admit, self._drop, self.waiting_fill, self._free_descriptors)
@@ -230,13 +236,11 @@ class Clients:
         self._dispatch(HandshakeFailed(address, reason, was_queued=True))
 
     async def _admit(self, accepted: socket.socket, passed: PassedSocket) -> None:
-        """Hand a socket from a lobby to the event loop, or to another connection point."""
-        with contextlib.ExitStack() as cleanup:
-            cleanup.enter_context(accepted)
-            if not self._acceptors or (self.moving is not None and await self.moving.diverts(accepted, passed)):
-                return
-            cleanup.pop_all()
-        await self._attach(accepted, passed)
+        """Hand a socket from a lobby to the event loop."""
+        if self._acceptors:
+            await self._attach(accepted, passed)
+        else:
+            accepted.close()
 
     async def _attach(self, accepted: socket.socket, passed: PassedSocket) -> None:
         make, handshakes = self._ports[passed.port]

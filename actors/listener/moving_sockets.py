@@ -7,12 +7,13 @@ and the next connection from its address is *diverted*: passed on before its han
 from __future__ import annotations
 
 import asyncio
-import bisect
 import contextlib
 import logging
 import random
 import socket
+from collections import Counter
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 
 from actors.listener.client_socket import ClientSocket
 from actors.listener.gathering import Gathering
@@ -26,6 +27,15 @@ log = logging.getLogger("kittiwake")
 DIVERT_S = 10.0
 """How long new connections are diverted after a donor's latest announcement."""
 WARN_EVERY_S = 10.0
+
+
+@dataclass(slots=True)
+class Expected:
+    """The connections that one announcement expects for a connection point."""
+
+    slot: int
+    until_s: float  # by the event loop's clock
+    addresses: Counter[str]  # how many may still come from each IP address
 
 
 class MovingSockets:
@@ -47,8 +57,7 @@ class MovingSockets:
         self._leaving: dict[int, PassedSocket] = {}  # by connection, until the socket's output has been written
         self.is_serving = asyncio.Event()
         """Sockets wait for this. Until the users are known, a login would be granted every permission."""
-        self._diverted: dict[str, list[tuple[float, int]]] = {}
-        """By IP address: the deadline and the slot of each expected connection, oldest first."""
+        self._diverted: list[Expected] = []
         self._warn_after_s = 0.0
 
     async def _adopt(self, client: socket.socket, passed: PassedSocket) -> None:
@@ -101,30 +110,31 @@ class MovingSockets:
 
     def divert(self, slot: int, addresses: list[str]) -> None:
         """Expect one connection for `slot` from each address. Without addresses, renew the slot's deadlines."""
-        entry = self._loop.time() + DIVERT_S, slot
-        self._diverted = {address: one for address in self._diverted if (one := self._expected(address))}
-        for address in addresses:
-            self._diverted.setdefault(address, []).append(entry)
-        for expected in () if addresses else self._diverted.values():
-            expected[:] = sorted(entry if one[1] == slot else one for one in expected)
+        until_s = self._loop.time() + DIVERT_S
+        self._expire()
+        if addresses:
+            self._diverted.append(Expected(slot, until_s, Counter(addresses)))
+        for one in () if addresses else self._diverted:
+            if one.slot == slot:
+                one.until_s = until_s
 
-    def _expected(self, address: str) -> list[tuple[float, int]]:
-        """Remove the address's expired entries, and return the list of the others."""
-        expected = self._diverted.get(address, [])
-        del expected[: bisect.bisect(expected, self._loop.time(), key=lambda one: one[0])]
-        return expected
+    def _expire(self) -> None:
+        now_s = self._loop.time()
+        self._diverted = [one for one in self._diverted if one.until_s > now_s]
 
     async def diverts(self, accepted: socket.socket, passed: PassedSocket) -> bool:
         """Pass a new MQTT connection on before its TLS handshake, if that is wanted. Return whether it has left."""
         protocol, _ = passed.port  # "" for the SDK
         if not self._diverted or passed.is_pinned or not protocol:
             return False
-        expected = self._expected(passed.proxied.source or accepted.getpeername()[0])
-        if not expected:
+        self._expire()
+        address = passed.proxied.source or accepted.getpeername()[0]
+        if not (found := [one for one in self._diverted if one.addresses.get(address)]):
             return False
         # Clients behind one NAT look alike, and only some of them arrive here. A random choice keeps the proportions.
-        _, slot = expected.pop(random.randrange(len(expected)))
-        return await self._send(slot, accepted, passed)
+        (expected,) = random.choices(found, [one.addresses[address] for one in found])
+        expected.addresses[address] -= 1
+        return await self._send(expected.slot, accepted, passed)
 
     def close(self) -> None:
         self._tasks.cancel()

@@ -27,6 +27,7 @@ class Siblings:
 
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
+        self._signing_key = hmac.digest(secret, b"passed socket", "sha256")
 
     def is_supported(self) -> bool:
         """Return whether announcements work here. Some sandboxes imitate Linux but hide its table of sockets."""
@@ -55,7 +56,7 @@ class Siblings:
         return [b"\0" + name for name, _ in sorted(found, key=lambda one: -int(one[1]))]
 
     def sign(self, data: bytes) -> bytes:
-        return hmac.digest(self._secret, b"passed socket " + data, "sha256")
+        return hashlib.blake2s(data, key=self._signing_key).digest()  # OpenSSL takes longer to set an HMAC up
 
     def _prefix(self, fact: str) -> str:
         return f"kittiwake/{hmac.new(self._secret, f'sibling {fact}'.encode(), hashlib.sha256).hexdigest()[:32]}/"

@@ -1,6 +1,6 @@
 """Passes client sockets between the connection points of one machine, over Unix sockets (SCM_RIGHTS).
 
-A message carries two descriptors: the socket, and an anonymous file with its state, which can thus have any size. The
+A message carries the socket and its state. A state that is too large for a message is passed as an anonymous file. The
 state is signed with the cluster's secret, and both sides check that the other process has the same user.
 """
 
@@ -27,6 +27,7 @@ log = logging.getLogger("kittiwake")
 WAIT_LIMIT_S, RETRY_S = 10.0, 0.02
 """How long a socket waits for its client to read, or for the other process, and how often it looks."""
 PER_TURN = 64
+INLINE_BYTES, SIGNATURE_BYTES = 4096, 32
 _CREDENTIALS = struct.Struct("iII")  # struct ucred: pid, uid, gid
 
 
@@ -62,23 +63,29 @@ class SocketPassing:
     async def send(self, slot: int, client: socket.socket, passed: PassedSocket) -> None:
         """Send a copy of a socket. Raises OSError."""
         data = msgspec.msgpack.encode(passed)
-        async with asyncio.timeout(WAIT_LIMIT_S):
-            while not self._try_send(slot, client, data):
-                await asyncio.sleep(RETRY_S)
+        until_s = self._loop.time() + WAIT_LIMIT_S
+        while not self._try_send(slot, client, data):
+            if self._loop.time() >= until_s:
+                raise TimeoutError
+            await asyncio.sleep(RETRY_S)
 
     def _try_send(self, slot: int, client: socket.socket, data: bytes) -> bool:
         if slot not in self._outgoing:
             self._outgoing[slot] = self._connect(slot)
-        with _anonymous_file() as file:
-            file.write(data)
-            file.flush()
-            try:
-                socket.send_fds(self._outgoing[slot], [self._siblings.sign(data)], [file.fileno(), client.fileno()])
-            except BlockingIOError:
-                return False
-            except ConnectionError:  # the process has been replaced
-                self._outgoing.pop(slot).close()
-                return False
+        other, signature = self._outgoing[slot], self._siblings.sign(data)
+        try:
+            if len(data) <= INLINE_BYTES:
+                socket.send_fds(other, [signature, data], [client.fileno()])
+            else:
+                with _anonymous_file() as file:
+                    file.write(data)
+                    file.flush()
+                    socket.send_fds(other, [signature], [client.fileno(), file.fileno()])
+        except BlockingIOError:
+            return False
+        except ConnectionError:  # the process has been replaced
+            self._outgoing.pop(slot).close()
+            return False
         return True
 
     def _connect(self, slot: int) -> socket.socket:
@@ -102,17 +109,19 @@ class SocketPassing:
     def _receive(self, other: socket.socket) -> None:
         for _ in range(PER_TURN):
             try:
-                signature, descriptors, _, _ = socket.recv_fds(other, bufsize=64, maxfds=2)
+                message, descriptors, _, _ = socket.recv_fds(other, SIGNATURE_BYTES + INLINE_BYTES, maxfds=2)
             except BlockingIOError:
                 return
             except OSError:
-                signature, descriptors = b"", []
-            if not signature:
+                message, descriptors = b"", []
+            if not message:
                 self._stop_reading(other)
                 return
-            data = os.pread(descriptors[0], os.fstat(descriptors[0]).st_size, 0) if len(descriptors) == 2 else b""
-            if hmac.compare_digest(signature, self._siblings.sign(data)):
-                client = socket.socket(fileno=descriptors.pop())
+            signature, data = message[:SIGNATURE_BYTES], message[SIGNATURE_BYTES:]
+            if len(descriptors) == 2:
+                data = os.pread(descriptors[1], os.fstat(descriptors[1]).st_size, 0)
+            if descriptors and hmac.compare_digest(signature, self._siblings.sign(data)):
+                client = socket.socket(fileno=descriptors.pop(0))
                 client.set_inheritable(False)
                 self._adopt(client, msgspec.msgpack.decode(data, type=PassedSocket))
             else:

@@ -97,9 +97,12 @@ async def test_returning_clients_reach_their_sessions_without_forwarding():
         assert cluster.gauge(CONNECTION_POINT, "clients_moved") == 0
 
 
+@pytest.mark.parametrize("has_memfd", [True, False])
 @conversation
-async def test_a_socket_moves_in_a_python_without_memfd_create(monkeypatch):
-    monkeypatch.delattr(os, "memfd_create", raising=False)
+async def test_a_large_state_moves_in_a_file(has_memfd, monkeypatch):
+    monkeypatch.setattr("actors.listener.socket_passing.INLINE_BYTES", 0)
+    if not has_memfd:
+        monkeypatch.delattr(os, "memfd_create", raising=False)
     async with shared_cluster(1) as cluster:
         device = await device_of(cluster)
         await replace(cluster)
