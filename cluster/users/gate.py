@@ -340,7 +340,7 @@ class Gate:
             return self._failed(request, "the user is disabled", now_ms)
         if not user.may_use(request.listener):
             return _wrong(_other_listener(request))
-        if self._mark(request) in self._known_wrong:
+        if self._known_wrong and self._mark(request) in self._known_wrong:
             # A repeated secret is not a new guess. Counting it would let a stale device lock out others at its address.
             return _wrong("the same wrong secret as before")
         secrets = _secrets(user, now_ms)

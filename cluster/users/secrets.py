@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import functools
 import hashlib
 import hmac
 import re
@@ -103,6 +104,7 @@ def stored_password(password: str, salt: bytes) -> StoredSecret:
     return StoredSecret(_hash(password, salt, COST), salt)
 
 
+@functools.lru_cache(maxsize=1024)  # each login and each disconnect looks at its user's hashes
 def parse_secret(text: str) -> StoredSecret:
     """Parse a hash from the users file. Raises ValueError, whose message never includes the hash."""
     found = _FORM.fullmatch(text.strip())
