@@ -96,6 +96,14 @@ def test_logins_are_measured_by_what_they_are_made_with() -> None:
 
 
 @pytest.mark.slow
+def test_devices_are_moved_and_lose_nothing() -> None:
+    small = "--devices", "200", "--workers", "2", "--rounds", "1", "--idle", "0.5", "--cases", "tls", "tcp", "--json"
+    figures = json.loads(printed([sys.executable, "-m", "bench.moves", *small]))
+    assert [figures[case]["this"]["reconnects"] for case in ("tls", "tcp")] == [1, 0]
+    assert all(figures[case]["this"]["moved"] >= 50 for case in ("tls", "tcp"))
+
+
+@pytest.mark.slow
 def test_what_writing_costs_a_running_exit_point_is_measured() -> None:
     command = [sys.executable, "-m", "bench.spark.exit_point", "--rate", "500", "--seconds", "1", "--warm-up-s", "0.5"]
     more = ["--stored-rate", "200", "--stored-s", "1"]
