@@ -185,7 +185,8 @@ class Gathering:
             first_bytes += 128 * (int.from_bytes(data[2:3]) - 1)
         if len(data) <= SMALL_BYTES:
             is_eager = silent_us < self._light_us or now_us - self._written_us.get(connection, 0) < REPLY_US
-            return kind in (PUBLISH, PUBREL) and (is_eager or len(data) > LIGHT_PACKETS * first_bytes)
+            is_more = len(data) > LIGHT_PACKETS * first_bytes or connection in self._waiting
+            return kind in (PUBLISH, PUBREL) and (is_eager or is_more)
         if kind == CONNECT:
             return b"MQ" not in data[:9]
         return not (kind in (PUBACK, PUBREC, PUBCOMP) and first_bytes <= 6)

@@ -82,7 +82,7 @@ class Demand:
                 self._learn(works, elapsed_ms)
         weights = list(map(self._saturation_weight, processes.values())) if self._do_publishers_wait() else []
         self.is_saturated = any(weights)
-        self._advance(max(weights, default=0.0), elapsed_ms)
+        self._advance(max(weights, default=0.0))
 
     def load_since(self, peer: Peer, reports: Mapping[Peer, Report | None]) -> float:
         """Return the mean load of a slice's process since these earlier reports."""
@@ -122,7 +122,7 @@ class Demand:
             return 0.0
         return LOGIN_WEIGHT if logins > messages else 1.0
 
-    def _advance(self, weight: float, elapsed_ms: int) -> None:
+    def _advance(self, weight: float) -> None:
         now_ms, view = self._shared.now_ms, self._shared.view
         former, self._size = self._size, len(view.connection_points) if view else 0
         if former and former != self._size:
@@ -130,7 +130,8 @@ class Demand:
         elif weight and not self.saturation:
             self.saturation, self._left_ms, self._saturated_ms = BRIEF, LASTING_MS, now_ms
         elif weight:
-            self._left_ms -= weight * elapsed_ms
+            # The time since the last saturation counts too, because a stall leaves some idle time in a report.
+            self._left_ms -= weight * max(now_ms - self._saturated_ms, 0)
             self._saturated_ms = max(self._saturated_ms, now_ms)
             self.saturation = LASTING if self._left_ms <= 0 else self.saturation
         elif now_ms - self._saturated_ms >= CALM_MS:
