@@ -1,6 +1,6 @@
 """Plots autoscaler runs side by side: load, layer sizes and latency over time. Predicted intervals are shaded.
 
-Used by `kittiwake autoscaler replay` and `bench.autoscale`.
+Used by `kittiwake autoscaler replay`.
 """
 
 from __future__ import annotations

@@ -28,6 +28,7 @@
     repairs            restores the matcher grid after a failover
     balancing          moves slices to a machine that was added or has come back
     budgets            checks that a move fits the limits of the connection points that take it
+    demand             the load of the processes, and whether they are saturated
     rebalancing        moves clients between connection points until their load is even
     splitting          splits a busy process or adds workers, and merges quiet processes
     drains             moves everything off a machine

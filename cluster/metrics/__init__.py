@@ -7,6 +7,7 @@ measures      per-slice busy time, latency and backlog, and the Report sent to t
 busiest       a sample-based estimate of the subscriptions with the most matches
 observed      the coordinator's snapshot of all slices for the autoscaler, and its own counters
 aggregates    rates, latencies and backlogs per slice and layer, for `kittiwake status`
+load          the part of a slice's busy time that its work needs
 series        a slice's counters as Prometheus series
 health        the health verdict as a Prometheus metric
 groups        the backlog and members of the worker groups as Prometheus series
