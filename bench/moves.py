@@ -77,10 +77,12 @@ class Fleet:
             self._writers[client] = writer
             with contextlib.closing(writer), contextlib.suppress(ConnectionError):
                 writer.write(devices.hello(client))
-                while (data := await reader.read(1 << 16)) and not writer.is_closing():
-                    writer.write(devices.receive(client, data))
+                while data := await reader.read(1 << 16):
+                    reply = devices.receive(client, data)
                     if self.is_busy and client in devices.publishers:
-                        writer.write(devices.publish(client))
+                        reply += devices.publish(client)
+                    if not writer.is_closing():
+                        writer.write(reply)
                     if left_s is not None and client in devices.sessions:
                         self.absences.append((left_s, time.monotonic()))
                         left_s = None
@@ -169,7 +171,8 @@ async def measure(options: argparse.Namespace, checkout: Path, case: str, direct
             idle_used_s, idle_s = await _used(pids, asyncio.sleep(options.idle))
             await fleet.check()
             after = await _sessions(broker)
-    if sum(after) < options.devices or max(after) > 1.5 * options.devices / options.workers:
+    share = options.devices / options.workers  # under load, the worker with the condition keeps fewer
+    if sum(after) < options.devices or after[0] > 1.5 * share or min(after[1:]) < share / 2:
         raise SweepError(f"the sessions have not spread: the workers have {after}")
     moved, absences = before[0] - after[0], fleet.absences
     results = {"moved": moved, "reconnects": len(absences) / moved}
