@@ -162,5 +162,6 @@ def test_a_session_is_refused_where_it_would_have_to_leave_unless_there_is_no_wa
         assert brought(bench, frozen=frozen)[-1] == "held"
         bench.feed(leave)
         bench.pass_ms(100)
+        bench.drain()
         assert [one.word for one in relayed(bench.to_peers())][-1:] in ([word], [] if frozen else [word])
     assert brought(bench, frozen=frozen)[-1] == word
