@@ -369,6 +369,7 @@ class Parts:
             orphaned=self.publication_intake.outcomes.orphaned_clients,
             clocks=clocks,
         )
+        self.release.could_overtake = self.takeovers.could_overtake
         self.older_logins = OlderLogins(
             table=table,
             out=out,

@@ -128,7 +128,7 @@ class Takeovers:
             if self._table.by_client_id.get(session.client_id) is not session:  # else a durable session was resumed
                 self._out.append(Send(COORDINATOR_PEER, SessionClosed(session.client_id, session.key)))
 
-        is_pending = self._could_overtake if session.publications.is_mqtt else self._publishers.has_pending
+        is_pending = self.could_overtake if session.publications.is_mqtt else self._publishers.has_pending
         self._run_when_unblocked(partial(is_pending, session.client_id), report)
 
     def after_wills(self, connection: int, client_id: str, action: Action, announce: Action) -> None:
@@ -139,7 +139,7 @@ class Takeovers:
         """
         view, slot = self._membership.view, self._membership.slot
         after_sync = partial(self._clocks.after, connection, action)
-        finish = partial(self._run_when_unblocked, partial(self._could_overtake, client_id), after_sync)
+        finish = partial(self._run_when_unblocked, partial(self.could_overtake, client_id), after_sync)
         if view is None or all(one == slot for one in view.connection_points):
             finish()
         else:
@@ -152,7 +152,7 @@ class Takeovers:
         if barrier.visited[0] != slot:  # the first slot is the barrier's sender
             passed = Send(COORDINATOR_PEER, TakeoverBarrier(client_id, barrier.connection, [*barrier.visited, slot]))
             self._run_when_unblocked(
-                lambda: client_id in self._closing or self._could_overtake(client_id),
+                lambda: client_id in self._closing or self.could_overtake(client_id),
                 partial(self._out.append, passed),
             )
         elif barrier.connection in self.barriers:
@@ -184,7 +184,7 @@ class Takeovers:
         else:
             action()
 
-    def _could_overtake(self, client_id: str) -> bool:
+    def could_overtake(self, client_id: str) -> bool:
         """Return whether a new connection of the client could overtake a will or publication of an older one."""
         view = self._membership.view
         has_several_routes = view is not None and len(view.connection_points) * len(view.access_points) > 1

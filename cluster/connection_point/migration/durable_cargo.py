@@ -65,7 +65,11 @@ class DurableCargo(Cargo):
     @property
     def needs_barrier(self) -> bool:
         # Only a subscriber has notifications in flight. A departure reports its progress by asking for barriers.
-        return bool(self._durable.subscriptions) or self._redirect is not None
+        if self._durable.subscriptions or self._redirect is not None:
+            return True
+        return self._release.could_overtake(
+            self.client_id
+        )  # the barrier also flushes what an ended connection has sent
 
     def offer(self) -> DurableOffer:
         durable, login = self._durable, self.session.guest

@@ -11,6 +11,7 @@ disconnected once it is quiet, and its will is held.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
 from cluster.connection_point.clients.clock_sync import ClockSync
@@ -68,6 +69,8 @@ class ConnectionRelease:
         self._intake = intake
         self._wills = wills
         self._clocks = clocks
+        self.could_overtake: Callable[[str], bool] = lambda _: False
+        """`Takeovers.could_overtake`, which is built later."""
 
     @property
     def now_ms(self) -> int:
