@@ -312,8 +312,10 @@ async def start_role(
             shell.clients.descriptors_max = point.parts.connections.descriptors_max
             prompt, gathering = point.parts.prompt_subscribers, shell.clients.gathering
             gathering.awaited = prompt.awaited
-            moves = point.parts.client_moves  # a batch takes ten turns, and brings more relief than the backlog
-            gathering.has_undelivered = lambda: bool(handover and handover.due) or prompt.needs_cpu or moves.is_busy
+            moves = point.parts.handovers  # a batch takes several turns, and brings more relief than the backlog
+            gathering.has_undelivered = lambda: (
+                bool(handover and handover.due) or prompt.needs_cpu or moves.are_advancing
+            )
             point.parts.shedding.unread = gathering.backlog.reads.keys()
             shell.clients.waiting_fill = point.parts.connections.waiting_fill
             await shell.clients.configure(config.client_port, secret)

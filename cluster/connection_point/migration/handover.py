@@ -52,7 +52,7 @@ from cluster.wire.sequences import Watermarks
 
 STEP_MS = 20_000
 """How long one step of a move may take, before the move is cancelled or the client is disconnected."""
-RETRY_MS = 1_000
+RETRY_MS = ADVANCE_MS = 1_000
 PER_TICK = 250
 """How many offers, and how many cuts, are sent per tick. All of them at once could take seconds."""
 MARKS_AT_ONCE = 250
@@ -148,6 +148,7 @@ class Handovers:
         self._offers_due: dict[Handover, int] = {}  # when to send each offer
         self._offers_left = self._cuts_left = PER_TICK
         self._next_offers_ms = 0
+        self._stepped_ms = 0  # when a handover last began or took a step
         self._resumed: set[tuple[int | None, str]] = set()
         """(receiver, client id) of each handover resumed after a restart. Replies may still have its old number."""
         channel.on_restart.append(self._receiver_restarted)
@@ -156,6 +157,11 @@ class Handovers:
     def is_gathering(self) -> bool:
         """Whether more handovers are about to need a barrier, so that a request for one should wait."""
         return bool(self._in[Step.OFFERED])
+
+    @property
+    def are_advancing(self) -> bool:
+        """Whether handovers are pending, and are not just waiting for a client or a receiver that is stuck."""
+        return bool(self.pending) and self._clock.now_ms - self._stepped_ms < ADVANCE_MS
 
     # Beginning and ending ---------------------------------------------------------------------------------------------
 
@@ -196,11 +202,12 @@ class Handovers:
         handover = self.pending[self._last_number] = Handover(self._last_number, cargo, receiver, self._clock.now_ms)
         self._in[handover.step][handover] = None
         self.counts[type(cargo)] += 1
+        self._stepped_ms = self._clock.now_ms
         return handover
 
     def _enter(self, handover: Handover, step: Step) -> None:
         del self._in[handover.step][handover]
-        handover.step = step
+        handover.step, self._stepped_ms = step, self._clock.now_ms
         self._in[step][handover] = None
 
     def _cancel(self, handover: Handover) -> None:
