@@ -29,6 +29,7 @@ from autoscaler.decider import BETWEEN, Decider
 from autoscaler.decision import Decision
 from autoscaler.grid import Grid
 from autoscaler.inputs.signals import LAYERS, WORKER, Signals
+from autoscaler.policy import Load
 from autoscaler.stages.effectiveness import Block
 from cluster.messages import MATCHER
 
@@ -159,6 +160,13 @@ class Controller:
     def acting(self) -> bool:
         """Whether the autoscaler may change the cluster."""
         return self.mode == "auto" and not self.paused
+
+    @property
+    def workers_max(self) -> int:
+        """The most workers that a `load` trigger may ask for now, or 0."""
+        workers = self._decider.policy.layers.worker
+        has_load = workers is not None and any(isinstance(one, Load) for one in workers.triggers)
+        return workers.max_replicas if workers and has_load and self.acting else 0
 
     @property
     def last(self) -> Decision | None:

@@ -149,6 +149,10 @@ class Load(Utilization, frozen=True, tag="load"):
     max: the load above which the layer grows. Defaults to target * (1 + tolerance.up).
     """
 
+    target: Share
+    min: Share | None = None
+    max: Share | None = None
+
 
 class Slo(Settings, frozen=True, tag_field="type", tag="slo"):
     """Adds a slice while the named objective's burn rate alert fires and this layer is the bottleneck.

@@ -151,6 +151,8 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
     edited = differing(former, written)
     if is_before_0_23 and config.client_limits.worst_case_steps is None:  # only its default has changed
         edited = [key for key in edited if key != "client_limits.worst_case_steps"]
+    if run.settings is not None and "follows" not in run.settings.get("processes", ()):  # it follows the CPU time
+        edited = [key for key in edited if key != "processes.follows" or config.processes.follows_load]
     has_uplink = run.file is not None and run.file.has_uplink
     has_other_listeners = any(key.startswith("mqtt.listeners") and not is_certificate(key) for key in edited)
 

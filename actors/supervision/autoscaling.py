@@ -119,8 +119,7 @@ class Autoscaling:
 
     def _report_policy(self) -> None:
         """Report whether the policy scales workers, and its fewest connection points, of which the status warns."""
-        workers = self.policy.layers.worker
-        self._machine.policy_workers_max = 0 if workers is None else workers.max_replicas
+        self._machine.policy_scales_workers = self.policy.layers.worker is not None
         if self._machine.reloads.config.is_detached:
             points = self.policy.layers.connection_point or self.policy.layers.worker
             self._machine.environment["connection_points_min"] = None if points is None else points.min_replicas
@@ -170,6 +169,7 @@ class Autoscaling:
         signals = self._observer.signals(self._machine.observed(), placeable=placeable, cores=self._count_cores())
         self._files.submit(self._recorded, now_s, signals)
         self._follow()
+        self._machine.policy_workers_max = self._controller.workers_max
         before, burst_reason = self._controller.last, self._controller.bursting.reason
         for resizing in self._controller.tick(now_s, signals):
             self._request(resizing)

@@ -17,6 +17,7 @@ import msgspec
 
 from autoscaler.inputs.signals import LAYERS, NodeSignals, Signals, SliceSignals, Spread
 from cluster.messages import CONNECTION_POINT, MATCHER
+from cluster.metrics.load import DRAINING
 
 FRESH: Final = 2
 """The number of latest intervals that count as current. A reporting slice has a value in one of them."""
@@ -153,9 +154,9 @@ class History:
         return any(one.signals.rebalancing for one in self._recent())
 
     @property
-    def was_saturated(self) -> bool:
-        """Whether the look-back period includes saturation, so that its averages include the work on a backlog."""
-        return any(one.signals.saturation for one in self._recent())
+    def was_draining(self) -> bool:
+        """Whether the look-back period's averages include the work on a backlog from before the last resize."""
+        return any(one.signals.saturation == DRAINING for one in self._recent())
 
     def processed(self, layer: str) -> float | None:
         """Return a layer's throughput in publications per second, or None unless all its processes reported.

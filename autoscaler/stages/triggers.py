@@ -164,7 +164,7 @@ def propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) -> 
         return msgspec.structs.replace(proposal, wanted=float(leap(scene.sizes[layer])), reason=reason)
     if isinstance(trigger, OF_LOAD):
         most, why = useful_points(policy, scene)
-    elif isinstance(trigger, ConnectionCount) and (why := _empty_point(scene)):
+    elif isinstance(trigger, ConnectionCount) and (why := _empty_point(scene) or _saturation_hold(policy, scene)):
         most = scene.sizes[layer]
     else:
         return proposal
@@ -194,6 +194,15 @@ def _must_leap(scene: Scene) -> bool:
     return scene.history.last.saturation == LASTING and sum(loads) >= LOADED * len(loads)
 
 
+def _saturation_hold(policy: LayerPolicy, scene: Scene) -> str:
+    """Return why a layer with a `load` trigger takes no small step now, which could move its clients twice, or ""."""
+    if not any(isinstance(one, Load) for one in policy.triggers):
+        return ""
+    if scene.history.last.saturation == BRIEF:
+        return "the saturation may be a spike"
+    return "the load includes work on a backlog" if scene.history.was_draining else ""
+
+
 def useful_points(policy: LayerPolicy, scene: Scene, growth: float = 1.0) -> tuple[int, str]:
     """Return the most connection points worth running, and the reason.
 
@@ -202,9 +211,8 @@ def useful_points(policy: LayerPolicy, scene: Scene, growth: float = 1.0) -> tup
     """
     size = scene.sizes[CONNECTION_POINT]
     trigger = next((one for one in policy.triggers if isinstance(one, Utilization)), None)
-    if isinstance(trigger, Load) and scene.history.was_saturated:
-        may_be_spike = scene.history.last.saturation == BRIEF
-        return size, "the saturation may be a spike" if may_be_spike else "the load includes work on a backlog"
+    if why := _saturation_hold(policy, scene):
+        return size, why
     high = BUSY if trigger is None else band(trigger, policy)[1]
     shares = scene.history.shares(CONNECTION_POINT) or [0.0]
     mean = sum(shares) / len(shares)

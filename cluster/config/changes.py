@@ -44,7 +44,6 @@ _LATER_DEFAULTS = [
     ("client_limits.worst_case_steps", None),
     ("durable.await_readers", True),
     ("mqtt.persistent_policy", "drop_oldest"),
-    ("processes.follows", "cpu"),
     ("transitions.wave_floor_bytes", Transitions().wave_floor_bytes),
     ("folding.divide_keys", FoldingSettings().divide_keys),
     *((f"processes.{name}", value) for name, value in msgspec.structs.asdict(ProcessSettings()).items()),

@@ -3,12 +3,15 @@
 A process is *saturated* while it has no idle time and publishers wait. Its load then only shows that the demand is at
 least its capacity, because the rest is queued in the devices. How long that lasts tells a spike from a rise:
 
-    state       is left when                                    for
-    ""          a process is saturated                          BRIEF
-    BRIEF       that has lasted LASTING_MS                      LASTING, which calls for a large step of growth
-    DRAINING    it has lasted DRAIN_MS since the resize         LASTING
-    any         the number of connection points has changed     DRAINING, because the backlog and the moves saturate
-    any         no process has been saturated for CALM_MS       ""
+    state               is left when                                   for
+    ""                  a process is saturated                         BRIEF, which holds all growth back
+    ""                  the same, within RECUR_MS of the last time     RECURRING, which allows small steps
+    BRIEF, RECURRING    that has lasted LASTING_MS                     LASTING, which calls for a large step
+    any                 the number of connection points has changed    DRAINING: the backlog and the moves saturate
+    DRAINING            saturation has lasted DRAIN_MS since then      LASTING
+    any                 no process has been saturated for CALM_MS      ""
+
+After a small step of growth, DRAINING lasts only for what is left of LASTING_MS.
 
 A process that one publisher keeps busy does not count, because more workers would not help.
 """
@@ -23,9 +26,9 @@ from cluster.coordinator.shared import SharedState
 from cluster.health.verdict import SLOWED_GAUGE
 from cluster.messages import CONNECTION_POINT, DATA_LAYERS, Peer, Report
 from cluster.metrics.aggregates import rate
-from cluster.metrics.load import BRIEF, DRAINING, LASTING, LOADED, Work, leap, work_of
+from cluster.metrics.load import BRIEF, DRAINING, LASTING, LOADED, RECURRING, Work, leap, work_of
 
-LASTING_MS, DRAIN_MS, CALM_MS = 12_000, 45_000, 3000
+LASTING_MS, DRAIN_MS, CALM_MS, RECUR_MS = 12_000, 45_000, 3000, 60_000
 """A worker needs LASTING_MS to clear the backlog of four seconds at three times its capacity."""
 UPDATE_MS = 200
 LOGIN_WEIGHT = 0.25
@@ -34,21 +37,23 @@ NO_IDLE = 0.9
 """Small batches keep a process at most this busy. From here to 1, its load rises to 1 whatever its work is."""
 LEARNING = 0.2  # the weight of one measurement in `_message_factor`
 NEARLY_LOADED = 0.7  # from this mean load on, the next worker's process is started in advance
+MEMORY_MS = 6 * 3_600_000  # the time constant with which it decays, in case the messages have become cheaper
 MEASURABLE = 0.03  # below this load, the capacity is not estimated
 
 
 class Demand:
-    """Follows the slices' reports."""
+    """Follows the slices' reports. Unless `moves_clients`, nothing counts as saturation, because no step would help."""
 
-    def __init__(self, shared: SharedState) -> None:
+    def __init__(self, shared: SharedState, *, moves_clients: bool) -> None:
         self._shared = shared
+        self._moves_clients = moves_clients
         self.of_slice: dict[Peer, float] = {}
         """The load of each slice that has reported twice."""
         self.of_process: dict[Peer, float] = {}
         """By slice, the load of its whole process."""
         self.saturation = ""
         self.is_saturated = False  # at the latest update
-        self.hot_slots: Collection[int] = ()
+        self.flooded_slots: Collection[int] = ()
         """The connection points at which one publisher causes much of the load, as rebalancing has measured."""
         self._message_factor = 0.0
         """What a connection point's messages took at the last high load, as a multiple of their usual cost.
@@ -75,12 +80,14 @@ class Demand:
         for peer, work in self._works(shared.records, {}).items():
             processes.setdefault(shared.records[peer].process or peer, {})[peer] = work
         self.of_slice, self.of_process = {}, {}
+        self._message_factor *= max(1 - elapsed_ms / MEMORY_MS, 0)
         for works in processes.values():
             self.of_slice |= (loads := self._loads(works))
             self.of_process |= dict.fromkeys(loads, load := sum(loads.values()))
             if load >= LOADED:
                 self._learn(works, elapsed_ms)
-        weights = list(map(self._saturation_weight, processes.values())) if self._do_publishers_wait() else []
+        may_count = self._moves_clients and self._do_publishers_wait()
+        weights = list(map(self._saturation_weight, processes.values())) if may_count else []
         self.is_saturated = any(weights)
         self._advance(max(weights, default=0.0))
 
@@ -118,7 +125,7 @@ class Demand:
     def _saturation_weight(self, works: dict[Peer, Work]) -> float:
         """Return how much a process's time counts towards lasting saturation, from 0 to 1."""
         busy, messages, logins, _ = map(sum, zip(*works.values(), strict=True))
-        if busy < NO_IDLE or any(peer.layer == CONNECTION_POINT and peer.slot in self.hot_slots for peer in works):
+        if busy < NO_IDLE or any(peer.layer == CONNECTION_POINT and peer.slot in self.flooded_slots for peer in works):
             return 0.0
         return LOGIN_WEIGHT if logins > messages else 1.0
 
@@ -126,9 +133,14 @@ class Demand:
         now_ms, view = self._shared.now_ms, self._shared.view
         former, self._size = self._size, len(view.connection_points) if view else 0
         if former and former != self._size:
-            self.saturation, self._left_ms, self._saturated_ms = DRAINING, DRAIN_MS, now_ms + CALM_MS
+            if self.saturation == LASTING or not former < self._size < leap(former):
+                self._left_ms = DRAIN_MS
+            elif not self.saturation:
+                self._left_ms = LASTING_MS
+            self.saturation, self._saturated_ms = DRAINING, now_ms + CALM_MS
         elif weight and not self.saturation:
-            self.saturation, self._left_ms, self._saturated_ms = BRIEF, LASTING_MS, now_ms
+            self.saturation = RECURRING if 0 < self._saturated_ms > now_ms - RECUR_MS else BRIEF
+            self._left_ms, self._saturated_ms = LASTING_MS, now_ms
         elif weight:
             # The time since the last saturation counts too, because a stall leaves some idle time in a report.
             self._left_ms -= weight * max(now_ms - self._saturated_ms, 0)
@@ -138,11 +150,6 @@ class Demand:
             self.saturation = ""
 
     @property
-    def total(self) -> float:
-        """The load of all processes together: the number of workers that it would fill."""
-        return sum(self.of_slice.values())
-
-    @property
     def level(self) -> float:
         """The mean load of the workers, or else that of the processes of the most loaded layer."""
         loads = ([load for peer, load in self.of_process.items() if peer.layer == layer] for layer in DATA_LAYERS)
@@ -150,7 +157,7 @@ class Demand:
 
     def workers_soon(self) -> int:
         """Return the number of workers that the load may soon call for, or 0 if that is no more than there are."""
-        if self.level < NEARLY_LOADED or self.saturation == DRAINING:
+        if self.level < NEARLY_LOADED or (self.saturation == DRAINING and self._left_ms > LASTING_MS):
             return 0
         return leap(self._size) if self.saturation else self._size + 1
 

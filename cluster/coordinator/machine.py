@@ -180,7 +180,7 @@ class Coordinator:
         arrivals = self._arrivals = ProcessArrivals(shared, config, roster, steps, recoveries)
         if cold and shared.view is not None:
             sharing.regroup()
-        demand = self._demand = Demand(shared)
+        demand = self._demand = Demand(shared, moves_clients=config.rebalancing.automatic)
         self._splitting = None
         if sharing.placement == "auto":
             self._splitting = Splitting(shared, config, operations, scaling, demand)
@@ -222,8 +222,10 @@ class Coordinator:
         """The pids, hosts and restart counters of the coordinator and its standby. Set by the hosting actor."""
         self.metrics_address = ""
         self.autoscaler: Autoscaler | None = None
+        self.policy_scales_workers = False
+        """Whether the autoscaler decides the number of workers, so that no process is split or merged."""
         self.policy_workers_max = 0
-        """The most workers if the autoscaler decides their number, so that no process is split or merged, or else 0."""
+        """The most workers to which the autoscaler may now grow for the load, or 0."""
         self.resources: Resources | None = None
         """Set by the actor that hosts the coordinator. Without it, no workers are added automatically."""
 
@@ -260,7 +262,7 @@ class Coordinator:
     @property
     def workers_expected(self) -> int:
         """The number of further workers that the load will probably need soon, so that their processes can start."""
-        if not (wanted := self._demand.workers_soon()):
+        if self._shared.view is None or not (wanted := self._demand.workers_soon()):
             return 0
         most = self.policy_workers_max
         if self._splitting is not None and self.resources is not None:
@@ -373,7 +375,7 @@ class Coordinator:
             case Report():
                 record.measured_before, record.measured = record.measured, message
                 self._demand.reported()
-                if self._splitting is not None and not self.policy_workers_max:
+                if self._splitting is not None and not self.policy_scales_workers:
                     resources = self.resources if self.autoscaler is None else None
                     self._splitting.reported(resources, is_rebalancing=self._rebalancing.is_filling)
             case Installed():

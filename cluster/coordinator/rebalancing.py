@@ -266,11 +266,9 @@ class Rebalancing:
     def _may_start_run(self) -> bool:
         """Return whether a run may start automatically."""
         shared = self._shared
-        if not self._settings.automatic or not self._slots or shared.now_ms < self._no_run_until_ms:
+        if not self._settings.automatic or len(self._slots) < 2 or shared.now_ms < self._no_run_until_ms:
             return False
-        # A single connection point is measured too, because `Demand` must know whether one publisher is the cause.
-        has_many = len(self._slots) > 1 and len(shared.sessions) >= CLIENTS_MIN
-        return has_many or max(self._utilisations().values()) >= BUSY_MIN
+        return len(shared.sessions) >= CLIENTS_MIN or max(self._utilisations().values()) >= BUSY_MIN
 
     def _utilisations(self) -> dict[int, float]:
         """Return the load of each connection point's process in the measured interval."""
@@ -300,10 +298,12 @@ class Rebalancing:
 
     def _begin_interval(self) -> None:
         """Take a measurement only to discard it, because it covers moves or an unknown time."""
-        if self._is_result_awaited() or self._may_start_run():
+        # A loaded connection point is measured even without a run: `Demand` must know if one publisher is the cause.
+        is_loaded = self._settings.automatic and max(self._utilisations().values(), default=0) >= BUSY_MIN
+        if self._is_result_awaited() or self._may_start_run() or is_loaded:
             self._measure(self._await_interval)
         else:
-            self._busy_since_ms, self._demand.hot_slots = {}, ()
+            self._busy_since_ms, self._demand.flooded_slots = {}, ()
 
     def _await_interval(self) -> None:
         self._interval_reports = {peer: record.measured for peer, record in self._shared.records.items()}
@@ -364,7 +364,9 @@ class Rebalancing:
     def _plan(self, *, is_confirmed: bool = False) -> None:
         """Act on a measurement: measure again, end the run, or ask the donors to choose clients."""
         busy, measured = self._utilisations(), self._measured.items()
-        self._demand.hot_slots = [slot for slot, one in measured if one.hottest_publisher > HOT_PUBLISHER * one.load]
+        self._demand.flooded_slots = [
+            slot for slot, one in measured if one.hottest_publisher > HOT_PUBLISHER * one.load
+        ]
         if self._replace_overloaded(busy):
             self._abandon_round()
             return
@@ -444,7 +446,7 @@ class Rebalancing:
     def _is_worth_reconnects(self) -> bool:
         """Return whether the imbalance justifies disconnecting clients, whose messages then wait for seconds."""
         busy = self._utilisations()
-        if self._demand.saturation == DRAINING and min(busy.values()) >= QUIET:
+        if self._demand.saturation == DRAINING and min(busy.values()) >= max(QUIET, fmean(busy.values()) / 2):
             return False  # the measurement shows where backlog is left, and not the lasting load
         return needs_relief(self._measured, busy) and (self._is_lopsided or max(busy.values()) >= LOADED)
 

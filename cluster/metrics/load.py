@@ -76,7 +76,7 @@ def work_of(layer: str, pair: Pair) -> Work | None:
 
 LEAP = 8
 """Saturated workers hide their demand, and each step of growth moves clients. So they grow to this many at once."""
-BRIEF, LASTING, DRAINING = "brief", "lasting", "draining"
+BRIEF, RECURRING, LASTING, DRAINING = "brief", "recurring", "lasting", "draining"
 """The states of saturation (`coordinator/demand.py`). Without saturation, the state is ""."""
 LOADED = 0.75
 """Saturation calls for more workers only from this mean load on. Below it, rebalancing is the remedy."""

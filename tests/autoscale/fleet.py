@@ -45,6 +45,7 @@ SHAPES = {
     "peak": [(0, 3), (90, 3), (90.01, 0.35), (2000, 0.35)],
     "wave": [(at, LOW + (3 - LOW) * math.sin(math.pi * at / 3600) ** 2) for at in range(0, 3601, 60)],
     "spike": [(0, 3), (3, 3), (3.01, LOW), (90, LOW)],
+    "bursts": [(20 * turn + at, load) for turn in range(9) for at, load in ((0, 2), (3, 2), (3.01, 0.5), (19.99, 0.5))],
     "storm": [(0, LOW), (90, LOW)],
     "hot": [(0, LOW), (120, LOW)],
 }
@@ -161,7 +162,7 @@ class Fleet(Control):
                 Controller(Decider(policy, FittedCapacity(None), forecast)),
                 Observer(1000),
             )
-            self.machine.autoscaler, self.machine.policy_workers_max = dict, policy.layers.worker.max_replicas
+            self.machine.autoscaler, self.machine.policy_scales_workers = dict, True
 
     def join(self, peer):
         if peer.layer == CONNECTION_POINT and peer.slot:
@@ -190,6 +191,7 @@ class Fleet(Control):
 
     def _autoscale(self):
         controller, machine = self.controller, self.machine
+        machine.policy_workers_max = controller.workers_max
         signals = self._observer.signals(machine.observed(), cores={"host": CORES})
         if self._operation is not None and (operation := machine.operation(self._operation)).state != "running":
             controller.ended(operation.state, operation.reason)

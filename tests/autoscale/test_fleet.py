@@ -5,8 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from autoscaler.policy_file import load_policy
+from cluster.config import Config
+from cluster.coordinator.machine import Coordinator
+from cluster.messages import CONNECTION_POINT, Peer
 from tests.autoscale.fleet import Fleet
 
 WORKERS = load_policy(Path(__file__).parents[2] / "configs/workers.yaml")
@@ -33,6 +37,24 @@ def test_what_passes_or_cannot_be_spread_gets_no_large_step(policy, shape, sizes
 
 
 @both
+def test_spikes_that_recur_get_small_steps(policy):
+    assert sizes_of(Fleet(policy).play("bursts", until_s=150)) == [1, 2, 3]
+
+
+def test_a_policy_takes_no_large_step_if_no_client_may_move():
+    fleet = Fleet(WORKERS, config={"rebalancing": {"automatic": False}})
+    assert sizes_of(fleet.play("hot", until_s=60)) == [1, 2]
+
+
+def test_a_small_step_does_not_postpone_the_large_one():
+    fleet = Fleet(config={"processes": {"follows": "load", "split_after_s": 1}})
+    fleet.play("bursts", until_s=15)
+    fleet.now_s = 0
+    outcome = fleet.play("step", until_s=40)
+    assert sizes_of(outcome) == [1, 2, 8]
+
+
+@both
 def test_small_batches_cause_no_growth(policy):
     fleet = Fleet(policy)
     assert sizes_of(fleet.play("steady", until_s=60)) == [1]
@@ -56,6 +78,21 @@ def test_processes_are_expected_from_the_beginning_of_saturation():
     assert fleet.machine.workers_expected == 7
     fleet.play("spike", until_s=20)
     assert fleet.machine.workers_expected == 0
+
+
+@pytest.mark.parametrize(
+    "fleet",
+    [lambda: Fleet(replace(WORKERS, mode="advise")), lambda: Fleet(config={"processes": {"split_after_s": 86_400}})],
+)
+def test_no_process_is_expected_if_nothing_may_grow(fleet):
+    (fleet := fleet()).play("spike", until_s=4)
+    assert fleet.machine.workers_expected == 0
+
+
+def test_no_process_is_expected_before_the_first_view():
+    machine = Coordinator(Config(), can_share=True)
+    machine.resources, machine._demand.of_process = lambda: (8, 64e9, 0.1), {Peer(CONNECTION_POINT, 0): 1.0}
+    assert machine.workers_expected == 0
 
 
 @pytest.mark.full

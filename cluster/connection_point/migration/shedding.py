@@ -28,8 +28,8 @@ from cluster.messages.ids import SESSION_MASK
 from cluster.messages.rebalancing import ChooseClients, ClientsChosen, LoadMeasured, MeasureLoad, Share, ShedClients
 from cluster.metrics.load import BATCHED_US, MESSAGE_US, READING_US
 
-NOTIFICATION = 1 / 3
-"""The cost of a notification, in publications. That of a durable session is 1, because it is stored and settled."""
+NOTIFICATION, DURABLE_NOTIFICATION = 1 / 3, 1 / 2
+"""The cost of a notification, and of one that is stored and settled, in publications that pass a whole worker."""
 UNBATCHED_PER_S = 20
 """The rate up to which an SDK client's messages are assumed to travel alone."""
 CONNECTED_US, OFFLINE_US = 2, 0.4
@@ -242,7 +242,9 @@ def _mostly_publishes(session: Session) -> bool:
 def _sample(session: Session, now_ms: int) -> tuple[float, float]:
     """Return a session's load since its last sample, and the variance of that estimate."""
     traffic = session.traffic
-    messages = traffic.published + traffic.durable_sent + NOTIFICATION * session.outbox.flight.sent
+    messages = (
+        traffic.published + DURABLE_NOTIFICATION * traffic.durable_sent + NOTIFICATION * session.outbox.flight.sent
+    )
     then_ms, messages_then, inputs_then = traffic.load_sample or (0, messages, traffic.rule_inputs)
     traffic.load_sample = now_ms, messages, traffic.rule_inputs
     seconds = (now_ms - then_ms or 1) / 1000

@@ -492,6 +492,6 @@ def test_a_reloaded_policy_turns_separate_slices_into_workers(desk: Desk) -> Non
     desk.tick()
     assert desk.explain()["requested"] == {"worker": 3}
     desk.control.settle()
-    assert (len(machine.observed().workers), machine.policy_workers_max > 0) == (3, True)
+    assert (len(machine.observed().workers), machine.policy_scales_workers) == (3, True)
     desk.autoscaling.reload(msgspec.to_builtins(policy()))
-    assert not machine.policy_workers_max
+    assert not machine.policy_scales_workers
