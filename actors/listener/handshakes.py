@@ -43,6 +43,8 @@ QUEUED_MAX = 256
 """With this many steps queued for the thread, new connections wait in the lobby."""
 BATCH_MAX = 32
 """The most results that the event loop gets in one iteration. In a storm, thousands would stall it for seconds."""
+LATE_BATCH_MAX = 128
+"""The limit while the event loop has yet to handle the previous batch. A saturated one takes only a few per second."""
 PAUSE_EACH_S, PAUSE_MAX_S = 0.01, 0.05
 """The pause between batches: so long for each pending handshake but the first, up to a limit.
 
@@ -86,6 +88,7 @@ class Handshakes:
         """The connections that are ready for their next step. `_changed` guards both queues."""
         self._changed = threading.Condition()
         self._may_report = threading.Semaphore()  # released when the event loop has handled the previous batch
+        self._is_reporting = False  # whether the event loop has a batch that it has not handled
         self._stopped = False
         self._thread = threading.Thread(target=self._work, name="handshakes", daemon=True)
         self._thread.start()
@@ -155,6 +158,7 @@ class Handshakes:
         give_way()
         while results := self._run_batch():
             self._may_report.acquire()
+            self._is_reporting = True
             with contextlib.suppress(RuntimeError):  # the event loop is closed
                 self._loop.call_soon_threadsafe(self._report, results)
             if not self._queued and (pause_s := self.pause_s()):
@@ -163,7 +167,7 @@ class Handshakes:
     def _run_batch(self) -> Results:
         """Wait for a step, and run the queued ones. Return nothing once the port is closed."""
         results: Results = []
-        while len(results) < BATCH_MAX:
+        while len(results) < (LATE_BATCH_MAX if self._is_reporting else BATCH_MAX):
             with self._changed:
                 self._changed.wait_for(lambda: self._queued or self._stopped or results)
                 if self._stopped:
@@ -178,4 +182,8 @@ class Handshakes:
     def _report(self, results: Results) -> None:
         for client, error in results:
             self._loop.call_soon(client.handshake_advanced, error)  # separately, so that an exception affects only one
-        self._loop.call_soon(self._may_report.release)
+        self._loop.call_soon(self._reported)
+
+    def _reported(self) -> None:
+        self._is_reporting = False
+        self._may_report.release()

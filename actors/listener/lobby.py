@@ -24,6 +24,8 @@ from actors.listener.handshakes import MAX_PENDING, Handshakes
 from actors.listener.socket_passing import PassedSocket
 
 BATCH_MAX, BATCH_DIVISOR = 64, 128  # a turn handles 1/128 of the queue, up to 64 connections
+ADMITTED_PER_S = 400
+"""The long turns of a saturated process admit more connections, up to BATCH_MAX, so that they reach this rate."""
 CROWDED = 0.5
 """The used fraction of `client_limits.waiting_clients`, or of the TLS handshakes, from which admission slows down."""
 SILENT_S = 10.0
@@ -71,6 +73,7 @@ class Lobby:
         # The sockets that wait aside for their first byte, oldest first, each with its timeout.
         self._silent: OrderedDict[socket.socket, tuple[Queued, asyncio.TimerHandle]] = OrderedDict()
         self._next_turn: asyncio.Handle | None = None
+        self._turn_s = 0.0  # when the last turn began, or the queue stopped being empty
         self._batch = PER_TURN
         """Grows with the queue, and keeps its size until the queue is empty."""
         acceptor.capacity = self._capacity
@@ -94,7 +97,8 @@ class Lobby:
     def _enqueue(self, queued: Queued) -> None:
         self._batch = batch_size(len(self._queue), self._batch) if self._queue else PER_TURN
         self._queue.append(queued)
-        self._next_turn = self._next_turn or self._loop.call_soon(self._turn)
+        if self._next_turn is None:
+            self._next_turn, self._turn_s = self._loop.call_soon(self._turn), self._loop.time()
 
     def _turn(self) -> None:
         now_s, fill = self._loop.time(), self._waiting_fill()
@@ -102,7 +106,8 @@ class Lobby:
         if self._handshakes is not None:
             is_blocked |= self._handshakes.is_behind
             fill = max(fill, self._handshakes.descriptors / MAX_PENDING)
-        admissions_left = PER_TURN if fill >= CROWDED or self._acceptor.is_flooded else self._batch
+        due, self._turn_s = min(int((now_s - self._turn_s) * ADMITTED_PER_S), BATCH_MAX), now_s
+        admissions_left = PER_TURN if fill >= CROWDED or self._acceptor.is_flooded else max(self._batch, due)
         for _ in range(0 if is_blocked else min(len(self._queue), ACCEPTS_MAX)):
             takes_newest = self._handshakes is not None and now_s - self._queue[0].since_s >= STALE_S
             accepted, passed, since_s = queued = self._queue.pop() if takes_newest else self._queue.popleft()

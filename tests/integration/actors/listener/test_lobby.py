@@ -70,6 +70,20 @@ async def test_the_listen_queue_is_emptied_as_far_as_descriptors_are_free(shared
 
 
 @conversation
+async def test_a_long_turn_admits_more_sockets():
+    async with Port() as port:
+        port.hold()
+        for _ in range(lobby.BATCH_MAX + 1):
+            port.connect()
+        await until(lambda: len(port.lobby._queue) > lobby.BATCH_MAX)
+        port.hold(False)
+        port.lobby._next_turn.cancel()
+        port.lobby._turn_s -= 1
+        port.lobby._turn()
+        assert len(port.lobby._queue) == 1
+
+
+@conversation
 async def test_a_tls_port_that_is_behind_takes_the_newest_first(monkeypatch):
     monkeypatch.setattr(lobby, "STALE_S", 0)
     async with Port() as port:

@@ -458,15 +458,17 @@ async def test_a_client_that_leaves_during_its_last_step_still_delivers_its_byte
         assert b"".join(event.data for event in told if isinstance(event, ClientBytes)) == b"reading"
 
 
+@pytest.mark.parametrize("later", [3, handshakes.LATE_BATCH_MAX])
 @conversation
-async def test_the_steps_that_have_queued_are_reported_together(authority, monkeypatch):
+async def test_the_steps_that_have_queued_are_reported_together(later, authority, monkeypatch):
     batches, reported, free = [], [], threading.Event()
     report = Handshakes._report
     monkeypatch.setattr(
         Handshakes, "_report", lambda own, results: (batches.append(len(results)), report(own, results))
     )
     shared = Handshakes(CertificateFiles(TlsFiles(*map(str, authority.certificate(LOOPBACK)))), lambda *_: None)
-    clients = [Mock(advance_handshake=lambda _: reported.append(free.wait())) for _ in range(handshakes.BATCH_MAX + 3)]
+    count = handshakes.BATCH_MAX + later
+    clients = [Mock(advance_handshake=lambda _: reported.append(free.wait())) for _ in range(count)]
     pauses = []
     for client in clients:
         shared.begin(client)
@@ -478,6 +480,6 @@ async def test_the_steps_that_have_queued_are_reported_together(authority, monke
     await asyncio.sleep(0)
     assert batches == [handshakes.BATCH_MAX]
     await until(lambda: sum(batches) == len(clients))
-    assert batches == [handshakes.BATCH_MAX, 3]
+    assert batches == [handshakes.BATCH_MAX, later]
     assert (pauses[0], pauses[-1]) == (0, handshakes.PAUSE_MAX_S), "a lone client waits for nothing"
     shared.close()
