@@ -36,6 +36,8 @@ TURN_S = 0.0015
 """The generator sleeps until this long after the start of its last turn, so that it reads many sockets at a time."""
 LEAD_S = 4
 """The seconds at the load LOW before the shape."""
+SETTLE_S = 30
+"""A policy first gets this long to reach the size that it wants for the connected fleet."""
 LOGIN_S, DRAIN_S = 120, 20
 
 
@@ -63,10 +65,16 @@ class Trial:
             if self._fleet.now > deadline_s:
                 raise TimeoutError(f"the clients have not logged in within {LOGIN_S} s")
 
-    async def lead_in(self) -> None:
+    async def lead_in(self, settle_s: float) -> None:
+        end_s = self._fleet.now + settle_s
+        while self._fleet.now < end_s:
+            self._fleet.offer(LOW * self._case.capacity, await self._turn())
+        del self._fleet.latencies_s[:], self._fleet.alarms_s[:]
         self.began_s, self._totals = self._fleet.now + LEAD_S, self._read_totals()
         print(HEADER, file=sys.stderr)
         await self._offer(Phase(LOW, LEAD_S), -1)
+        if settle_s:
+            self.first_workers = self.rows[0]["workers"]
 
     async def follow_shape(self) -> None:
         for number, phase in enumerate(self._case.phases):
@@ -168,8 +176,8 @@ async def measure(case: Case, deployment: Deployment, folder: Path, slowed: Mapp
             trial = Trial(case, fleet, clock, watcher.stdout)
             await trial.log_in()
             gc.freeze()  # a collection that visited the whole fleet would delay its readings
-            await trial.lead_in()
             os.write(watcher.stdin.fileno(), b"resume\n")
+            await trial.lead_in(SETTLE_S if case.policy else 0)
             await trial.follow_shape()
             watcher.stdin.close()
             watcher.wait()

@@ -97,8 +97,8 @@ class ProcessSettings(Settings, frozen=True):
     follows: What `busy_cores` is compared with. `load` leaves out the time that larger batches would save. `cpu` is the
     CPU time, and the number of workers then doubles in each step. The default is `cpu` if the configuration sets
     `busy_cores` or `split_after_s`, and otherwise `load`.
-    busy_cores: The shared process is busy while it uses at least this much of one core. Separate processes are quiet
-    while they use less than half of this in total.
+    busy_cores: A process is busy from this load on, or from this much CPU time. Separate slices are quiet while they
+    have less than half of this in total.
     split_after_s: How long the shared process must be busy before it is split or workers are added.
     merge_after_s: How long the separate processes must be quiet before they are merged.
     """
@@ -407,8 +407,8 @@ class Transitions(Settings, frozen=True):
 class RebalancingSettings(Settings, frozen=True):
     """How clients move between connection points to even out their load.
 
-    automatic: With false, only `kittiwake rebalance` evens out the load, and an added connection point gets only new
-    clients.
+    automatic: With false, only `kittiwake rebalance` evens out the load, an added connection point gets only new
+    clients, and no worker is added without a policy.
     clients_per_s: Maximum number of clients that move per second, in the whole cluster.
     follow_keys: Accepted for earlier configurations, and ignored.
     disconnect_subscribers: Whether the autoscaler and the cluster may remove or replace a connection point although

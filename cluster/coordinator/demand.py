@@ -34,7 +34,7 @@ UPDATE_MS = 200
 LOGIN_WEIGHT = 0.25
 """Time that is spent on logins counts for this much, because a reconnect storm ends by itself."""
 NO_IDLE = 0.9
-"""Small batches keep a process at most this busy. From here to 1, its load rises to 1 whatever its work is."""
+"""Small batches keep a process at most this busy. From here to 1, its load rises to 1, at once if it slows publishers."""
 LEARNING = 0.2  # the weight of one measurement in `_message_factor`
 NEARLY_LOADED = 0.7  # from this mean load on, the next worker's process is started in advance
 MEMORY_MS = 6 * 3_600_000  # the time constant with which it decays, in case the messages have become cheaper
@@ -108,7 +108,8 @@ class Demand:
         """Return the loads of the slices of one process."""
         loads = {peer: one.load(self._message_factor * (peer.layer == CONNECTION_POINT)) for peer, one in works.items()}
         total, busy = sum(loads.values()), sum(one.busy for one in works.values())
-        whole = min(max(total, (busy - NO_IDLE) / (1 - NO_IDLE)), 1.0)
+        is_limit = any(SLOWED_GAUGE + "process" in self._shared.records[peer].counters for peer in works)
+        whole = min(max(total, busy if is_limit and busy >= NO_IDLE else (busy - NO_IDLE) / (1 - NO_IDLE)), 1.0)
         return {peer: whole * (load / total if total else 1 / len(loads)) for peer, load in loads.items()}
 
     def _learn(self, works: dict[Peer, Work], elapsed_ms: int) -> None:

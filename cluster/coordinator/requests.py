@@ -90,7 +90,10 @@ class OperatorRequests:
                     document = self._rebalancing.answer(request.arguments)
                 case "autoscaler":
                     if autoscaler is None:
-                        raise TargetError("this cluster has no autoscaler: its configuration names no policy")
+                        raise TargetError(
+                            "this cluster has no autoscaler: its configuration names no policy. "
+                            "`kittiwake transitions` lists the changes that it has made by itself"
+                        )
                     document = autoscaler(arguments)
                 case "busiest":
                     document = self._busiest(arguments)

@@ -67,9 +67,8 @@ class DurableCargo(Cargo):
         # Only a subscriber has notifications in flight. A departure reports its progress by asking for barriers.
         if self._durable.subscriptions or self._redirect is not None:
             return True
-        return self._release.could_overtake(
-            self.client_id
-        )  # the barrier also flushes what an ended connection has sent
+        # The barrier also flushes what an ended connection has sent.
+        return self._release.could_overtake(self.client_id)
 
     def offer(self) -> DurableOffer:
         durable, login = self._durable, self.session.guest

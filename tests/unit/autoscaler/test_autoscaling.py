@@ -242,7 +242,7 @@ def test_other_requests_are_refused(desk: Desk, arguments: dict[str, Any], text:
 
 def test_without_a_policy_there_is_no_autoscaler() -> None:
     text = Control(layers()).serve().refused("autoscaler", action="explain")
-    assert text == "this cluster has no autoscaler: its configuration names no policy"
+    assert text.startswith("this cluster has no autoscaler: its configuration names no policy")
 
 
 def test_signals_are_recorded(desk: Desk, tmp_path: Path) -> None:

@@ -33,7 +33,7 @@ def test_a_session_without_subscriptions_does_not_overtake_its_own_messages(foll
         donor.client_moves.move([session], 1, "")
         site.wait(0.4)
     returned = site.device("sensor", slot=1, **PERSISTENT)
-    site.wait(3)  # longer than a login waits for older messages
+    site.wait(6)  # longer than a login waits for older messages
     returned.say(PublishPacket("air/1", b"2"))
     site.wait(0.4)
     assembly.lanes.held = None
