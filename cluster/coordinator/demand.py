@@ -34,7 +34,7 @@ UPDATE_MS = 200
 LOGIN_WEIGHT = 0.25
 """Time that is spent on logins counts for this much, because a reconnect storm ends by itself."""
 NO_IDLE = 0.9
-"""Small batches keep a process at most this busy. From here to 1, its load rises to 1, at once if it slows publishers."""
+"""Small batches keep a process at most this busy. Above it, the load rises to 1, at once if publishers wait."""
 LEARNING = 0.2  # the weight of one measurement in `_message_factor`
 NEARLY_LOADED = 0.7  # from this mean load on, the next worker's process is started in advance
 MEMORY_MS = 6 * 3_600_000  # the time constant with which it decays, in case the messages have become cheaper
