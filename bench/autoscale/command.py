@@ -50,7 +50,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--capacity", type=float, default=0.0, help="readings per second at a load of 1; skips the calibration")
     add("--devices", type=int, default=default.devices)
     add("--plain", action="store_true", help="use no TLS")
-    add("--nat", action="store_true", help="give all devices one IP address, instead of one each")
+    add("--nat", action="store_true", help="give all clients one IP address, instead of one each")
     add("--sdk", action="store_true", help="publish through SDK gateways, and add heavy filters")
     add("--filters", type=int, default=default.filters, help="the number of heavy filters with --sdk")
     add("--hosts", type=int, choices=(1, 3), default=1, help="3 needs root and --policy; the calibration uses 1")

@@ -93,15 +93,15 @@ class Fleet(Network):
         self._busy = random.Random(1).sample(self.devices[LIGHT_DEVICES:], len(self.devices) - LIGHT_DEVICES)
         self._ranges = [RangeSubscriber(self, index) for index in range(SUBSCRIBERS)]
         self._alarms = AlarmSubscriber(self)
-        self._subscribers = [*self._ranges, self._alarms]
+        self.subscribers = [*self._ranges, self._alarms]
         self._turn = self._light_turn = 0
         self._owed = 0.0
 
     def log_in(self) -> Iterator[None]:
         """Connect all clients, and let each device send a first reading. Yields while it waits for the broker."""
-        for subscriber in self._subscribers:
+        for subscriber in self.subscribers:
             subscriber.connect()
-        while not all(subscriber.is_subscribed for subscriber in self._subscribers):
+        while not all(subscriber.is_subscribed for subscriber in self.subscribers):
             yield
         next_s = self.now
         for device in self.devices:

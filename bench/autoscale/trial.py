@@ -164,10 +164,10 @@ async def measure(case: Case, deployment: Deployment, folder: Path, slowed: Mapp
         if case.sdk
         else Fleet(deployment.mqtt, case.devices)
     )
-    if not case.nat and case.hosts == 1:  # a TLS device that reconnects is recognised by its address
-        for index, device in enumerate(fleet.devices):
-            if isinstance(device, Client):
-                device.source_host = f"127.1.{index // 250}.{index % 250 + 1}"
+    if not case.nat and case.hosts == 1:  # a TLS client that reconnects is recognised by its address
+        for index, client in enumerate([*fleet.devices, *fleet.subscribers]):
+            if isinstance(client, Client):
+                client.source_host = f"127.1.{index // 250}.{index % 250 + 1}"
     clock = Clock()
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=variables) as watcher:
         assert watcher.stdin is not None
