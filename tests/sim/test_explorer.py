@@ -21,7 +21,7 @@ SCALE_IN = "--operation connection-point-in"
 FOUND_BY = {
     "window-stays-full": (f"{SCALE_IN} --clients slow-sdk --one-in 1000", "crash", "hole"),
     "retained-come-again": (f"{SCALE_IN} --clients retained-sdk --one-in 1000", "crash", "duplicate"),
-    "frozen-session-forgotten": ("--operation balance --clients idle-persistent", "crash", "lost|liveness|hole"),
+    "frozen-session-forgotten": (f"{SCALE_IN} --clients idle-persistent", "crash", "lost|liveness|hole"),
     "receiver-sends-early": ("--operation balance --clients idle-clean --one-in 10", "crash", "duplicate"),
     "cut-leaves-unstored": ("--operation balance --clients offline-durable", "held", "two homes"),
     "copy-survives-recovery": (f"{SCALE_IN} --clients idle-durable", "held", "lost|hole"),
