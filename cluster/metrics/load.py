@@ -21,7 +21,7 @@ MESSAGE_US, BATCHED_US, READING_US = 40, 1.2, 12
 """A connection point's cost of a message that travels alone, of one in an SDK batch, and of a reading in a rule."""
 LOGIN_US = 1200
 """The cost of a login, or of the departure of a session."""
-UNIT_US = {
+UNIT_US: dict[str, dict[str, float]] = {
     CONNECTION_POINT: {
         "mqtt_messages": MESSAGE_US - BATCHED_US,
         "accepted": BATCHED_US,
