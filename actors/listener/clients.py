@@ -204,15 +204,16 @@ class Clients:
         async def enter(accepted: socket.socket) -> None:
             is_queued = False
             try:
-                if (header := await self._proxies.header_of(accepted)) is not None and self._acceptors:
-                    passed = PassedSocket(port, header, is_pinned=siblings is None)
-                    # A socket is diverted ahead of the lobby, because an overloaded process admits only a few per turn.
-                    if (
-                        not (self.moving is not None and await self.moving.diverts(accepted, passed))
-                        and self._acceptors
-                    ):
-                        lobby.add(accepted, passed)
-                        is_queued = True
+                header = await self._proxies.header_of(accepted)
+                if header is None or not self._acceptors:
+                    return
+                passed = PassedSocket(port, header, is_pinned=siblings is None)
+                # A socket is diverted ahead of the lobby, because an overloaded process admits only a few per turn.
+                if self.moving is not None and await self.moving.diverts(accepted, passed):
+                    return
+                if self._acceptors:  # the ports may have been closed meanwhile
+                    lobby.add(accepted, passed)
+                    is_queued = True
             finally:
                 if not is_queued:
                     accepted.close()
