@@ -28,7 +28,7 @@ from autoscaler.burst import Bursting, Meter
 from autoscaler.decider import BETWEEN, Decider
 from autoscaler.decision import Decision
 from autoscaler.grid import Grid
-from autoscaler.inputs.signals import LAYERS, WORKER, Signals
+from autoscaler.inputs.signals import LAYERS, WORKER, Signals, by_load
 from autoscaler.policy import Load
 from autoscaler.stages.effectiveness import Block
 from cluster.messages import MATCHER
@@ -167,6 +167,10 @@ class Controller:
         workers = self._decider.policy.layers.worker
         has_load = workers is not None and any(isinstance(one, Load) for one in workers.triggers)
         return workers.max_replicas if workers and has_load and self.acting else 0
+
+    def as_seen(self, signals: Signals) -> Signals:
+        """Return the signals with the load in place of the busy time, where the policy uses that."""
+        return by_load(signals, self._decider.load_layers)
 
     @property
     def last(self) -> Decision | None:

@@ -100,7 +100,7 @@ class Decider:
         peaks = Peaks(policy.guards.hold_peaks_s)
         layers = _layers_of(policy)
         loaded = [layer for layer, one in layers.items() if any(isinstance(kind, Load) for kind in one.triggers)]
-        self._by_load = LAYERS if loaded and self.scales_workers else loaded
+        self.load_layers = LAYERS if loaded and self.scales_workers else loaded
         """The layers for which all stages see the load instead of the busy time."""
         self._rise = Rise(policy.scale_down_window_s, policy.look_back_period_s)
         self._layers = {layer: LayerMachine(layer, one, policy, peaks, self._rise) for layer, one in layers.items()}
@@ -121,7 +121,7 @@ class Decider:
         old, new = former.policy, self.policy
         self.effectiveness.blocks.update(former.effectiveness.blocks)
         self._resize_durations_s, self._had_transition = former._resize_durations_s, True
-        has_same_signals = (former.scales_workers, former._by_load) == (self.scales_workers, self._by_load)
+        has_same_signals = (former.scales_workers, former.load_layers) == (self.scales_workers, self.load_layers)
         if old.capacity == new.capacity and has_same_signals:
             self._capacity = former._capacity
         if all(getattr(old, key) == getattr(new, key) for key in ("forecast", "timezone", "look_back_period_s")):
@@ -140,7 +140,7 @@ class Decider:
         """
         self._now_s = now_s = max(now_s, self._now_s)
         clock_s = now_s if clock_s is None else clock_s
-        signals = by_load(signals, self._by_load)
+        signals = by_load(signals, self.load_layers)
         signals = worker_signals(signals) if self.scales_workers else signals
         held = self._collect(now_s, signals)
         elapsed_s = None if self._evaluated_s is None else now_s - self._evaluated_s
@@ -180,7 +180,7 @@ class Decider:
         if left > 1e-6:
             self._clear_measurements()
             return f"warm-up, {left:.0f} s left"
-        if self._by_load and signals.saturation == DRAINING:  # these latencies are due to the former size
+        if self.load_layers and signals.saturation == DRAINING:  # these latencies are due to the former size
             for watch in self._watches.values():
                 watch.unsettled()
         self._history.add(now_s, signals)

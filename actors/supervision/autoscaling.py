@@ -167,7 +167,7 @@ class Autoscaling:
         growth = self._growth
         placeable = self._placeable() if growth is None else growth.planner.placeable(growth.fleet())
         signals = self._observer.signals(self._machine.observed(), placeable=placeable, cores=self._count_cores())
-        self._files.submit(self._recorded, now_s, signals)
+        self._files.submit(self._recorded, now_s, self._controller.as_seen(signals))
         self._follow()
         self._machine.policy_workers_max = self._controller.workers_max
         before, burst_reason = self._controller.last, self._controller.bursting.reason

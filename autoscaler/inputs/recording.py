@@ -4,7 +4,8 @@ Each interval has one row for the cluster (`layer` is `cluster`, `slot` is null)
 are in time order, and `at_s` is the Unix time at the interval's end. A null means "not reported", never 0.
 
 The cluster's row has the fields of `Signals`, with the sizes in `size_*`, the histograms in `*_counts`, and one list
-entry per node in `node_*`. A slice's row has the fields of `SliceSignals`, with the match times in `match_*`.
+entry per node in `node_*`. A slice's row has the fields of `SliceSignals`, with the match times in `match_*`. For a
+layer with a `load` trigger, the busy fractions hold the load, as the policy saw it.
 
 The schema's metadata holds the format version and the histogram bounds. A reader rejects newer versions and other
 bounds, and ignores unknown columns. `actors/storage/recording.py` reads and writes the files.
@@ -73,8 +74,6 @@ SCHEMA: Final = pa.schema(
         ("rebalancing", pa.bool_()),
         ("publish_ack_counts", pa.list_(pa.int64())),
         ("queue_age_counts", pa.list_(pa.int64())),
-        ("process_load", pa.float64()),
-        ("saturation", pa.string()),
     ],
     metadata={"kittiwake.recording": str(VERSION), "kittiwake.delay_bounds_ms": json.dumps(DELAY_BOUNDS_MS)},
 )
@@ -83,7 +82,7 @@ _OF_NODE: Final = ("host", "cores", "busy", "slices")
 
 LATER: Final = (
     *("cores", "partition", "changes_per_s", "divided_per_s", "process_share"),
-    *("mqtt_per_s", "write_ms", "rebalancing", "publish_ack_counts", "queue_age_counts", "process_load", "saturation"),
+    *("mqtt_per_s", "write_ms", "rebalancing", "publish_ack_counts", "queue_age_counts"),
     *(f"node_{name}" for name in _OF_NODE),
 )
 """Columns that older recordings may lack."""
@@ -103,7 +102,6 @@ _OF_SLICE: Final = (
     "mqtt_per_s",
     "write_ms",
     "process_share",
-    "process_load",
 )
 
 Row = dict[str, Any]
@@ -129,7 +127,6 @@ def rows_of(at_s: float, signals: Signals) -> Iterator[Row]:
         "notifications_per_s": signals.notifications_per_s,
         **{f"size_{layer}": signals.sizes[layer] for layer in LAYERS},
         "rebalancing": signals.rebalancing,
-        "saturation": signals.saturation,
         "delay_counts": signals.delay,
         "publish_ack_counts": signals.publish_ack,
         "queue_age_counts": signals.queue_age,
@@ -193,7 +190,6 @@ def intervals_of(rows: Iterable[Row], name: str) -> Iterator[tuple[float, Signal
                 sizes=sizes,
                 transition=bool(cluster["transition"]),
                 rebalancing=bool(cluster.get("rebalancing")),
-                saturation=cluster.get("saturation") or "",
                 placeable=cluster["placeable"],
                 cores=cluster.get("cores"),
                 nodes=tuple(_nodes(cluster, name, at_s)),

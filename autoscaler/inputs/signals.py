@@ -57,7 +57,7 @@ class SliceSignals(msgspec.Struct, frozen=True, kw_only=True):
     process_share: float | None = None
     """The busy fraction of the slice's process, if it shares that process with other slices."""
     process_load: float | None = None
-    """The load of the slice's process (`cluster/metrics/load.py`), which is its busy fraction at most."""
+    """The load of the slice's process (`cluster/metrics/load.py`), at most its busy fraction. See `by_load`."""
     backlog_messages: int | None = None
     """Publications or match results queued on the links into this process at the interval's end."""
     backlog_bytes: int | None = None
@@ -103,7 +103,7 @@ class Signals(msgspec.Struct, frozen=True, kw_only=True):
     rebalancing: bool = False
     """Whether clients are being moved to even out the load of the connection points."""
     saturation: str = ""
-    """The state of saturation (`cluster/coordinator/demand.py`)."""
+    """The state of saturation (`cluster/coordinator/demand.py`). It is not recorded."""
     placeable: int | None = None
     """How many more broker processes the Ray cluster has room for.
 

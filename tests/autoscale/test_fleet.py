@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from autoscaler.policy import Utilization
 from autoscaler.policy_file import load_policy
 from cluster.config import Config
 from cluster.coordinator.machine import Coordinator
@@ -87,6 +88,17 @@ def test_processes_are_expected_from_the_beginning_of_saturation():
 def test_no_process_is_expected_if_nothing_may_grow(fleet):
     (fleet := fleet()).play("spike", until_s=4)
     assert fleet.machine.workers_expected == 0
+
+
+def test_a_load_policy_records_the_load_and_a_utilization_policy_the_busy_time():
+    workers = WORKERS.layers.worker
+    former = replace(workers, max_replicas=1, triggers=(Utilization(target=0.6),))
+    shares = []
+    for policy in (WORKERS, replace(WORKERS, layers=replace(WORKERS.layers, worker=former))):
+        (fleet := Fleet(policy)).play("steady", until_s=5)
+        signals = fleet.controller.as_seen(fleet._observer.signals(fleet.machine.observed()))
+        shares.append(signals.of(CONNECTION_POINT)[0].useful_share)
+    assert shares == [pytest.approx(0.35, abs=0.1), pytest.approx(0.86, abs=0.1)]
 
 
 def test_no_process_is_expected_before_the_first_view():

@@ -72,4 +72,4 @@ def test_every_benchmark_takes_the_lock():
     paths = {name: ROOT / name.replace(".", "/") for name in index()}
     sources = {name: path / "__main__.py" if path.is_dir() else path.with_suffix(".py") for name, path in paths.items()}
     unlocked = [name for name, path in sources.items() if "run_alone(" not in path.read_text("utf-8")]
-    assert unlocked == ["fleet.mixed"]  # it only generates load for a broker that is already running
+    assert unlocked == ["autoscale.plot", "fleet.mixed"]  # one only draws, and one loads a broker that is running

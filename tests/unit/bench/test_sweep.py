@@ -186,7 +186,7 @@ import ctypes, select, threading, time
 def work():
     while time.thread_time() < 0.02: pass
 clock = ctypes.CDLL(None)
-clock.set_clock(ctypes.c_long(time.monotonic_ns()), ctypes.c_long(10))
+clock.set_clock(ctypes.c_long(time.monotonic_ns()), ctypes.c_double(10))
 began = time.clock_gettime(time.CLOCK_BOOTTIME)  # this clock is not slowed
 clock.pace()
 (thread := threading.Thread(target=work)).start()
