@@ -5,7 +5,7 @@ least its capacity, because the rest is queued in the devices. How long that las
 
     state               is left when                                   for
     ""                  a process is saturated                         BRIEF, which holds all growth back
-    ""                  the same, within RECUR_MS of the last time     RECURRING, which allows small steps
+    ""                  the same, within RECUR_MS of the last spike    RECURRING, which allows small steps
     BRIEF, RECURRING    that has lasted LASTING_MS                     LASTING, which calls for a large step
     any                 the number of connection points has changed    DRAINING: the backlog and the moves saturate
     DRAINING            saturation has lasted DRAIN_MS since then      LASTING
@@ -62,6 +62,7 @@ class Demand:
         """
         self._left_ms = 0.0  # of saturation, until it is LASTING
         self._updated_ms = self._saturated_ms = 0  # the latest update, and the latest one that found saturation
+        self._recurs_until_ms = 0
         self._has_news = False
         self._size = 0  # the number of connection points then
 
@@ -134,13 +135,14 @@ class Demand:
         now_ms, view = self._shared.now_ms, self._shared.view
         former, self._size = self._size, len(view.connection_points) if view else 0
         if former and former != self._size:
-            if self.saturation == LASTING or not former < self._size < leap(former):
+            large = 2 * former if self.saturation == LASTING else leap(former)  # a policy may have limited the leap
+            if not former < self._size < large:
                 self._left_ms = DRAIN_MS
             elif not self.saturation:
                 self._left_ms = LASTING_MS
             self.saturation, self._saturated_ms = DRAINING, now_ms + CALM_MS
         elif weight and not self.saturation:
-            self.saturation = RECURRING if 0 < self._saturated_ms > now_ms - RECUR_MS else BRIEF
+            self.saturation = RECURRING if now_ms < self._recurs_until_ms else BRIEF
             self._left_ms, self._saturated_ms = LASTING_MS, now_ms
         elif weight:
             # The time since the last saturation counts too, because a stall leaves some idle time in a report.
@@ -148,6 +150,8 @@ class Demand:
             self._saturated_ms = max(self._saturated_ms, now_ms)
             self.saturation = LASTING if self._left_ms <= 0 else self.saturation
         elif now_ms - self._saturated_ms >= CALM_MS:
+            if self.saturation in (BRIEF, RECURRING):
+                self._recurs_until_ms = now_ms + RECUR_MS
             self.saturation = ""
 
     @property

@@ -47,6 +47,13 @@ def test_a_policy_takes_no_large_step_if_no_client_may_move():
     assert sizes_of(fleet.play("hot", until_s=60)) == [1, 2]
 
 
+@pytest.mark.parametrize("shape", ["step", "ramp"])
+def test_a_rise_soon_after_a_resize_is_no_recurring_spike(shape):
+    fleet = Fleet(WORKERS, devices=2018)  # these need a second worker for their connections
+    fleet.now_s = -40
+    assert sizes_of(fleet.play(shape, until_s=45)) == [2, 8]
+
+
 def test_a_small_step_does_not_postpone_the_large_one():
     fleet = Fleet(config={"processes": {"follows": "load", "split_after_s": 1}})
     fleet.play("bursts", until_s=15)
