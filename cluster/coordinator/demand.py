@@ -36,8 +36,8 @@ LOGIN_WEIGHT = 0.25
 NO_IDLE = 0.9
 """Small batches keep a process at most this busy. Above it, the load rises to 1, at once if publishers wait."""
 LEARNING = 0.2  # the weight of one measurement in `_message_factor`
-NEARLY_LOADED = 0.7  # from this mean load on, the next worker's process is started in advance
 MEMORY_MS = 6 * 3_600_000  # the time constant with which it decays, in case the messages have become cheaper
+NEARLY_LOADED = 0.7  # from this mean load on, the next worker's process is started in advance
 MEASURABLE = 0.03  # below this load, the capacity is not estimated
 
 
@@ -62,9 +62,9 @@ class Demand:
         """
         self._left_ms = 0.0  # of saturation, until it is LASTING
         self._updated_ms = self._saturated_ms = 0  # the latest update, and the latest one that found saturation
-        self._recurs_until_ms = 0
-        self._has_news = False
-        self._size = 0  # the number of connection points then
+        self._size = 0  # the number of connection points at the latest update
+        self._recurs_until_ms = 0  # until when new saturation is RECURRING
+        self._has_news = False  # whether a report has arrived since the latest update
 
     def reported(self) -> None:
         """Take a slice's new report into account."""
