@@ -29,7 +29,6 @@ from autoscaler.decider import BETWEEN, Decider
 from autoscaler.decision import Decision
 from autoscaler.grid import Grid
 from autoscaler.inputs.signals import LAYERS, WORKER, Signals, by_load
-from autoscaler.policy import Load
 from autoscaler.stages.effectiveness import Block
 from cluster.messages import MATCHER
 
@@ -165,8 +164,7 @@ class Controller:
     def workers_max(self) -> int:
         """The most workers that a `load` trigger may ask for now, or 0."""
         workers = self._decider.policy.layers.worker
-        has_load = workers is not None and any(isinstance(one, Load) for one in workers.triggers)
-        return workers.max_replicas if workers and has_load and self.acting else 0
+        return workers.max_replicas if workers and workers.has_load_trigger and self.acting else 0
 
     def as_seen(self, signals: Signals) -> Signals:
         """Return the signals with the load in place of the busy time, where the policy uses that."""

@@ -42,7 +42,7 @@ from autoscaler.inputs.history import History
 from autoscaler.inputs.signals import LAYERS, WORKER, Signals, by_load
 from autoscaler.model.fitted import FittedCapacity
 from autoscaler.periods import excluded, period_of
-from autoscaler.policy import LayerPolicy, Load, ScalingPolicy, Slo, SplitMerge
+from autoscaler.policy import LayerPolicy, ScalingPolicy, Slo, SplitMerge
 from autoscaler.stages.burn import Level, Watch
 from autoscaler.stages.effectiveness import Effectiveness
 from autoscaler.stages.forecast import PolicyForecast
@@ -99,7 +99,7 @@ class Decider:
         self._watches = {one.name: Watch(one) for one in policy.slo}
         peaks = Peaks(policy.guards.hold_peaks_s)
         layers = _layers_of(policy)
-        loaded = [layer for layer, one in layers.items() if any(isinstance(kind, Load) for kind in one.triggers)]
+        loaded = [layer for layer, one in layers.items() if one.has_load_trigger]
         self.load_layers = LAYERS if loaded and self.scales_workers else loaded
         """The layers for which all stages see the load instead of the busy time."""
         self._rise = Rise(policy.scale_down_window_s, policy.look_back_period_s)

@@ -324,6 +324,10 @@ class LayerPolicy(Settings, frozen=True):
     def min_size(self) -> int:
         return self.min_replicas
 
+    @property
+    def has_load_trigger(self) -> bool:
+        return any(isinstance(one, Load) for one in self.triggers)
+
 
 class MatcherPolicy(LayerPolicy, frozen=True):
     """The scaling rules of the matcher layer. Replicas are processes: partitions times copies.

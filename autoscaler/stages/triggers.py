@@ -196,7 +196,7 @@ def _must_leap(scene: Scene) -> bool:
 
 def _saturation_hold(policy: LayerPolicy, scene: Scene) -> str:
     """Return why a layer with a `load` trigger takes no small step now, which could move its clients twice, or ""."""
-    if not any(isinstance(one, Load) for one in policy.triggers):
+    if not policy.has_load_trigger:
         return ""
     if scene.history.last.saturation == BRIEF:
         return "the saturation may be a spike"
