@@ -6,7 +6,7 @@ A round starts `kittiwake up` with one worker, a condition and a matched output.
 with persistent MQTT sessions. Workers are then added, and `kittiwake rebalance` spreads the devices over them.
 
     tls      each device has its own IP address, and reconnects as soon as it is disconnected
-    tls_nat  the same, but all devices have one address, so that the broker cannot tell their connections apart
+    tls_nat  the same, but all devices have one address, so that the broker cannot distinguish their connections
     tcp      the devices stay connected, and their sockets move
 
     move_us      the CPU time of all workers and the coordinator, less their idle cost, per device that left the worker
@@ -64,7 +64,7 @@ class Fleet:
         self.devices = Devices(devices, SUBSCRIBERS, is_persistent=True)
         self.is_busy = False
         self.absences: list[tuple[float, float]] = []
-        """When a client was disconnected, and when it had its session again."""
+        """For each reconnect, the time of the disconnect and the time at which the client resumed its session."""
         self._port, self._tls, self._has_one_address = port, tls, has_one_address
         self._writers: dict[int, asyncio.StreamWriter] = {}
         self._tasks = [asyncio.create_task(self._stay_connected(client)) for client in self.devices.everyone]

@@ -75,7 +75,7 @@ BACKLOG_PAUSE_US = 60_000
 LIGHT_PACKETS, LIGHT_US_MAX = 4, 1_000_000
 """A small read with this many packets skips the backlog if its client was silent for as long as the others wait."""
 REPLY_US = 250_000
-"""A publication within this time of the last write to its client has waited for that write, as for a PUBACK."""
+"""A client that publishes within this time of a write to it, such as a PUBACK, counts as busy and not as idle."""
 
 
 class Pace(Enum):

@@ -44,7 +44,7 @@ QUEUED_MAX = 256
 BATCH_MAX = 32
 """The most results that the event loop gets in one iteration. In a storm, thousands would stall it for seconds."""
 LATE_BATCH_MAX = 128
-"""The limit while the event loop has yet to handle the previous batch. A saturated one takes only a few per second."""
+"""The most handshake results per batch while the event loop is still busy with the previous batch."""
 PAUSE_EACH_S, PAUSE_MAX_S = 0.01, 0.05
 """The pause between batches: so long for each pending handshake but the first, up to a limit.
 

@@ -393,7 +393,7 @@ async def _bind_ports(
     """Bind all ports with this slot number, and return the addresses for SDK and MQTT clients.
 
     The ports of slot 0 are the configured ones, and only they can be shared. That slot gets no other port instead,
-    because no firewall or container would expose it. The others do, so that no port stands in the way of growth.
+    because no firewall or container would expose it. The others do, so that a used port cannot prevent growth.
     Only a replacement insists on its `known` SDK port, which its predecessor may be about to release.
     """
     is_own = slot > 0

@@ -1,4 +1,4 @@
-"""The publishers of the readings. Each queues what it cannot send yet, and remembers when it was due."""
+"""The benchmark's publishers. Each queues the readings that it cannot send yet, and records their scheduled times."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One run, in a process on the slowed clock: `python -m bench.autoscale.trial FOLDER`.
+"""Performs one benchmark run in slowed time: `python -m bench.autoscale.trial FOLDER`.
 
 It reads `case.json` from the folder, prints a line per second, and writes `result.json`.
 """
@@ -37,7 +37,7 @@ TURN_S = 0.0015
 LEAD_S = 4
 """The seconds at the load LOW before the shape."""
 SETTLE_S = 30
-"""A policy first gets this long to reach the size that it wants for the connected fleet."""
+"""The time before the load shape in which a scaling policy can size the cluster for the connected devices."""
 LOGIN_S, DRAIN_S = 120, 20
 
 

@@ -1,7 +1,7 @@
 """The load of the cluster's processes, and whether they are saturated. Every decision about size starts from here.
 
 A process is *saturated* while it has no idle time and publishers wait. Its load then only shows that the demand is at
-least its capacity, because the rest is queued in the devices. How long that lasts tells a spike from a rise:
+least its capacity, because the rest is queued in the devices. Only its duration distinguishes a spike:
 
     state               is left when                                   for
     ""                  a process is saturated                         BRIEF, which holds all growth back
@@ -67,7 +67,7 @@ class Demand:
         self._has_news = False  # whether a report has arrived since the latest update
 
     def reported(self) -> None:
-        """Take a slice's new report into account."""
+        """Record that a slice has sent a metrics report, so that a following tick updates the load."""
         self._has_news = True
 
     def tick(self) -> None:

@@ -29,7 +29,7 @@ class LoadMeasured(Message, frozen=True, array_like=True, tag=191, gc=False):
     fixed: float = 0
     """The load of the clean MQTT subscribers whose sockets cannot be passed. They move only if this slice leaves."""
     hottest_publisher: float = 0
-    """Like `hottest`, but among the sessions that mostly publish."""
+    """The load of the busiest session that publishes more messages than it receives."""
     divided: float = 0
     """The load of the parts of divided conditions."""
 

@@ -32,7 +32,7 @@ UNIT_US: dict[str, dict[str, float]] = {
     MATCHER: {"publications": 2},
     EXIT_POINT: {"released": 8},
 }
-"""By layer, the cost of each unit of some counters."""
+"""By layer and counter name, the CPU time in microseconds of one counted message or rule input."""
 EVENT_US = {CONNECTION_POINT: 310, ACCESS_POINT: 45, MATCHER: 160, EXIT_POINT: 175}
 """The fixed cost of one event of the state machine, with its part of the event loop's work."""
 SLOWEST = 4
