@@ -67,7 +67,10 @@ Every connection point has a watermark for nearly every device, and few of them 
 """
 SLICE_BYTES = 64 << 10
 PACE = 2
-"""A slice grows by this multiple of what the previous commit has added, so that a checkpoint outruns any load."""
+"""A slice grows by this multiple of what a commit adds, so that a checkpoint outruns any load."""
+RECENT_COMMITS = 16
+"""That amount is averaged over about this many commits. Otherwise one large commit, such as that of the marks of moving
+subscribers, would put the whole checkpoint into the next one."""
 LARGE_APPEND_BYTES = 32 << 10
 
 _QUEUE_KINDS: Final = frozenset({Append, Discard, DiscardAside, EndSession})
@@ -116,6 +119,7 @@ class SessionLog:
     def __init__(self, backlogs: Iterable[tuple[int, int]] = (), row_bytes: int = ROW_BYTES) -> None:
         self._row_bytes = row_bytes
         self._backlogs = dict(backlogs)
+        self._growth = 0  # what the recent commits have added on average, in bytes
         self._reset()
 
     def _reset(self) -> None:
@@ -151,8 +155,9 @@ class SessionLog:
         if self._size >= SLICE_BYTES * (len(self._cuts) + 1):
             self._cuts += [self._number] * (self._size // SLICE_BYTES - len(self._cuts))
         growth = size + self._row_bytes * max(self._effect.rows - rows, 0)
-        if self._carried:  # they say nothing about the load, and would make the next slice long
-            self._carried, growth = [], 0
+        if not self._carried:  # they say nothing about the load, and would make the next slices long
+            self._growth += (growth - self._growth) // RECENT_COMMITS
+        self._carried = []
         if self._checkpoint is None and self._is_checkpoint_due:
             self._checkpoint = self._effect
             self._steps = _steps(self._effect, [*self._cuts, self._number], self._row_bytes)
@@ -161,7 +166,7 @@ class SessionLog:
                 self._carried = self._checkpoint.take_watermarks()
                 self._effect.add(self._carried)
         if self._checkpoint is not None:
-            self._take_slice(SLICE_BYTES + PACE * growth)
+            self._take_slice(SLICE_BYTES + PACE * self._growth)
 
     def empty(self, commit: Callable[[Commit], None]) -> None:
         """Move the whole log to the tables, with at most one call of `commit`."""

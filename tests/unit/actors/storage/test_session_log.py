@@ -18,6 +18,7 @@ from cluster.connection_point.journal import (
     Append,
     Discard,
     RemovePublisher,
+    SaveMarks,
     SaveRetained,
     SaveRule,
     SaveSession,
@@ -81,7 +82,7 @@ def readings(number, devices, count=50):
 
 
 def rows_in(writes):
-    return sum(len(one[-1]) if isinstance(one, SaveWatermarks | SaveRule) else 1 for one in writes)
+    return sum(len(one[-1]) if isinstance(one, SaveWatermarks | SaveRule | SaveMarks) else 1 for one in writes)
 
 
 @pytest.mark.parametrize(("devices", "rows_per_reading"), [(100, 0.25), (10**6, 2.01)])
@@ -97,6 +98,16 @@ def test_the_log_and_its_slices_stay_small_and_recurring_rows_are_saved(monkeypa
     rows = [rows_in(one.writes) for one in store.commits]
     assert max(rows) < 400
     assert 0 < sum(rows) < 300 * 50 * rows_per_reading
+
+
+def test_one_large_commit_does_not_put_the_whole_checkpoint_into_the_next():
+    log, store = SessionLog(), PlainStore()
+    log.write([SaveMarks(n, {(f"device-{one}", 1): 1 for one in range(2000)}) for n in range(16)], store.commit)
+    for number in range(1, 40):
+        log.write(readings(number, 100), store.commit)
+    rows = [rows_in(one.writes) for one in store.commits]
+    assert sum(rows) >= 32_000
+    assert max(rows) < 32_000 / 6
 
 
 def test_a_few_watermarks_stay_in_the_log_through_checkpoints_and_are_replayed(monkeypatch):
