@@ -37,8 +37,9 @@ def adopt_marks(session: SessionQueue, marks: Iterable[Mark], matches: Iterable[
         session.marks = SessionMarks()
         session.save()
     session.marks.matches.update(matches)
-    for publisher, instance, sequence in marks:
-        mark(session, (publisher, instance), sequence)
+    # One write for all: with a write for each, the marks of ten subscribers of a fleet would fill the session log.
+    if raised := {one[:2]: one[2] for one in marks if session.marks.raise_to(one[:2], one[2])}:
+        session.save_marks(raised)
     return session.marks
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cluster.config import Config, Durable
 from cluster.connection_point.durable import moving
 from cluster.connection_point.durable.session import DurableSession
-from cluster.connection_point.journal import SavedSession
+from cluster.connection_point.journal import SavedSession, SaveMarks
 from cluster.connection_point.queue import deduplication
 from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.state.resident_sessions import ResidentSessions
@@ -82,6 +82,13 @@ def test_what_the_former_home_had_is_not_taken_again() -> None:
     assert len(deduplication.deduplicate(moved.session, chunk(4, 3))) == 1
     moved.sync()
     assert moved.saved.marks == [("p", 3, 6)]
+
+
+def test_adopted_marks_are_saved_in_one_write_without_those_that_the_session_has() -> None:
+    moved = Moved()
+    deduplication.adopt_marks(moved.session, [("p", 3, 4), ("q", 1, 2), ("r", 1, 7), ("q", 1, 1)])
+    saved = [one.sequences for one in moved.homes.journal.take().writes if type(one) is SaveMarks]
+    assert saved == [{("q", 1): 2, ("r", 1): 7}]
 
 
 def test_marks_end_when_the_time_is_over_and_their_rows_with_them() -> None:
