@@ -47,7 +47,7 @@ def test_mqtt_devices_need_more_connection_points() -> None:
 
 
 @pytest.mark.parametrize(
-    ("devices", "has_policy", "count"), [(10, False, 1), (250_000, False, 3), (5000, True, 3), (250_000, True, None)]
+    ("devices", "has_policy", "count"), [(10, False, 1), (250_000, False, 3), (25_000, True, 3), (10**6, True, None)]
 )
 def test_quiet_devices_need_workers_for_their_sessions(devices, has_policy, count):
     policy = ["--policy", str(CONFIGS / "workers.yaml")] * has_policy
