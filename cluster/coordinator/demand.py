@@ -11,7 +11,8 @@ least its capacity, because the rest is queued in the devices. Only its duration
     DRAINING            saturation has lasted DRAIN_MS since then      LASTING
     any                 no process has been saturated for CALM_MS      ""
 
-After a small step of growth, DRAINING lasts only for what is left of LASTING_MS.
+After a small step of growth, DRAINING lasts only for what is left of LASTING_MS. Workers with few clients each drain
+a backlog without a noticeable wait, so within that time DRAINING also continues while any process is LOADED.
 
 A process that one publisher keeps busy does not count, because more workers would not help.
 """
@@ -149,6 +150,10 @@ class Demand:
             self._left_ms -= weight * max(now_ms - self._saturated_ms, 0)
             self._saturated_ms = max(self._saturated_ms, now_ms)
             self.saturation = LASTING if self._left_ms <= 0 else self.saturation
+        elif self.saturation == DRAINING and max(self.of_process.values(), default=0) >= LOADED:
+            self._left_ms -= max(now_ms - self._saturated_ms, 0)
+            self._saturated_ms = max(self._saturated_ms, now_ms)
+            self.saturation = DRAINING if self._left_ms > 0 else ""
         elif now_ms - self._saturated_ms >= CALM_MS:
             if self.saturation in (BRIEF, RECURRING):
                 self._recurs_until_ms = now_ms + RECUR_MS

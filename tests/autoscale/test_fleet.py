@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from autoscaler.policy import Utilization
+from autoscaler.policy import ConnectionCount, Utilization
 from autoscaler.policy_file import load_policy
 from cluster.config import Config
+from cluster.coordinator.demand import Demand
 from cluster.coordinator.machine import Coordinator
 from cluster.messages import CONNECTION_POINT, Peer
 from tests.autoscale.fleet import Fleet
@@ -32,6 +33,13 @@ def test_a_steep_rise_gets_one_large_step(policy, shape):
 
 
 @both
+def test_a_backlog_that_drains_without_a_noticeable_wait_causes_no_further_step(policy, monkeypatch):
+    waits = Demand._do_publishers_wait
+    monkeypatch.setattr(Demand, "_do_publishers_wait", lambda self: self._size == 1 and waits(self))
+    assert sizes_of(Fleet(policy).play("step")) == [1, 8]
+
+
+@both
 @pytest.mark.parametrize(("shape", "sizes"), [("spike", [1]), ("storm", [1]), ("hot", [1, 2])])
 def test_what_passes_or_cannot_be_spread_gets_no_large_step(policy, shape, sizes):
     assert sizes_of(Fleet(policy).play(shape)) == sizes
@@ -49,7 +57,9 @@ def test_a_policy_takes_no_large_step_if_no_client_may_move():
 
 @pytest.mark.parametrize("shape", ["step", "ramp"])
 def test_a_rise_soon_after_a_resize_is_no_recurring_spike(shape):
-    fleet = Fleet(WORKERS, devices=2018)  # these need a second worker for their connections
+    workers = WORKERS.layers.worker
+    workers = replace(workers, triggers=(workers.triggers[0], ConnectionCount(target_per_replica=2000)))
+    fleet = Fleet(replace(WORKERS, layers=replace(WORKERS.layers, worker=workers)), devices=2018)
     fleet.now_s = -40
     assert sizes_of(fleet.play(shape, until_s=45)) == [2, 8]
 
