@@ -416,7 +416,7 @@ class RebalancingSettings(Settings, frozen=True):
     """
 
     automatic: bool = True
-    clients_per_s: Positive = 500
+    clients_per_s: Positive = 1000
     follow_keys: bool = True
     disconnect_subscribers: bool = False
 

@@ -156,7 +156,7 @@ def test_idle_devices_spread_after_growth_at_the_configured_pace():
     for _ in range(18):
         before = len(model.moved)
         model.run(1)
-        assert len(model.moved) - before <= 500 + rebalancing.BATCH_MAX
+        assert len(model.moved) - before <= 1000 + rebalancing.BATCH_MAX
     assert sorted(model.counts()) == [1366, 1367, 1367]
     assert len(set(model.moved)) == len(model.moved)
     assert not model.machine.observed().rebalancing
