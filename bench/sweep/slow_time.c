@@ -113,7 +113,7 @@ __attribute__((constructor)) static void begin(void) {
 
 int clock_gettime(clockid_t id, struct timespec *t) {
     UNLESS_PYTHON(REAL(clock_gettime)(id, t));
-    if (id == CLOCK_PROCESS_CPUTIME_ID) return ({ long used = cost * real_ns(id); *t = *TIMESPEC(used); 0; });
+    if (id == CLOCK_PROCESS_CPUTIME_ID || id == CLOCK_THREAD_CPUTIME_ID) return ({ long used = cost * real_ns(id); *t = *TIMESPEC(used); 0; });
     if (id != CLOCK_REALTIME && id != CLOCK_MONOTONIC && id != CLOCK_MONOTONIC_COARSE) return REAL(clock_gettime)(id, t);
     begin();
     long now = id == CLOCK_REALTIME ? world() + unix_offset : own();

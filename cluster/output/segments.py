@@ -8,8 +8,10 @@ then may a manifest list it. Names are never reused. Only one row group and the 
 
 from __future__ import annotations
 
+import io
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -44,8 +46,20 @@ def by_day(table: pa.Table) -> list[tuple[str, pa.Table]]:
     return [(date_of(int(day) * DAY_US), table.filter(flags(days == day))) for day in found]
 
 
-def encode_segment(tables: Iterable[pa.Table]) -> bytes:
-    sink = pa.BufferOutputStream()
+class _PausingSink(io.BytesIO):
+    """Pauses at each write. pyarrow encodes a whole row group in one call, but writes it column by column."""
+
+    def __init__(self, pause: Callable[[], None]) -> None:
+        self._pause = pause
+
+    def write(self, data: Any) -> int:
+        self._pause()
+        return super().write(data)
+
+
+def encode_segment(tables: Iterable[pa.Table], pause: Callable[[], None] = lambda: None) -> bytes:
+    """Return the Parquet file with these rows. `pause` is called between the steps of the work."""
+    sink = _PausingSink(pause)
     with pq.ParquetWriter(
         sink,
         SCHEMA,
@@ -58,6 +72,7 @@ def encode_segment(tables: Iterable[pa.Table]) -> bytes:
         row_group: list[pa.Table] = []
         size = 0
         for table in tables:
+            pause()
             table_bytes = table.nbytes
             if row_group and size + table_bytes > ROW_GROUP_BYTES:
                 writer.write_table(pa.concat_tables(row_group))
@@ -69,8 +84,7 @@ def encode_segment(tables: Iterable[pa.Table]) -> bytes:
                 row_group, size = [], 0
         if row_group:
             writer.write_table(pa.concat_tables(row_group))
-    data: bytes = sink.getvalue().to_pybytes()
-    return data
+    return sink.getvalue()
 
 
 _NESTED_DICTIONARY_COLUMNS = [
@@ -132,7 +146,9 @@ def _widened(bounds: tuple[int, int] | None, values: np.ndarray) -> tuple[int, i
     return (least, greatest) if bounds is None else (min(least, bounds[0]), max(greatest, bounds[1]))
 
 
-def write_segment(disk: Disk, tables: Iterable[pa.Table], day: str, name: str) -> Segment:
+def write_segment(
+    disk: Disk, tables: Iterable[pa.Table], day: str, name: str, pause: Callable[[], None] = lambda: None
+) -> Segment:
     """Durably write one exit point's rows of one day as a Parquet segment, and return its manifest entry.
 
     Args:
@@ -140,7 +156,7 @@ def write_segment(disk: Disk, tables: Iterable[pa.Table], day: str, name: str) -
         name: A suffix that distinguishes the file from others with the same first offset.
     """
     statistics = _Statistics(tables)
-    data = encode_segment(statistics)
+    data = encode_segment(statistics, pause)
     folder = folder_of(day)
     full = f"{statistics.slot:05d}-{statistics.first:016d}-{name}.parquet"
     write_whole(disk, folder, full, data)

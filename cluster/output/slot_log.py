@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import time
 import zlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import pyarrow as pa
 
@@ -72,6 +72,8 @@ class SlotLog:
         self._locks = disk if locks is None else locks
         self._folder = slot_folder(slot)
         self._lock = f"{self._folder}/lock"
+        self.pause: Callable[[], None] = lambda: None
+        """Called between the steps of encoding a segment, to let other threads run."""
         self._segments_written = 0  # makes their names unique
         with self._locks.locked(self._lock):
             name = newest(self._manifests.names(self._folder))
@@ -129,7 +131,7 @@ class SlotLog:
     def write(self, tables: Iterable[pa.Table], day: str) -> Segment:
         """Write a segment under a unique name, without committing it."""
         self._segments_written += 1
-        return write_segment(self.disk, tables, day, f"{self.term}.{self._segments_written}")
+        return write_segment(self.disk, tables, day, f"{self.term}.{self._segments_written}", self.pause)
 
     def seal(self, table: pa.Table, next: int, lost: Iterable[Lost] = ()) -> list[Segment]:
         """Write the table as one segment per day, and commit the log up to offset `next`. Return the segments."""

@@ -391,6 +391,7 @@ class SlotWriter:
         self._commit_rows(contents, max(closed.next, contents.next), damaged_path, yield_gil)
         # The watermarks must be durable before the file is deleted, because it is their only other record.
         if not closed.is_marked:
+            yield_gil()
             self._save_marks(contents, closed.finished)
         if contents.damaged or any(one.file == damaged_path for one in self.log.manifest.lost):
             self._local.append(closed.path).close()  # it may be missing

@@ -132,7 +132,7 @@ def rows_of(disk: Disk, stored: int | None = None) -> list[tuple[str, int]]:
 def quick_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     """Write segments in Arrow's format, because Parquet encoding would dominate the run time and is irrelevant here."""
 
-    def encode(tables: Iterable[pa.Table]) -> bytes:
+    def encode(tables: Iterable[pa.Table], _pause: object) -> bytes:
         whole = pa.concat_tables(tables)
         sink = pa.BufferOutputStream()
         with pa.ipc.new_stream(sink, whole.schema) as stream:

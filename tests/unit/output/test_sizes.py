@@ -293,7 +293,7 @@ def test_what_pyarrow_cannot_put_together_is_left_alone(tmp_path: Path, monkeypa
     files = sorted(path.name for path in tmp_path.glob("date=*/*"))
     for error in (pa.ArrowInvalid("offset overflow"), pa.ArrowMemoryError("malloc failed")):
 
-        def fail(tables: Any, error: Exception = error) -> None:
+        def fail(tables: Any, _pause: Any, error: Exception = error) -> None:
             next(iter(tables))
             raise error
 
