@@ -223,18 +223,19 @@ class AccessPoint:
         if not (has_one_copy or self._is_only_access_point()) or _splits_round(view, message):
             # Each device of a packed round has its own exit point and matcher copy.
             message = Publications(unpacked(message.runs), message.lengths, message.payload)
-        if len(view.serving) == 1:
-            self._send_to_copy(view, view.serving[0], message)
-        elif self._is_only_access_point():
-            # A connection point sends all its pending publications in one message, so spread them over the copies.
-            for part in _split(message, self._batch_publications):
+        # A connection point sends all its pending publications in one message. A matcher sends no heartbeat during a
+        # batch, and with heavy filters, such a message would take it seconds.
+        for part in _split(message, self._batch_publications):
+            if len(view.serving) == 1:
+                self._send_to_copy(view, view.serving[0], part)
+            elif self._is_only_access_point():
                 self._send_to_copy(view, self._least_loaded(view, len(part.lengths) // 4), part)
-        elif has_one_copy:
-            self._send_to_copy(view, copy_of(view, self._slot, 0), message)
-        else:
-            copies = [copy_of(view, self._slot, run.client) for run in message.runs]
-            for index, part in _by_copy(message, copies).items():
-                self._send_to_copy(view, index, part)
+            elif has_one_copy:
+                self._send_to_copy(view, copy_of(view, self._slot, 0), part)
+            else:
+                copies = [copy_of(view, self._slot, run.client) for run in part.runs]
+                for index, of_copy in _by_copy(part, copies).items():
+                    self._send_to_copy(view, index, of_copy)
 
     def _is_only_access_point(self) -> bool:
         """Return whether this is the only access point in both the current and the next view."""

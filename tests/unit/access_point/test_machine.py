@@ -104,6 +104,15 @@ def test_a_full_batch_does_not_wait_for_the_end_of_the_round() -> None:
     assert machine.handle(RoundEnded()) == []
 
 
+@pytest.mark.parametrize("copies", [1, 2, 3])
+def test_a_large_message_is_cut_into_batches(copies: int) -> None:
+    machine = access_point(grid_view([[slot] for slot in range(copies)], access_points=(4, 5)), batch_publications=4)
+    message = publications(*[("a", first, 2) for first in range(1, 21, 2)])
+    batches = [one.message for one in machine.handle(Received(EDGE, message))]
+    assert [(one.sequence, len(one.lengths) // 4) for one in batches] == [(first, 4) for first in range(1, 21, 4)]
+    assert b"".join(one.payload for one in batches) == message.payload
+
+
 @pytest.mark.parametrize("seed", range(10))
 def test_sequences_are_dense(seed: int) -> None:
     """Sequences have no gaps: per access point over all publications, and per exit point over its own."""
