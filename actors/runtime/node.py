@@ -72,6 +72,15 @@ def process_core_wait_ms(pid: int) -> int:
         return 0
 
 
+def process_cpu_ms(pid: int) -> int:
+    """Return the CPU time that a local process has used, or 0 if unknown."""
+    try:
+        user, system = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[11:13]
+        return (int(user) + int(system)) * 1000 // os.sysconf("SC_CLK_TCK")
+    except (OSError, ValueError):
+        return 0
+
+
 def waited_for_core_ns(path: Path = SCHEDSTAT) -> int:
     """Return the total time that this thread has been runnable but waiting for a core, or 0 if unknown."""
     try:

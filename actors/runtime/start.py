@@ -30,7 +30,7 @@ from actors.runtime.following import CoordinatorFollower
 from actors.runtime.idling import COORDINATOR_TICK_S, SLICE_TICK_S, Idling, is_routine, may_idle
 from actors.runtime.lane_sockets import certificate_gauges
 from actors.runtime.local_lanes import LocalLanes
-from actors.runtime.node import process_core_wait_ms
+from actors.runtime.node import process_core_wait_ms, process_cpu_ms
 from actors.runtime.past_worker import PastWorker
 from actors.runtime.performers import Supervisor
 from actors.runtime.queue_ages import QueueAges
@@ -185,6 +185,7 @@ async def start_coordinator(
     if config is not None:
         machine.health.host_faults = lambda: storage_faults(config.directory)
     machine.watcher.core_wait_ms = lambda join: process_core_wait_ms(join.pid) if join.host == host else 0
+    machine.watcher.cpu_ms = lambda join: process_cpu_ms(join.pid) if join.host == host else 0
     clocked = Clocked(machine, measures)
     clocked.ticked = ticked
     address = host, await shell.listen(host, port, None if config is None else config.lanes)

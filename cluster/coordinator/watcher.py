@@ -4,6 +4,7 @@ A slice is lost while it is unreachable, and dead once its supervisor reports so
 All slices of a machine that is silent for `machine_lost_ms` are dead at once (`nodes.py`).
 
 Time in which a slice waits for a core does not count as silence, because replacing it would add to the overload.
+Neither does a limited amount of CPU time, because a replacement would get the same expensive batch again.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ from cluster.messages import Join, Peer
 LATE_MS = 600
 """The silence from which a slice's wait for a core is measured. An idle slice sends a heartbeat every 520 ms."""
 MEASURE_EVERY_MS = 50
+BUSY_TIMEOUTS = 5
+"""The most CPU time that is discounted from one silence, in timeouts. A slice that needs more may be in a loop."""
 
 
 class SliceWatcher:
@@ -48,8 +51,10 @@ class SliceWatcher:
         self._arrivals = arrivals
         self.core_wait_ms: Callable[[Join], int] = lambda _: 0
         """Returns the total time that a slice's process has waited for a core, or 0 if that is unknown."""
-        self._core_waits_ms: dict[Join, int] = {}
-        """That time at the last measurement, for each slice that was late then."""
+        self.cpu_ms: Callable[[Join], int] = lambda _: 0
+        """Returns the CPU time that a slice's process has used, or 0 if that is unknown."""
+        self._late: dict[Join, tuple[int, int]] = {}
+        """For each slice that was late at the last measurement, the sum of both times, and where `cpu_ms` is capped."""
 
     def tick(self, now_ms: int) -> None:
         """Advance the clock, and handle expired timeouts."""
@@ -68,7 +73,7 @@ class SliceWatcher:
         shared.machines.tick(now_ms, stalled_ms if stalled_ms > STALL_MS or not shared.now_ms else 0)
         former_ms, shared.now_ms = shared.now_ms, now_ms
         if now_ms // MEASURE_EVERY_MS != former_ms // MEASURE_EVERY_MS:
-            self._discount_core_waits()
+            self._discount_runnable_time()
         if shared.transition is not None:
             shared.transition.now_ms = now_ms
         if shared.state is State.RESUMING:
@@ -86,15 +91,18 @@ class SliceWatcher:
         self._leavers.disconnect_late()
         self._steps.start_deferred()
 
-    def _discount_core_waits(self) -> None:
-        """Shorten each late slice's silence by its recent wait for a core. It stays late, so it is measured again."""
+    def _discount_runnable_time(self) -> None:
+        """Shorten each late slice's silence by its recent use of or wait for a core. It stays late, and is measured."""
         late_ms = self._shared.now_ms - LATE_MS
-        before, self._core_waits_ms = self._core_waits_ms, {}
+        before, self._late = self._late, {}
         for record in self._shared.records.values():
             if record.join is not None and record.heard_ms <= late_ms:
-                total_ms = self._core_waits_ms[record.join] = self.core_wait_ms(record.join)
-                waited_ms = max(total_ms - before.get(record.join, total_ms), 0)
-                record.heard_ms = min(record.heard_ms + waited_ms, late_ms)
+                waited_ms, cpu_ms = self.core_wait_ms(record.join), self.cpu_ms(record.join)
+                first = waited_ms + cpu_ms, cpu_ms + BUSY_TIMEOUTS * self._shared.lost_ms
+                former_ms, cap_ms = before.get(record.join, first)
+                total_ms = waited_ms + min(cpu_ms, cap_ms)
+                self._late[record.join] = total_ms, cap_ms
+                record.heard_ms = min(record.heard_ms + max(total_ms - former_ms, 0), late_ms)
 
     def is_timeout_near(self) -> bool:
         """Return whether a slice will count as dead within half a second, unless it sends a heartbeat."""

@@ -395,10 +395,13 @@ def test_a_slice_releases_departed_peers_and_reports_when_it_can_leave() -> None
     assert role.handle(Flushed()) == [Send(COORDINATOR_PEER, Left())]
 
 
-@pytest.mark.parametrize(("waiting_share", "dead_after_ms"), [(0, 1550), (0.8, 5150)])
-def test_waiting_for_a_core_is_not_silence(waiting_share, dead_after_ms):
+@pytest.mark.parametrize(
+    ("waiting_share", "busy_share", "dead_after_ms"), [(0, 0, 1550), (0.8, 0, 5150), (0, 1, 9050), (0.5, 0.5, 17_450)]
+)
+def test_waiting_for_a_core_and_limited_work_are_not_silence(waiting_share, busy_share, dead_after_ms):
     machine, now_ms = serving(), 1000
     machine.watcher.core_wait_ms = lambda _: 90_000 + round(waiting_share * now_ms)
+    machine.watcher.cpu_ms = lambda _: 40_000 + round(busy_share * now_ms)
     while not any(isinstance(one, Kill) for one in machine.handle(Tick(now_ms))):
         now_ms += 50
         for peer in SLOTS[1:]:
