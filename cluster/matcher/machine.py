@@ -135,7 +135,7 @@ class Matcher:
             return self._match(event.peer, batch) if batch.epoch >= self._recovered else []
         if type(event) is RoundEnded:
             if event.rested and (self._transfer is not None or self._leftovers.urgent):
-                self._step()
+                self._step(event.now_us)
         elif type(event) is Received:
             self._received(event.peer, event.message)
         elif type(event) is Tick:
@@ -275,11 +275,11 @@ class Matcher:
         self._transfer = GroupTransfer(self._slot, self._view, view, self.table, self._leftovers, self._apply)
         self._prioritise_leftovers()
 
-    def _step(self) -> None:
+    def _step(self, now_us: int) -> None:
         more = False
         swept_us = SWEEP_US * self._sweep(SWEEP_ENTRIES) if self._leftovers.urgent else 0
         if self._transfer is not None:
-            instructions, more = self._transfer.step(swept_us)
+            instructions, more = self._transfer.step(swept_us, now_us)
             self._out += instructions
         if more or self._leftovers.urgent:
             self._out.append(Again(rest=True))

@@ -51,6 +51,11 @@ EARNED_US, EARNED_US_MOST = 4, 20_000
 An overloaded matcher gets few steps. With a fixed budget it would hand over key groups slowest when it most needs
 relief.
 """
+LATE_US, LATE_SHARE, LATE_US_MOST = 60_000, 0.25, 50_000
+"""Publications that delay a step by more than a tick (LATE_US) earn this share of the excess instead, up to a maximum.
+
+With heavy filters, a publication takes a hundred times EARNED_US, which would leave the transfer 1 % of the time.
+"""
 # Sending or applying (taking) a subscription costs about *_US microseconds, plus one for every *_BYTES_PER_US bytes.
 SEND_US = 3
 SEND_BYTES_PER_US = 100
@@ -145,6 +150,7 @@ class GroupTransfer:
         self._begun = False  # whether any Mark has arrived
         self._reported = False  # whether Ready or Failed was sent
         self._earned_us = 0
+        self._stepped_us = 0  # when the last step began, or 0
         self._departures: dict[int, OutgoingGroups] = {}  # by target matcher
         self._arrivals: dict[int, IncomingGroups] = {}  # by source matcher
         self.targets: dict[int, list[int]] = {}  # outgoing key group -> target matchers
@@ -210,14 +216,15 @@ class GroupTransfer:
 
     # Transfer steps
 
-    def step(self, spent_us: int = 0) -> tuple[list[Instruction], bool]:
+    def step(self, spent_us: int = 0, now_us: int = 0) -> tuple[list[Instruction], bool]:
         """Send and apply subscriptions for a limited time. Return the messages to send, and whether more is ready.
 
         `spent_us` is the part of the step's budget that the caller has already used.
         """
         out: list[Instruction] = []
-        budget_us = STEP_US + self._earned_us - spent_us
-        self._earned_us = 0
+        late_us = now_us - self._stepped_us - LATE_US if self._stepped_us and self._earned_us else 0
+        budget_us = STEP_US + max(self._earned_us, min(int(LATE_SHARE * late_us), LATE_US_MOST)) - spent_us
+        self._earned_us, self._stepped_us = 0, now_us
         if self._begun:
             for target, departure in self._departures.items():
                 budget_us = self._send_snapshot(target, departure, budget_us, out)

@@ -157,6 +157,19 @@ def test_the_publications_since_the_last_step_make_the_next_one_longer(monkeypat
     assert counts == [10 + 5 * module.EARNED_US, 10, 100]
 
 
+def test_publications_that_delay_a_step_earn_a_share_of_the_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "SEND_US", 1000)
+    source = Side(0)
+    source.put(*MOVES[:200])
+    source.mark(4)
+    counts, now_us = [], 0
+    for publications, elapsed_ms in ((1, 9000), (1, 50), (1, 180), (0, 180), (1, 9000)):
+        source.transfer.matched(publications)
+        now_us += 1000 * elapsed_ms
+        counts.append(len(copied(messages(source.transfer.step(0, now_us)[0]))))
+    assert counts == [2, 2, 31, 1, 51]
+
+
 def test_a_source_sends_everything_to_each_new_copy_and_keeps_it() -> None:
     source = Side(0, grid_view([[0]], access_points=(4, 5)), grid_view([[0], [1], [2]], 2, access_points=(4, 5)))
     source.put(MOVES[0])
