@@ -39,7 +39,7 @@ from autoscaler.policy import (
 )
 from autoscaler.stages.burn import PUBACK, QUEUES, ROUTING, Level
 from cluster.messages import CONNECTION_POINT, MATCHER
-from cluster.metrics.load import BRIEF, LASTING, LOADED, leap
+from cluster.metrics.load import BRIEF, leap, must_leap
 
 OF_LOAD = (Utilization, Slo, Queue)
 """Triggers that react to load."""
@@ -159,7 +159,8 @@ def propose(trigger: Trigger, layer: str, policy: LayerPolicy, scene: Scene) -> 
     proposal = _propose(trigger, layer, policy, scene)
     if layer != CONNECTION_POINT or proposal.wanted is None:
         return proposal
-    if isinstance(trigger, Load) and _must_leap(scene):
+    loads = [one.useful_share or 0.0 for one in scene.history.last.of(layer)]
+    if isinstance(trigger, Load) and must_leap(scene.history.last.saturation, loads):
         reason = "connection points stay saturated, which hides the demand"
         return msgspec.structs.replace(proposal, wanted=float(leap(scene.sizes[layer])), reason=reason)
     if isinstance(trigger, OF_LOAD):
@@ -187,11 +188,6 @@ def _in_processes(partitions: Proposal, grid: Grid) -> Proposal:
         return partitions
     more = Grid(math.ceil(partitions.wanted - EPSILON), grid.copies)
     return msgspec.structs.replace(partitions, wanted=float(more.size), reason=f"{partitions.reason}; so {more}")
-
-
-def _must_leap(scene: Scene) -> bool:
-    loads = [one.useful_share or 0.0 for one in scene.history.last.of(CONNECTION_POINT)]
-    return scene.history.last.saturation == LASTING and sum(loads) >= LOADED * len(loads)
 
 
 def _saturation_hold(policy: LayerPolicy, scene: Scene) -> str:

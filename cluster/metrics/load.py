@@ -12,6 +12,7 @@ even on a slow machine, such as that of heavy filters, is load in any case.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER
@@ -80,6 +81,11 @@ BRIEF, RECURRING, LASTING, DRAINING = "brief", "recurring", "lasting", "draining
 """The states of saturation (`coordinator/demand.py`). Without saturation, the state is ""."""
 LOADED = 0.75
 """Saturation calls for more workers only from this mean load on. Below it, rebalancing is the remedy."""
+
+
+def must_leap(saturation: str, loads: Sequence[float]) -> bool:
+    """Return whether processes with these loads need the large step."""
+    return saturation == LASTING and sum(loads) >= LOADED * len(loads)
 
 
 def leap(workers: int) -> int:
