@@ -22,6 +22,7 @@ takes its slot (`recovery.py`); scaling pauses until then. A dead matcher with a
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -58,7 +59,7 @@ from cluster.coordinator.scaling import ScaleRequests
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sharing import Sharing
 from cluster.coordinator.sinks import SinkReports
-from cluster.coordinator.splitting import Resources, Splitting
+from cluster.coordinator.splitting import CpuSplitting, Resources, Splitting
 from cluster.coordinator.start_gate import StartGate
 from cluster.coordinator.status_document import StatusDocument
 from cluster.coordinator.steps import Steps
@@ -183,7 +184,8 @@ class Coordinator:
         demand = self._demand = Demand(shared, moves_clients=config.rebalancing.automatic)
         self._splitting = None
         if sharing.placement == "auto":
-            self._splitting = Splitting(shared, config, operations, scaling, demand)
+            rule = Splitting if config.processes.follows_load else CpuSplitting
+            self._splitting = rule(shared, config, operations, scaling, demand)
         self.watcher = SliceWatcher(shared, queries, newcomers, leavers, steps, recoveries, arrivals)
         self._balancing = None if config.store.url is None else Balancing(shared, placement, operations, scaling)
         self._rebalancing = Rebalancing(shared, config, operations, scaling, demand, conditions.is_dividing)
@@ -264,13 +266,19 @@ class Coordinator:
         """The number of further workers that the load will probably need soon, so that their processes can start."""
         if self._shared.view is None or not (wanted := self._demand.workers_soon()):
             return 0
-        most = self.policy_workers_max
-        if self._splitting is not None and self.resources is not None:
-            fitting = self._splitting.workers_possible(self.resources, by_policy=self.autoscaler is not None)
-            most = min(most, fitting) if self.autoscaler is not None else fitting
-        elif self.resources is not None and len(self.machines.known) <= 1:
-            most = min(most, int(self.resources()[0]))  # more spares would take the cores of the busy workers
-        return max(min(wanted, most) - len(self._shared.current_view.connection_points), 0)
+        return max(min(wanted, self._workers_possible()) - len(self._shared.current_view.connection_points), 0)
+
+    def _workers_possible(self) -> int:
+        """Return the most workers to which the load could grow the cluster now, by a policy or the built-in rule."""
+        if self._splitting is None or self.resources is None:
+            return int(min(self.policy_workers_max, self._cores()))  # more would take the cores of the busy workers
+        if self.autoscaler is None:
+            return self._splitting.workers_possible(self.resources)
+        return min(self.policy_workers_max, self._splitting.limit(self.resources)[0])
+
+    def _cores(self) -> float:
+        """Return the usable cores of a cluster on one machine, and otherwise infinity."""
+        return self.resources()[0] if self.resources is not None and len(self.machines.known) <= 1 else math.inf
 
     def spares_on(self, machines: int) -> int:
         """Return the total number of spare processes that the cluster would keep on this many machines."""
