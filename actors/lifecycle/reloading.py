@@ -148,11 +148,12 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
         running = {key: value for key, value in running.items() if not key.startswith("sinks.")}
         running |= fingerprints({"sinks": msgspec.to_builtins(sinks)})
     wanted = fingerprints(msgspec.to_builtins(config))
-    edited = differing(former, written)
-    if is_before_0_23 and config.client_limits.worst_case_steps is None:  # only its default has changed
-        edited = [key for key in edited if key != "client_limits.worst_case_steps"]
-    if run.settings is not None and "follows" not in run.settings.get("processes", ()):  # it follows the CPU time
-        edited = [key for key in edited if key != "processes.follows" or config.processes.follows_load]
+    is_before_0_24 = run.settings is not None and "follows" not in run.settings.get("processes", ())
+    is_only_new_default = {  # whether a key differs only because an earlier release runs the cluster
+        "client_limits.worst_case_steps": is_before_0_23 and config.client_limits.worst_case_steps is None,
+        "processes.follows": is_before_0_24 and not config.processes.follows_load,
+    }
+    edited = [key for key in differing(former, written) if not is_only_new_default.get(key)]
     has_uplink = run.file is not None and run.file.has_uplink
     has_other_listeners = any(key.startswith("mqtt.listeners") and not is_certificate(key) for key in edited)
 
