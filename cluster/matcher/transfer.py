@@ -51,11 +51,13 @@ EARNED_US, EARNED_US_MOST = 4, 20_000
 An overloaded matcher gets few steps. With a fixed budget it would hand over key groups slowest when it most needs
 relief.
 """
-LATE_US, LATE_SHARE, LATE_US_MOST = 60_000, 0.25, 50_000
-"""Publications that delay a step by more than a tick (LATE_US) earn this share of the excess instead, up to a maximum.
+LATE_US, LATE_SHARE, LATE_US_MOST = 10_000, 0.25, 50_000
+"""If a step is more than LATE_US after the previous one, it gets this share of the excess instead, up to a maximum.
 
-With heavy filters, a publication takes a hundred times EARNED_US, which would leave the transfer 1 % of the time.
+With heavy filters, a publication takes so much longer than EARNED_US that the transfer would get 3 % of the time.
 """
+LATE_FACTOR = 25
+"""That share is at most this many times the earned time, because a matcher with few publications was only idle."""
 # Sending or applying (taking) a subscription costs about *_US microseconds, plus one for every *_BYTES_PER_US bytes.
 SEND_US = 3
 SEND_BYTES_PER_US = 100
@@ -222,8 +224,9 @@ class GroupTransfer:
         `spent_us` is the part of the step's budget that the caller has already used.
         """
         out: list[Instruction] = []
-        late_us = now_us - self._stepped_us - LATE_US if self._stepped_us and self._earned_us else 0
-        budget_us = STEP_US + max(self._earned_us, min(int(LATE_SHARE * late_us), LATE_US_MOST)) - spent_us
+        late_us = now_us - (self._stepped_us or now_us) - LATE_US
+        share_us = min(int(LATE_SHARE * late_us), LATE_FACTOR * self._earned_us, LATE_US_MOST)
+        budget_us = STEP_US + max(self._earned_us, share_us) - spent_us
         self._earned_us, self._stepped_us = 0, now_us
         if self._begun:
             for target, departure in self._departures.items():

@@ -163,11 +163,11 @@ def test_publications_that_delay_a_step_earn_a_share_of_the_delay(monkeypatch: p
     source.put(*MOVES[:200])
     source.mark(4)
     counts, now_us = [], 0
-    for publications, elapsed_ms in ((1, 9000), (1, 50), (1, 180), (0, 180), (1, 9000)):
+    for publications, elapsed_ms in ((1000, 9000), (1000, 10), (1000, 130), (10, 130), (0, 130), (1000, 9000)):
         source.transfer.matched(publications)
         now_us += 1000 * elapsed_ms
         counts.append(len(copied(messages(source.transfer.step(0, now_us)[0]))))
-    assert counts == [2, 2, 31, 1, 51]
+    assert counts == [5, 5, 31, 2, 1, 51]
 
 
 def test_a_source_sends_everything_to_each_new_copy_and_keeps_it() -> None:
