@@ -43,7 +43,7 @@ from cluster.coordinator.logins import Logins
 from cluster.coordinator.measures import ClusterMeasures
 from cluster.coordinator.newcomers import Newcomers
 from cluster.coordinator.nodes import Machines
-from cluster.coordinator.operations import Operations
+from cluster.coordinator.operations import SPLIT, Operations
 from cluster.coordinator.partition_homes import PartitionHomes
 from cluster.coordinator.pipeline import PipelineReports
 from cluster.coordinator.placement import Placement, in_flow_order
@@ -199,6 +199,7 @@ class Coordinator:
         self._gate = StartGate(shared, config, self.sinks, awaited)
         self.pipeline = PipelineReports(shared, config)
         self.health = HealthWatch(shared, config, self.sinks, self.pipeline, self._gate, self._unread)
+        self.health.waits.growth = self._growth
         self._requests = OperatorRequests(
             shared,
             operations,
@@ -275,6 +276,17 @@ class Coordinator:
         if self.autoscaler is None:
             return self._splitting.workers_possible(self.resources)
         return min(self.policy_workers_max, self._splitting.limit(self.resources)[0])
+
+    def _growth(self) -> str:
+        """Return whether and how the cluster can grow, as a key of `verdict.CAPACITY_ADVICE`."""
+        operation, workers = self._operations.present, len(self._shared.current_view.connection_points)
+        if operation is not None and self._operations.running and operation.cause is not None:
+            former, wanted = (sum(map(len, slots.values())) for slots in (operation.former, operation.wanted))
+            if wanted > former or operation.placement == SPLIT:
+                return "growing"
+        if workers + 1 > self._cores():
+            return "no_core"
+        return "automatic" if self._workers_possible() > workers else "manual"
 
     def _cores(self) -> float:
         """Return the usable cores of a cluster on one machine, and otherwise infinity."""

@@ -110,7 +110,9 @@ class SlowingWatch:
         own = (limit for limit in self._limits if is_fault and limit != "subscriber")
         faulty = max(own, key=self._limits.__getitem__, default=None)
         return [
-            slowing_finding(limit, ", ".join(one.names), one.length_ms / 1000, is_fault=are_faults)
+            slowing_finding(
+                limit, ", ".join(one.names), one.length_ms / 1000, self._waits.growth(), is_fault=are_faults
+            )
             for limit, one in sorted(self._limits.items())
             if (limit == faulty) == are_faults
         ]

@@ -55,6 +55,8 @@ class WaitWatch:
         self._fault_until_ms = 0
         self.faults: list[Fault] = []
         self.longest: Wait | None = None  # the wait that explains the others, at the latest check
+        self.growth: Callable[[], str] = lambda: "manual"
+        """Returns the key of `verdict.CAPACITY_ADVICE` that applies."""
 
     def name_of(self, peer: Peer) -> str:
         return next((f"worker {one[0].slot}" for one in self._shared.workers() if peer in one), str(peer))
@@ -99,8 +101,8 @@ class WaitWatch:
         self.longest = max(waits, key=lambda one: one.length_ms * (2 if one.place == "process" else 1), default=None)
         if self.longest is not None and total_ms >= 1000 * LATE_S:
             _, place, peer = self.longest
-            name = self.name_of(peer)
-            fault = latency_fault(total_ms / 1000, place, name, is_starved=STARVED_GAUGE in records[peer].counters)
+            name, is_starved = self.name_of(peer), STARVED_GAUGE in records[peer].counters
+            fault = latency_fault(total_ms / 1000, place, name, self.growth(), is_starved=is_starved)
             self.faults, self._fault_until_ms = [fault], self._now_ms + FAULT_MS
         elif self._now_ms >= self._fault_until_ms or self._shared.recovery is not None:
             self.faults = []

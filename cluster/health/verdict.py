@@ -293,7 +293,14 @@ WRITE_WAITS = {
         "the log has the error",
     ),
 }
-_ADD_CAPACITY = "`kittiwake top` shows the load; add capacity with `kittiwake scale`, or publish less"
+_ADD_CAPACITY = "`kittiwake top` shows the load; {capacity}"
+CAPACITY_ADVICE = {
+    "growing": "the cluster is growing automatically, and `kittiwake transitions` shows the progress",
+    "no_core": "no core is left for another worker, so add cores or machines, or publish less",
+    "automatic": "workers are added automatically if the load lasts and can be spread",
+    "manual": "add capacity with `kittiwake scale`, or publish less",
+}
+"""The next step in an overload, by whether and how the cluster can grow."""
 _CHECK_STORAGE = "check the latency and the load of the disk or of PostgreSQL"
 PLACES = {
     "process": ("{} is suspended, blocked or short of CPU time", "check that process, and its machine's load and swap"),
@@ -306,13 +313,13 @@ PLACES = {
 """Where messages can wait inside the broker, each with the likely cause and the next step."""
 
 
-def latency_fault(wait_s: float, place: str, process: str, *, is_starved: bool) -> Fault:
+def latency_fault(wait_s: float, place: str, process: str, growth: str, *, is_starved: bool) -> Fault:
     """Return the verdict on a long wait. It is no part of `broker_faults`, because a restart adds to an overload."""
     cause, advice = PLACES[place]
     if is_starved and place in ("input", "sockets", "subscribers"):
         cause, advice = "{} is short of CPU time", "stop other work on its machine, or add cores or machines"
     text = f"messages have waited {duration_text(wait_s)} inside the broker; likely cause: {cause.format(process)}"
-    return Fault("broker", "latency", "stalled", text, advice)
+    return Fault("broker", "latency", "stalled", text, advice.format(capacity=CAPACITY_ADVICE[growth]))
 
 
 SLOWING_LIMITS = {
@@ -328,10 +335,11 @@ SLOWED = "publishers have been slowed for"
 NOTICED_SOCKET_WAIT_US = 100_000
 
 
-def slowing_finding(limit: str, names: str, length_s: float, *, is_fault: bool) -> Fault:
+def slowing_finding(limit: str, names: str, length_s: float, growth: str = "manual", *, is_fault: bool) -> Fault:
     """Return the warning or fault about slowed publishers. The fault has the name and effects of `latency_fault`."""
     description, advice = SLOWING_LIMITS[limit]
     text = f"{SLOWED} {duration_text(length_s)}; the limit is {description.format(names)}"
+    advice = advice.format(capacity=CAPACITY_ADVICE[growth])
     return Fault("broker", "latency", "stalled" if is_fault else "problem", text, advice)
 
 

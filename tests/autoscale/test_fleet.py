@@ -12,6 +12,7 @@ from autoscaler.policy_file import load_policy
 from cluster.config import Config
 from cluster.coordinator.demand import Demand
 from cluster.coordinator.machine import Coordinator
+from cluster.coordinator.slowing import _Slowing
 from cluster.messages import CONNECTION_POINT, Peer
 from tests.autoscale.fleet import Fleet
 
@@ -105,6 +106,30 @@ def test_processes_are_expected_from_the_beginning_of_saturation():
 def test_no_process_is_expected_if_nothing_may_grow(fleet):
     (fleet := fleet()).play("spike", until_s=4)
     assert fleet.machine.workers_expected == 0
+
+
+def advice_of(fleet):
+    fleet.machine.health.slowing._limits = {"process": _Slowing(0, 4000, ["worker 0"])}
+    (finding,) = (
+        one for is_fault in (False, True) for one in fleet.machine.health.slowing.findings(are_faults=is_fault)
+    )
+    return finding.advice
+
+
+@both
+def test_the_advice_in_an_overload_fits_the_way_in_which_the_cluster_can_grow(policy):
+    (fleet := Fleet(policy)).play("step", until_s=4)
+    assert "workers are added automatically" in advice_of(fleet)
+    fleet.machine.resources = lambda: (1.5, 64e9, 0.1)
+    assert "no core is left" in advice_of(fleet)
+    assert "kittiwake scale" not in advice_of(fleet)
+    fleet.machine._scaling.follow_load(2, "growth", "a test")
+    assert "is growing automatically" in advice_of(fleet)
+
+
+def test_the_advice_is_to_scale_if_nothing_grows_automatically():
+    (fleet := Fleet(replace(WORKERS, mode="advise"))).play("step", until_s=4)
+    assert "add capacity with `kittiwake scale`" in advice_of(fleet)
 
 
 def test_a_load_policy_records_the_load_and_a_utilization_policy_the_busy_time():
