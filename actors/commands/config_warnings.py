@@ -43,7 +43,8 @@ def config_warnings(site: LocalUplink, defined: Collection[str] = ()) -> list[st
     """Return the warnings, each with its key. `defined` names the conditions that were defined at run time."""
     config = site.config
     found = (*_of_filters(site, defined), *_of_pipeline(config), *_of_extras(config), *_of_open_files(config))
-    return [f"{key}: {warning}" for key, warning in (*found, *_of_memory(config), *_of_quotas(config))]
+    found += (*_of_memory(config), *_of_quotas(config), *_of_placement(config))
+    return [f"{key}: {warning}" for key, warning in found]
 
 
 async def start_warnings(site: LocalUplink) -> list[str]:
@@ -64,6 +65,15 @@ def stamps_warnings(document: Any) -> list[str]:
         for name, table in tables.items()
         if table and table.get("every") and "stamps" not in table
     ]
+
+
+def _of_placement(config: Config) -> Iterator[tuple[str, str]]:
+    if config.processes.placement == "shared" and config.autoscaler is not None:
+        from autoscaler.policy_file import load_policy
+
+        with contextlib.suppress(KittiwakeError):  # an invalid policy is reported where it is used
+            if (workers := load_policy(config.autoscaler).layers.worker) and workers.max_replicas > 1:
+                yield "processes.placement", "`shared` allows one process, so the policy can add no worker; use auto"
 
 
 def _of_quotas(config: Config) -> Iterator[tuple[str, str]]:

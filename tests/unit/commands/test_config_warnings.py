@@ -38,3 +38,13 @@ def test_the_key_and_the_number_of_positions_are_printed(tmp_path):
     (tmp_path / "s.csv").write_text("No.,Station,Latitude,Longitude\n1,shed,40.42,-3.71\n2,van,,\n")
     said = "2 devices, 1 with a position. A message finds its row by the attribute 'station', such as 'shed'"
     assert said in checked(tmp_path, "mqtt: {devices: s.csv}")
+
+
+@pytest.mark.parametrize(
+    ("placement", "policy", "warns"),
+    [("shared", "workers", True), ("auto", "workers", False), ("shared", "cupus", False)],
+)
+def test_a_policy_for_workers_conflicts_with_one_shared_process(tmp_path, placement, policy, warns):
+    (tmp_path / "p.yaml").write_text(CliRunner().invoke(main, ["config", "show", policy]).stdout)
+    text = f"{{processes: {{placement: {placement}}}, autoscaler: p.yaml}}"
+    assert ("warning: processes.placement" in checked(tmp_path, text)) == warns
