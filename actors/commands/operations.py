@@ -19,6 +19,18 @@ def describe_operation(operation: OperationStatus) -> str:
     return ", ".join(parts) + (f"; {reason}" if (reason := reason_of(operation)) else "")
 
 
+def _workers_change(operation: OperationStatus) -> str:
+    """Format a change such as `growth: workers 1 -> 8`, or return "" unless it is one of whole workers.
+
+    The history does not record the processes. Each worker has one slice of each layer and its own matcher copy.
+    """
+    before = {*map(len, operation["former"].values()), operation.get("former_copies", 1)}
+    after = {*map(len, operation["wanted"].values()), operation.get("copies", 1)}
+    if before == after or len(before) > 1 or len(after) > 1:
+        return ""
+    return ": ".join(filter(None, (operation.get("placement"), f"workers {min(before)} -> {min(after)}")))
+
+
 def describe_history(operations: list[OperationStatus]) -> str:
     """Format the history of scaling operations as a table, with one row per operation."""
     rows: list[tuple[str, ...]] = [
@@ -28,7 +40,7 @@ def describe_history(operations: list[OperationStatus]) -> str:
         rows.append(
             (
                 str(operation["number"]),
-                change_of(operation),
+                _workers_change(operation) or change_of(operation),
                 operation["state"],
                 f"{operation['groups_moved']}/{operation['groups_minimum']}",
                 f"{operation['entries']:,}",

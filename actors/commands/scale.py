@@ -175,8 +175,9 @@ def _change(
 def transitions(config_path: str | None, as_json: bool) -> None:
     """Show recent scaling operations, oldest first.
 
-    Each row lists the slices started and stopped, the key groups moved and the minimum possible, the subscriptions and
-    bytes copied, the total and per-phase duration, and the reason if the operation was aborted.
+    Each row lists the number of workers before and after, or else the slices started and stopped. It also has the key
+    groups moved and the minimum possible, the subscriptions and bytes copied, the total and per-phase duration, and the
+    reason if the operation was aborted.
 
     \b
     kittiwake transitions

@@ -899,6 +899,25 @@ def test_sizes_and_durations_for_people() -> None:
     assert describe_history([]) == "the view has not changed yet"
 
 
+@pytest.mark.parametrize(
+    ("former", "wanted", "copies", "placement", "what"),
+    [
+        (1, 8, 8, "growth", "growth: workers 1 -> 8"),
+        (8, 2, 2, "merge", "merge: workers 8 -> 2"),
+        (2, 3, 3, None, "workers 2 -> 3"),
+        (1, 1, 1, "split", "split"),
+        (1, 2, 1, None, "connection point +1, access point +1, matcher +1, exit point +1"),
+    ],
+)
+def test_the_history_shows_the_number_of_workers(former, wanted, copies, placement, what):
+    layers = ("connection_point", "access_point", "matcher", "exit_point")
+    slots = {
+        key: {one: list(range(count)) for one in layers} for key, count in (("former", former), ("wanted", wanted))
+    }
+    operation = OPERATION | slots | {"former_copies": former, "copies": copies, "placement": placement}
+    assert f"  {what}  " in describe_history([operation])
+
+
 def test_status_shows_the_operation_that_runs() -> None:
     lines = describe(STATUS | {"operation": RUNNING}).splitlines()
     assert lines[1].startswith("operation 3 (matcher +2 +3 -1, exit point +1): running, 64 of at least 2730 key groups")
