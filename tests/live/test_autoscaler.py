@@ -186,13 +186,15 @@ def test_the_ready_cluster_and_policy_follow_a_load_that_rises_and_falls(tmp_pat
     async def story(config: Config) -> set[str]:
         async with launch(config) as broker:
             shrunk, _ = await until_step(broker, -1)  # the configured size is too large for an idle cluster
-            async with traffic(broker), connect(broker.endpoints[0]) as client:
+            async with traffic(broker) as background, connect(broker.endpoints[0]) as client:
                 growth = asyncio.create_task(until_step(broker, 1, shrunk))
                 while not growth.done():
                     await client.publish_many([{"o3": 50}] * 1000)  # no filter of the traffic matches these
                     await asyncio.sleep(0.01)
                 grown, triggers = growth.result()
-            await until_step(broker, -1, grown)
+                background.slowness = 40  # at full speed, it exceeds the lightened targets on a slow machine
+                await until_step(broker, -1, grown)
+                background.slowness = 1
         return triggers
 
     with ray_cluster(head_cpus=24, workers=0) as cluster:

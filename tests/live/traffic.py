@@ -44,6 +44,7 @@ class Traffic:
         self.got: list[list[Notification]] = [[] for _ in range(SUBSCRIBERS)]
         self.round_trips = 0
         self.done = False
+        self.slowness = 1  # multiplies the pauses of the clients
 
     async def publish(self, client: Client) -> None:
         made = self.published.setdefault(client.client_id, [])
@@ -56,7 +57,7 @@ class Traffic:
                 chunk.append(reading)
             made += chunk
             await client.publish_many(chunk)
-            await asyncio.sleep(rng.random() * 0.02)
+            await asyncio.sleep(rng.random() * 0.02 * self.slowness)
 
     async def read(self, group: Any, into: list[Notification]) -> None:
         async for notification in group:
@@ -73,7 +74,7 @@ class Traffic:
             assert (await anext(subscription)).attributes == {"trip": number}
             await subscription.close()
             self.round_trips += 1
-            await asyncio.sleep(0.005)
+            await asyncio.sleep(0.005 * self.slowness)
 
     def expected(self) -> list[Matches]:
         """Return what each subscriber must receive. Subscriber `place` has the filters `FILTERS[place:]`."""
