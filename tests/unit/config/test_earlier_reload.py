@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 
 from actors.lifecycle.reloading import _plan
 from actors.startup.run_files import RunFile
@@ -23,3 +24,13 @@ def test_an_unchanged_file_is_no_change_for_a_cluster_of_0_22(tmp_path, monkeypa
     run = RunFile(config.name, 1, "", 0, "", [], settings=written)
     plan = _plan(run, config, fingerprints(running), str(path))
     assert (plan.live, plan.restart) == ([], [])
+
+
+@pytest.mark.parametrize(("follows", "restart"), [("cpu", []), ("load", ["processes.follows"])])
+def test_a_cluster_of_0_23_follows_the_cpu_time(tmp_path, monkeypatch, follows, restart):
+    monkeypatch.setattr("actors.lifecycle.reloading.reloaded_sinks", lambda _: None)
+    (path := tmp_path / "c.yaml").write_text(f"processes: {{follows: {follows}}}")
+    settings = msgspec.to_builtins(config := load_config(path))
+    del settings["processes"]["follows"]
+    run = RunFile(config.name, 1, "", 0, "", [], settings=settings)
+    assert _plan(run, config, fingerprints(settings), str(path)).restart == restart

@@ -94,3 +94,10 @@ def test_the_time_spent_waiting_for_a_core_is_read_or_zero(tmp_path):
     assert waited_for_core_ns(path) == 0
     path.write_text("5000 102672 3\n")
     assert waited_for_core_ns(path) == 102672
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_the_cpu_time_of_a_process_is_read_or_counts_as_zero() -> None:
+    before_ms = 1000 * sum(os.times()[:2])
+    assert before_ms - 1 <= node.process_cpu_ms(os.getpid()) <= 1000 * sum(os.times()[:2]) + 1
+    assert node.process_cpu_ms(-1) == 0
