@@ -3,6 +3,9 @@
 A process is idle when it has had no input for IDLE_AFTER_NS, apart from heartbeats, reports and polls, and its state
 machine has no use for frequent ticks. The first other input restores the normal interval. An idle slice sends one
 heartbeat per tick. The coordinator is not idle while a heartbeat is overdue, so it detects failures as quickly as ever.
+
+Some input starts nothing that a tick must continue, and so does not count. Otherwise a few moves or logins would make
+the access points and exit points of all workers tick, and each measurement of the load all connection points.
 """
 
 from __future__ import annotations
@@ -13,16 +16,22 @@ from typing import NamedTuple
 
 from cluster.config import Config
 from cluster.messages import (
+    ACCESS_POINT,
+    EXIT_POINT,
     OPERATOR,
     Event,
     Heartbeat,
     LaneDown,
     LaneUp,
     OperatorRequest,
+    OutputClock,
     Received,
+    Relay,
     Report,
     StatusRequest,
+    SyncClock,
 )
+from cluster.messages.rebalancing import MeasureLoad
 
 IDLE_AFTER_NS = 1_500_000_000
 SLICE_TICK_S = 0.52
@@ -35,6 +44,7 @@ TICKS_PER_ACK = 5
 """An idle process acknowledges heartbeats only at every few ticks, because each acknowledgement wakes the sender."""
 _REPORTS = ("service_load", "sinks", "push", "pipeline")
 """The requests with which the cluster's services report their state, most of them every second."""
+_PASSING = {(ACCESS_POINT, Relay), (EXIT_POINT, SyncClock), (EXIT_POINT, OutputClock)}
 
 
 class Idling(NamedTuple):
@@ -75,3 +85,13 @@ def is_routine(event: Event) -> bool:
             return command in _REPORTS or (command, arguments) == ("conditions", b"{}")  # the web server lists them
         return type(event.message) in (Heartbeat, Report, StatusRequest)
     return isinstance(event, LaneUp | LaneDown) and event.peer.layer == OPERATOR
+
+
+def is_passing(layer: str, event: Event) -> bool:
+    """Return whether a slice of this layer only relays or answers the event, for which it can stay idle."""
+    return (layer, type(event.message if type(event) is Received else event)) in _PASSING
+
+
+def is_measurement(event: Event) -> bool:
+    """Return whether the event asks for the load. That needs the exact time, and ticks only until it is answered."""
+    return type(event) is Received and type(event.message) is MeasureLoad

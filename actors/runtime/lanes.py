@@ -160,6 +160,13 @@ class Lanes:
             if not link.lane.owes_ack:
                 self.dirty[peer] = self._heard.pop(peer)
 
+    def acknowledge(self) -> None:
+        """Acknowledge all received messages with the next `flush`, without waiting for a tick."""
+        for link in self._heard.values():
+            link.lane.acknowledge()
+        self.dirty |= self._heard
+        self._heard.clear()
+
     @property
     def are_direct(self) -> bool:
         """Whether all the slices that this one has links to share its event loop."""

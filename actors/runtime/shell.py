@@ -32,7 +32,7 @@ from actors.listener.gathering import Pace
 from actors.runtime.busy_time import busy_time
 from actors.runtime.filter_worker import Worker
 from actors.runtime.garbage import collect_while_idle
-from actors.runtime.idling import IDLE_AFTER_NS, TICKS_PER_ACK, Idling, is_routine
+from actors.runtime.idling import IDLE_AFTER_NS, TICKS_PER_ACK, Idling, is_measurement, is_passing, is_routine
 from actors.runtime.lanes import TURN_NS, Lanes
 from actors.runtime.local_lanes import LocalLanes
 from actors.runtime.main_thread import AWAKE_S, main_thread
@@ -303,10 +303,16 @@ class Shell:
             self._handled_ns = perf_counter_ns()  # a slow reaction to a stall must not count as the next stall
             return
         if type(event) is not Tick and not (self._is_coordinator and is_routine(event)):
-            self._input_ns = began_ns
-            if self._idle_ticks:
+            if not self._idle_ticks:
+                self._input_ns = began_ns
+            elif is_passing(self._own.layer, event):
+                self.lanes.acknowledge()  # the sender would report the wait for an idle tick as a backlog
+            else:
+                input_ns = self._input_ns
                 self._end_idling()
                 self.handle(event, perf_counter_ns(), decoding_ns)
+                if is_measurement(event):
+                    self._input_ns = input_ns
                 return
         try:
             instructions = self.handler.handle(event)

@@ -206,6 +206,11 @@ class Lane:
         """Whether a received message is unacknowledged. Only such a lane needs `tick`."""
         return self._ack_sent < self._received
 
+    def acknowledge(self) -> None:
+        """Send an acknowledgement now, if one is owed."""
+        if self.connected and self.owes_ack:
+            self._send_ack()
+
     def _send_ack(self) -> None:
         self._ack_sent = self._received
         self._bytes_since_ack = 0

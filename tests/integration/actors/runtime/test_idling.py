@@ -6,17 +6,37 @@ import math
 import subprocess
 import sys
 import time
+from unittest.mock import Mock
 
 import pytest
 
 from actors.runtime import shell as module
 from actors.runtime.idling import SLICE_TICK_S, Idling, is_routine, may_idle
+from actors.runtime.transport import Identity
 from cluster import connect
 from cluster.config import config_from
-from cluster.messages import OPERATOR, ClientClosed, OperatorRequest, Peer, Received
+from cluster.messages import (
+    ACCESS_POINT,
+    CONNECTION_POINT,
+    COORDINATOR_PEER,
+    EXIT_POINT,
+    OPERATOR,
+    ClientClosed,
+    Delivered,
+    OperatorRequest,
+    Peer,
+    Received,
+    Relay,
+    SyncClock,
+)
+from cluster.messages.rebalancing import MeasureLoad
+from cluster.wire.codec import encode_message
+from cluster.wire.lane import Lane
 from tests.support.brokers.edge import edge_broker
 from tests.support.conversation import conversation
 from tests.support.waiting import until
+
+RELAY = Relay(1, 1, 2, 1, True, 0, 0, b"", False)
 
 
 @conversation
@@ -36,6 +56,45 @@ async def test_input_ends_idling_and_finds_the_clock_up_to_date(tmp_path, monkey
         assert point.handler.machine.parts.rule_runner._clock.now_ms >= now_ms
         await client.publish({"n": 1})
         assert (await anext(subscription)).attributes == {"n": 1}
+
+
+@pytest.mark.parametrize(
+    ("layer", "message", "stays_idle"),
+    [
+        (ACCESS_POINT, RELAY, True),
+        (CONNECTION_POINT, RELAY, False),
+        (EXIT_POINT, SyncClock(1, None), True),
+        (EXIT_POINT, Delivered([1]), False),
+    ],
+)
+@conversation
+async def test_a_slice_that_only_passes_a_message_on_stays_idle_and_acknowledges_it(layer, message, stays_idle):
+    shell = module.Shell(Identity(layer, 0, 1), b"secret", Mock(**{"handle.return_value": []}), failed=pytest.fail)
+    await shell.listen("127.0.0.1")
+    socket, sender = Mock(), Lane()
+    shell.lanes._up(socket, Identity(CONNECTION_POINT, 1, 1), 0)
+    sender.connect(0)
+    sender.send(encode_message(message))
+    shell._idle_ticks = 1
+    shell.lanes._frames(socket, [b"".join(sender.poll())[4:]])
+    shell.end_turn()
+    assert (bool(shell._idle_ticks), socket.write.called) == (stays_idle, stays_idle)
+    if stays_idle:
+        sender.receive(b"".join(*socket.write.call_args.args)[4:])
+        assert not sender.held
+    await shell.stop()
+
+
+@conversation
+async def test_a_measurement_of_the_load_gets_the_time_and_does_not_prolong_the_ticks(tmp_path, monkeypatch):
+    monkeypatch.setattr(module, "IDLE_AFTER_NS", 0)
+    async with edge_broker(tmp_path) as broker:
+        (point,) = broker.supervisor.connection_points
+        await until(lambda: point._idle_ticks)
+        input_ns, now_ms = point._input_ns, time.monotonic_ns() // 1_000_000
+        point.dispatch(Received(COORDINATOR_PEER, MeasureLoad(1)))
+        assert point.handler.machine.parts.clock.now_ms >= now_ms
+        assert (point._idle_ticks, point._input_ns) == (0, input_ns)
 
 
 @conversation
