@@ -139,6 +139,8 @@ class Worker:
 class Fleet(Control):
     """TLS devices and their cluster. `heaviness` multiplies the cost of a message, without the cluster's knowledge."""
 
+    is_busy = True  # as the workers' `Clock`. Small batches keep them awake at any load that makes clients move
+
     def __init__(self, policy=None, *, devices=2000, seed=1, heaviness=1.0, config=None):
         self.random, self.heaviness = np.random.default_rng(seed), heaviness
         self.now_s, self.node_s, self.reconnects = -60.0, 0.0, 0

@@ -76,6 +76,8 @@ class Model(Control):
     `hosts` has a letter for each slot. A client that should change its host comes back.
     """
 
+    is_busy = False  # as the connection points' `Clock`
+
     def __init__(self, size=2, capacity=1e9, hosts=10 * "a", **settings):
         self.hosts = hosts
         self.points = [Point(self, slot) for slot in range(10)]
@@ -457,6 +459,17 @@ def test_one_batch_serves_several_takers():
     while not model.moved:
         model.run(STEP_MS / 1000)
     assert model.counts() == [20, 20, 20, 20]
+
+
+@pytest.mark.parametrize(("is_busy", "counts"), [(True, [1350, 84, 84, 82]), (False, [1350, 250])])
+def test_only_a_busy_donor_divides_a_batch_among_all_takers(is_busy, counts):
+    model = Model(4)
+    model.is_busy = is_busy
+    model.add(1600)
+    model.command("rebalance", id="a")
+    while not model.moved:
+        model.run(STEP_MS / 1000)
+    assert sorted(model.counts(), reverse=True) == counts
 
 
 def test_an_operation_interrupts_the_moves():
