@@ -38,7 +38,7 @@ stored_users          keeps users.yaml in the store
 shared_store          the documents that all machines share through the store
 ngsi_key              the key with which the NGSI server encrypts its subscriptions
 full_disk             detects a full disk
-rests                 spreads the work of the thread that seals the output over time
+pauses                spreads the work of the thread that seals the output over time
 waiting               makes writers wait for disk space or for the store
 locks                 the errors of file systems without locks
 secret_files          reads files with passwords

@@ -40,7 +40,7 @@ from actors.storage.commit_records import CommitRecord, delete_records, open_rec
 from actors.storage.damage import report_damage, withdraw_reports
 from actors.storage.database import Fenced, StoreError
 from actors.storage.output_storage import open_storage
-from actors.storage.rests import Rests
+from actors.storage.pauses import Pauses
 from actors.storage.waiting import STEP_S_MAX, StoreWait, must_wait
 from cluster.config import Config
 from cluster.exit_point.matched import owed_part
@@ -81,7 +81,7 @@ from cluster.output.slot_writer import is_disk_full
 from cluster.output.tidying import TidySettings
 
 STEP_S = 0.2
-REST_S = 1.0
+IDLE_S = 1.0
 """For a local log, the interval of the idle syncing thread, and of the sealing thread while it has no rows."""
 TIDY_S = 5.0
 """Interval between runs of compaction and retention while nothing is sealed, and between steps of scrubbing."""
@@ -89,8 +89,8 @@ FULL_S = 1.0
 """Delay before retrying to convert a write-ahead file to Parquet (sealing), after an error that may pass."""
 WAITING_FILE_BYTES = 1 << 20
 """While object storage is unavailable, smaller write-ahead files are not rotated by age, to limit their number."""
-SEALING_RESTS, TIDYING_RESTS = 0.25, 0.6
-"""The parts of a segment's age, and of TIDY_S if that is shorter, for which sealing and compaction may rest in all."""
+SEALING_PAUSES = 0.4
+"""Sealing may pause during this part of a segment's age, or of TIDY_S if that is shorter."""
 CUTS_MAX = 4096
 """Maximum pending cuts. An exit point awaits at most one per connection point, so older ones are obsolete."""
 MARKS_POLL_S = 0.01
@@ -179,10 +179,10 @@ class OutputWriter:
         encode_segment([table_of(slot, [Row(0, 0, "", 0, 0, None, 0, 0, {"": 0}, [0], [""])])])
         self._wake_sync = threading.Event()
         self._wake_seal = threading.Event()
-        self._rests = Rests(self._wake_seal)
-        self._writer.log.pause = self._rest
-        self._sealing_rests_s = 0.0  # of the latest sealing. The next file is closed that much earlier
-        self._is_resting = False  # whether the sealing thread sleeps for REST_S, so that an append must wake it
+        self._pauses = Pauses(self._wake_seal)
+        self._writer.log.pause = self._pause
+        self._sealing_pauses_s = 0.0  # of the latest sealing. The next file is closed that much earlier
+        self._is_idle = False  # whether the sealing thread sleeps for IDLE_S, so that an append must wake it
         self._last_to_sync = 0  # the number of the last append that asked for a sync
         self._last_appended = 0  # the number of the last append that was written
         self._unwritten: list[AppendOutput] = []  # the appends that wait for `flush`, all of one epoch
@@ -327,7 +327,7 @@ class OutputWriter:
             self._writer.append([replace(one.matched, epoch=epoch) for one in batch], released_us)
         self._last_appended, self._written_stamp = batch[-1].number, stamp
         self._is_disk_full = False
-        if self._is_resting:
+        if self._is_idle:
             self._wake_seal.set()
         if wanted := [one.number for one in batch if one.sync]:
             self._last_to_sync = wanted[-1]
@@ -364,7 +364,7 @@ class OutputWriter:
     def _sync_loop(self) -> None:
         reported = 0
         answered: ReadOutput | None = None
-        keep_alive_s = STEP_S if self._has_store else REST_S
+        keep_alive_s = STEP_S if self._has_store else IDLE_S
         while not self._closing.is_set():
             self._wake_sync.wait(keep_alive_s if self._marks_request is answered else MARKS_POLL_S)
             self._wake_sync.clear()
@@ -391,9 +391,9 @@ class OutputWriter:
 
     def _seal_loop(self) -> None:
         while True:
-            self._is_resting = not (self._has_store or self._is_disk_full or self._cuts or self._writer.open_bytes)
-            self._wake_seal.wait(REST_S if self._is_resting else STEP_S)
-            self._is_resting = False
+            self._is_idle = not (self._has_store or self._is_disk_full or self._cuts or self._writer.open_bytes)
+            self._wake_seal.wait(IDLE_S if self._is_idle else STEP_S)
+            self._is_idle = False
             self._wake_seal.clear()
             stopping, asked = self._closing.is_set(), self._seal_asked
             try:
@@ -465,8 +465,7 @@ class OutputWriter:
             self._storage.disk.size(STORE_MARKER)  # fails before any time is spent on encoding a segment
         # Seal even on a full disk: it frees the write-ahead file, and segments may be on another disk.
         is_awaited = asked or stopping or bool(cuts) or disk_full is not None
-        rests_s = 0 if is_awaited else min(self._config.commit_age_s, TIDY_S)
-        self._rests.begin(SEALING_RESTS * rests_s)
+        self._pauses.begin(0 if is_awaited else SEALING_PAUSES * min(self._config.commit_age_s, TIDY_S))
         sealed = self._writer.seal_all(self._yield_and_rotate)
         if disk_full is not None:
             raise disk_full
@@ -474,7 +473,7 @@ class OutputWriter:
         if rotates:
             self._sealed_stamp = written_stamp
         if sealed:
-            self._is_disk_full, self._sealing_rests_s = False, self._rests.taken_s
+            self._is_disk_full, self._sealing_pauses_s = False, self._pauses.taken_s
             self._write_folder_record()
         # Without a rotation, the rows of a cut may still be in the open file.
         self._answer_cuts(cuts if rotates else [])
@@ -485,15 +484,18 @@ class OutputWriter:
         if not (stopping or self._is_leaving):
             if sealed or is_scrub_due or self._is_unreachable or now_s - self._tidied_s >= TIDY_S:
                 self._tidied_s = now_s
-                self._rests.begin(TIDYING_RESTS * rests_s)
+                self._pauses.begin(0 if is_awaited else min(self._rotation_due_s - time.monotonic(), TIDY_S))
                 self._tidy()
             self._adopt_removed_slots()
             if self._scrubber and is_scrub_due:
                 self._scrub(self._scrubber, now_s)
 
+    @property
+    def _rotation_due_s(self) -> float:
+        return self._rotated_s + self._config.commit_age_s - self._sealing_pauses_s
+
     def _needs_rotation(self, now_s: float, *, has_cuts: bool) -> bool:
-        size = self._writer.open_bytes
-        is_old = now_s - self._rotated_s >= self._config.commit_age_s - self._sealing_rests_s
+        size, is_old = self._writer.open_bytes, now_s >= self._rotation_due_s
         if size >= self._config.segment_bytes:
             return True
         if self._is_unreachable:  # nothing can be sealed, so frequent rotations would only create many small files
@@ -560,15 +562,15 @@ class OutputWriter:
     def _yield_and_rotate(self) -> None:
         """Yield the GIL to the event loop, and rotate the write-ahead file if it has filled up meanwhile."""
         time.sleep(0)
-        self._rest()
+        self._pause()
         if self._writer.open_bytes >= self._config.segment_bytes:
             self._rotate()
 
-    def _rest(self) -> None:
+    def _pause(self) -> None:
         """Leave the core to the event loop for a while, unless the rows arrive so fast that the thread falls behind."""
         if 2 * self._writer.open_bytes >= self._config.segment_bytes:
-            self._rests.end()
-        self._rests.take()
+            self._pauses.end()
+        self._pauses.take()
 
     def _retention_time_s(self) -> float:
         """Return the time for retention. It ignores recent jumps, so that a wrong clock does not delete data."""

@@ -105,7 +105,7 @@ async def test_one_step_ends_an_alarm_about_the_output(tmp_path, monkeypatch, ki
             return faults(broker)
 
     scrub = OutputWriter._scrub
-    monkeypatch.setattr("actors.storage.output_writer.REST_S", 0.01)
+    monkeypatch.setattr("actors.storage.output_writer.IDLE_S", 0.01)
     await run(3)
     content = (path := next((tmp_path / "output").rglob(kind))).read_bytes()
     path.write_bytes(b"")
