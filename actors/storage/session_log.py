@@ -158,6 +158,8 @@ class SessionLog:
         if not self._carried:  # they say nothing about the load, and would make the next slices long
             self._growth += (growth - self._growth) // RECENT_COMMITS
         self._carried = []
+        if self._checkpoint is not None and self._size >= LOG_BYTES_MIN:  # the next log is running ahead
+            self._growth = max(self._growth, growth * self._size // LOG_BYTES_MIN)
         if self._checkpoint is None and self._is_checkpoint_due:
             self._checkpoint = self._effect
             self._steps = _steps(self._effect, [*self._cuts, self._number], self._row_bytes)

@@ -103,11 +103,18 @@ def test_the_log_and_its_slices_stay_small_and_recurring_rows_are_saved(monkeypa
 def test_one_large_commit_does_not_put_the_whole_checkpoint_into_the_next():
     log, store = SessionLog(), PlainStore()
     log.write([SaveMarks(n, {(f"device-{one}", 1): 1 for one in range(2000)}) for n in range(16)], store.commit)
-    for number in range(1, 40):
+    for number in range(1, 70):
         log.write(readings(number, 100), store.commit)
     rows = [rows_in(one.writes) for one in store.commits]
     assert sum(rows) >= 32_000
     assert max(rows) < 32_000 / 6
+
+
+def test_a_sudden_load_of_large_commits_does_not_outrun_the_checkpoints():
+    log, store = SessionLog(), PlainStore()
+    for number in range(30):
+        log.write([SaveSession(n + 500 * number, bytes(4000)) for n in range(500)], store.commit)
+        assert sum(map(len, store.records.values())) < 2.5 * session_log.REPLAY_BYTES_MAX
 
 
 def test_a_few_watermarks_stay_in_the_log_through_checkpoints_and_are_replayed(monkeypatch):
