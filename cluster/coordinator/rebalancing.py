@@ -62,8 +62,7 @@ FIXED_WEIGHT = 0.9  # the fraction of the fixed clients' load that counts toward
 HOT_SHARE = 0.8  # the fraction of a hot slot's load that cannot be spread
 HOT_PUBLISHER = 0.25  # a publisher with this fraction of a slot's load may be the cause of its saturation
 BATCH_MAX, SATURATED_BATCH_MAX = 250, 1000
-"""The most clients that a donor moves at once. A batch of any size takes about a second to leave a saturated one. Its
-subscribers come last, and should have left before the first devices return and flood them with their backlog."""
+"""The most clients that a donor moves at once. A batch of any size takes over a second to leave a saturated one."""
 ROUNDS_MAX = 8
 STUCK_MS = 60_000
 PAUSES_S = (15, 60, 300, 1800, 3600)

@@ -4,10 +4,11 @@ The work is done only when the coordinator asks (`coordinator/rebalancing.py`), 
 request is a generator that advances once per tick, so that many sessions cause no stall. A new request replaces it.
 *Load* is estimated CPU microseconds per second. A *share* is the load to give to one connection point, its *taker*.
 
-Sessions that a move disrupts least go first, and subscribers after publishers, because their pause delays the messages
-of many. Among equals, a cross-section moves: the same fraction of busy and quiet ones. Taking only the busiest would
-need fewer moves, but would sort the clients by kind, so that every error in the costs became an imbalance. It would
-also mistake a device that reports once a minute, and just has, for a busy one.
+Sessions that a move disrupts least are chosen first, and subscribers after publishers, because their pause delays the
+messages of many. They leave in that order, except that the chosen subscribers leave an overloaded donor first. Among
+equals, a cross-section moves: the same fraction of busy and quiet ones. Taking only the busiest would need fewer moves,
+but would sort the clients by kind, so that every error in the costs became an imbalance. It would also mistake a device
+that reports once a minute, and just has, for a busy one.
 """
 
 from __future__ import annotations
@@ -124,7 +125,11 @@ class Shedding:
             chosen = yield from self._choose_for(request.shares[index:], left_over, order.tolist(), with_rules)
             left_over = min(max(share.load + left_over - self._loads[list(chosen)].sum(), 0), ROUNDING * share.load)
             if chosen:
-                self._chosen[share.taker] = deque(self._keys[index] for index in chosen)
+                keys = [self._keys[index] for index in chosen]
+                # The devices that return would flood the donor's subscribers with their backlog, and delay its alarms.
+                if self._backlogged:
+                    keys.sort(key=self._is_publisher)
+                self._chosen[share.taker] = deque(keys)
                 reconnects += sum(map(bool, chosen.values()))  # every disruption but UNNOTICED (0) is a reconnect
                 if any(chosen.values()):  # a load balancer needs time to notice
                     self._moves.announce(share.taker, [])
@@ -179,8 +184,8 @@ class Shedding:
         # If the coordinator has given up meanwhile, a batch that starts late could run during an operation. So the
         # request is answered without waiting, and repeated.
         batch: list[Session] = []
-        # Each taker gets its part of a batch, so that they log clients in at the same time, and the subscribers of all
-        # come last. A donor with idle time fills it with one taker's publishers, which saves a quarter of the CPU time.
+        # Each taker gets its part of a batch, so that they log clients in at the same time, and all subscribers move
+        # together. A donor with idle time gives one taker a whole batch of publishers, which costs a quarter less CPU.
         waiting = sum(len(self._chosen.get(taker, ())) for taker in request.takers) or 1
         for taker, address in () if self._moves.is_busy else request.takers.items():
             count = math.ceil(request.count * len(self._chosen.get(taker, ())) / waiting)
@@ -198,8 +203,10 @@ class Shedding:
 
     def _leading_publishers(self, taker: int, most: int) -> int:
         """Return how many of the next `most` sessions that were chosen for a taker precede its first subscriber."""
-        sessions = map(self._session, islice(self._chosen.get(taker, ()), most))
-        return len(list(takewhile(lambda one: one is None or not _has_received(one), sessions)))
+        return len(list(takewhile(self._is_publisher, islice(self._chosen.get(taker, ()), most))))
+
+    def _is_publisher(self, key: int) -> bool:
+        return (session := self._session(key)) is None or not _has_received(session)
 
     def _take_chosen(self, taker: int, count: int) -> list[Session]:
         """Remove up to `count` sessions from those chosen for a taker, and skip any that can no longer move."""

@@ -551,6 +551,23 @@ def test_each_taker_gets_its_part_of_the_subscribers_and_gets_them_last():
 
 
 @pytest.mark.usefixtures("_watched")
+def test_in_an_overload_the_busy_subscribers_leave_first_and_that_of_the_alarms_stays():
+    model = Model(1)
+    keys = model.add(800, 1.0, disruption=RESUMES)
+    subscribers, (of_alarms,) = model.add(16, 50.0, disruption=RESUMES), model.add(1, 2.0, disruption=RESUMES)
+    for key in keys:
+        model.points[0].table.sessions[key].connection = key
+    for key in (*subscribers, of_alarms):
+        model.points[0].table.sessions[key].traffic.durable_sent = 1
+    model.points[0].shedding.unread = keys
+    model.command("scale", connection_points=4)
+    model.run(30)
+    assert set(model.moved[:250]) & set(subscribers)
+    assert set(model.moved[250:]).isdisjoint(subscribers)
+    assert of_alarms not in model.moved
+
+
+@pytest.mark.usefixtures("_watched")
 def test_in_an_overload_the_devices_without_a_backlog_stay():
     model = Model(1)
     keys = model.add(200, 1.0, disruption=RESUMES)
