@@ -64,6 +64,7 @@ class Demand:
         self._left_ms = 0.0  # of saturation, until it is LASTING
         self._updated_ms = self._saturated_ms = 0  # the latest update, and the latest one that found saturation
         self._size = 0  # the number of connection points at the latest update
+        self._drains_until_ms = 0  # until when a LOADED process prolongs DRAINING
         self._recurs_until_ms = 0  # until when new saturation is RECURRING
         self._has_news = False  # whether a report has arrived since the latest update
 
@@ -134,6 +135,7 @@ class Demand:
 
     def _advance(self, weight: float) -> None:
         now_ms, view = self._shared.now_ms, self._shared.view
+        is_loaded = max(self.of_process.values(), default=0) >= LOADED
         former, self._size = self._size, len(view.connection_points) if view else 0
         if former and former != self._size:
             large = 2 * former if self.saturation == LASTING else leap(former)  # a policy may have limited the leap
@@ -142,6 +144,7 @@ class Demand:
             elif not self.saturation:
                 self._left_ms = LASTING_MS
             self.saturation, self._saturated_ms = DRAINING, now_ms + CALM_MS
+            self._drains_until_ms = now_ms + round(self._left_ms)
         elif weight and not self.saturation:
             self.saturation = RECURRING if now_ms < self._recurs_until_ms else BRIEF
             self._left_ms, self._saturated_ms = LASTING_MS, now_ms
@@ -150,10 +153,8 @@ class Demand:
             self._left_ms -= weight * max(now_ms - self._saturated_ms, 0)
             self._saturated_ms = max(self._saturated_ms, now_ms)
             self.saturation = LASTING if self._left_ms <= 0 else self.saturation
-        elif self.saturation == DRAINING and max(self.of_process.values(), default=0) >= LOADED:
-            self._left_ms -= max(now_ms - self._saturated_ms, 0)
+        elif self.saturation == DRAINING and now_ms < self._drains_until_ms and is_loaded:
             self._saturated_ms = max(self._saturated_ms, now_ms)
-            self.saturation = DRAINING if self._left_ms > 0 else ""
         elif now_ms - self._saturated_ms >= CALM_MS:
             if self.saturation in (BRIEF, RECURRING):
                 self._recurs_until_ms = now_ms + RECUR_MS
