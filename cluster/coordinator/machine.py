@@ -182,7 +182,7 @@ class Coordinator:
         if cold and shared.view is not None:
             sharing.regroup()
         demand = self._demand = Demand(shared, moves_clients=config.rebalancing.automatic)
-        self._splitting = None
+        self._splitting, self._has_one_process = None, sharing.placement == "shared"
         if sharing.placement == "auto":
             rule = Splitting if config.processes.follows_load else CpuSplitting
             self._splitting = rule(shared, config, operations, scaling, demand)
@@ -265,7 +265,8 @@ class Coordinator:
     @property
     def workers_expected(self) -> int:
         """The number of further workers that the load will probably need soon, so that their processes can start."""
-        if self._shared.view is None or not (wanted := self._demand.workers_soon()):
+        follows_cpu = self.autoscaler is None and isinstance(self._splitting, CpuSplitting)
+        if follows_cpu or self._shared.view is None or not (wanted := self._demand.workers_soon()):
             return 0
         return max(min(wanted, self._workers_possible()) - len(self._shared.current_view.connection_points), 0)
 
@@ -286,7 +287,8 @@ class Coordinator:
                 return "growing"
         if workers + 1 > self._cores():
             return "no_core"
-        return "automatic" if self._workers_possible() > workers else "manual"
+        is_automatic = self._workers_possible() > workers and not self._has_one_process
+        return "automatic" if is_automatic else "manual"
 
     def _cores(self) -> float:
         """Return the usable cores of a cluster on one machine, and otherwise infinity."""

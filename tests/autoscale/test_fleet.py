@@ -127,6 +127,12 @@ def test_the_advice_in_an_overload_fits_the_way_in_which_the_cluster_can_grow(po
     assert "is growing automatically" in advice_of(fleet)
 
 
+def test_the_advice_is_to_wait_if_the_cpu_time_makes_the_cluster_grow():
+    (fleet := Fleet(config={"processes": {"follows": "cpu", "split_after_s": 600}})).play("step", until_s=4)
+    assert "workers are added automatically" in advice_of(fleet)
+    assert fleet.machine.workers_expected == 0
+
+
 def test_the_advice_is_to_scale_if_nothing_grows_automatically():
     (fleet := Fleet(replace(WORKERS, mode="advise"))).play("step", until_s=4)
     assert "add capacity with `kittiwake scale`" in advice_of(fleet)
