@@ -39,12 +39,14 @@ from cluster.config.changes import (
     with_changes,
     with_current_defaults,
 )
+from cluster.config.sections import RebalancingSettings
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.helpers.files import stamp_of
 from cluster.messages.conditions import restart_warning
 
 MARKER_FILE = "reloaded"
 """A file in the data directory that each reload rewrites, so that the launcher need not poll the coordinator."""
+FORMER_PACE = 500  # the default of `rebalancing.clients_per_s` up to 0.24.0
 FOLLOW_S = 0.5
 APPLY_S = 30.0
 POLL_S = 0.05
@@ -149,9 +151,12 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
         running |= fingerprints({"sinks": msgspec.to_builtins(sinks)})
     wanted = fingerprints(msgspec.to_builtins(config))
     is_before_0_24 = run.settings is not None and "follows" not in run.settings.get("processes", ())
+    pace = (run.settings or {}).get("rebalancing", {}).get("clients_per_s")
     is_only_new_default = {  # whether a key differs only because an earlier release runs the cluster
         "client_limits.worst_case_steps": is_before_0_23 and config.client_limits.worst_case_steps is None,
         "processes.follows": is_before_0_24 and not config.processes.follows_load,
+        "rebalancing.clients_per_s": config.rebalancing.clients_per_s == pace
+        or (pace, config.rebalancing.clients_per_s) == (FORMER_PACE, RebalancingSettings().clients_per_s),
     }
     edited = [key for key in differing(former, written) if not is_only_new_default.get(key)]
     has_uplink = run.file is not None and run.file.has_uplink

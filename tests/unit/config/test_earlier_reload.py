@@ -34,3 +34,13 @@ def test_a_cluster_of_0_23_follows_the_cpu_time(tmp_path, monkeypatch, follows, 
     del settings["processes"]["follows"]
     run = RunFile(config.name, 1, "", 0, "", [], settings=settings)
     assert _plan(run, config, fingerprints(settings), str(path)).restart == restart
+
+
+@pytest.mark.parametrize(("pace", "restart"), [(None, []), (500, []), (200, ["rebalancing.clients_per_s"])])
+def test_the_former_default_pace_is_no_change(tmp_path, monkeypatch, pace, restart):
+    monkeypatch.setattr("actors.lifecycle.reloading.reloaded_sinks", lambda _: None)
+    (path := tmp_path / "c.yaml").write_text(f"rebalancing: {{clients_per_s: {pace}}}" if pace else "{}")
+    settings = msgspec.to_builtins(config := load_config(path))
+    settings["rebalancing"]["clients_per_s"] = 500
+    run = RunFile(config.name, 1, "", 0, "", [], settings=settings)
+    assert _plan(run, config, fingerprints(settings), str(path)).restart == restart
