@@ -311,7 +311,7 @@ class Shell:
                 input_ns = self._input_ns
                 self._end_idling()
                 self.handle(event, perf_counter_ns(), decoding_ns)
-                if is_measurement(event):
+                if is_measurement(event):  # it must not keep the process active for IDLE_AFTER_NS
                     self._input_ns = input_ns
                 return
         try:

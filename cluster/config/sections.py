@@ -198,7 +198,8 @@ class Flow(Settings, frozen=True):
     queue_bytes: Maximum bytes of notifications in a client's queue.
     stall_ms: A client with the `block` policy is disconnected if it blocks publishers and consumes nothing for this
     long. A full durable queue with that policy waits as long for its reader to return.
-    batch_publications: Maximum publications per batch from an access point to the matchers.
+    batch_publications: Publications per batch from an access point to the matchers. An SDK frame, or the MQTT readings
+    that were read together, are never divided, and can make a batch larger.
     gather_ms: Maximum time that a message is delayed for batching while many clients send more than 300 small single
     messages per second in total. Batching saves most of their CPU cost. A process without idle time waits up to three
     times as long, and at most 30 ms, which raises its throughput. 0 disables it.
@@ -363,7 +364,7 @@ class Timing(Settings, frozen=True):
     role_heartbeat_ms: Interval between a process's heartbeats to the coordinator. An idle process may send only two per
     second.
     role_lost_ms: A process that sends no heartbeat for this long is replaced. With `store.url`, the limit is at least
-    `machine_lost_ms`.
+    `machine_lost_ms`. A process that is only busy on the coordinator's machine gets up to five times as long again.
     machine_lost_ms: If a machine of an existing Ray cluster does not answer for this long, all its processes are
     replaced on the other machines. Without `store.url`, the limit is at least `role_lost_ms`.
     """

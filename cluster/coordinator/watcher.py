@@ -10,6 +10,7 @@ Neither does a limited amount of CPU time, because a replacement would get the s
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import NamedTuple
 
 from cluster.coordinator.arrivals import ProcessArrivals
 from cluster.coordinator.leavers import Leavers
@@ -23,10 +24,15 @@ from cluster.coordinator.steps import Steps
 from cluster.messages import Join, Peer
 
 LATE_MS = 600
-"""The silence from which a slice's wait for a core is measured. An idle slice sends a heartbeat every 520 ms."""
+"""The silence from which a slice's runnable time is measured. An idle slice sends a heartbeat every 520 ms."""
 MEASURE_EVERY_MS = 50
 BUSY_TIMEOUTS = 5
 """The most CPU time that is discounted from one silence, in timeouts. A slice that needs more may be in a loop."""
+
+
+class _Late(NamedTuple):
+    runnable_ms: int  # the process's total wait for a core and CPU time, at the last measurement
+    cpu_cap_ms: int  # the CPU time beyond which it no longer counts
 
 
 class SliceWatcher:
@@ -53,8 +59,8 @@ class SliceWatcher:
         """Returns the total time that a slice's process has waited for a core, or 0 if that is unknown."""
         self.cpu_ms: Callable[[Join], int] = lambda _: 0
         """Returns the CPU time that a slice's process has used, or 0 if that is unknown."""
-        self._late: dict[Join, tuple[int, int]] = {}
-        """For each slice that was late at the last measurement, the sum of both times, and where `cpu_ms` is capped."""
+        self._late: dict[Join, _Late] = {}
+        """The slices that were late at the last measurement."""
 
     def tick(self, now_ms: int) -> None:
         """Advance the clock, and handle expired timeouts."""
@@ -98,11 +104,11 @@ class SliceWatcher:
         for record in self._shared.records.values():
             if record.join is not None and record.heard_ms <= late_ms:
                 waited_ms, cpu_ms = self.core_wait_ms(record.join), self.cpu_ms(record.join)
-                first = waited_ms + cpu_ms, cpu_ms + BUSY_TIMEOUTS * self._shared.lost_ms
-                former_ms, cap_ms = before.get(record.join, first)
-                total_ms = waited_ms + min(cpu_ms, cap_ms)
-                self._late[record.join] = total_ms, cap_ms
-                record.heard_ms = min(record.heard_ms + max(total_ms - former_ms, 0), late_ms)
+                cap_ms = cpu_ms + BUSY_TIMEOUTS * self._shared.lost_ms
+                former = before.get(record.join) or _Late(waited_ms + cpu_ms, cap_ms)
+                total_ms = waited_ms + min(cpu_ms, former.cpu_cap_ms)
+                self._late[record.join] = former._replace(runnable_ms=total_ms)
+                record.heard_ms = min(record.heard_ms + max(total_ms - former.runnable_ms, 0), late_ms)
 
     def is_timeout_near(self) -> bool:
         """Return whether a slice will count as dead within half a second, unless it sends a heartbeat."""
