@@ -5,9 +5,9 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: kittiwake-0-24-0
+  name: kittiwake-0-24-1
 spec:
   minAvailable: 3
   selector:
     matchLabels:
-      ray.io/cluster: kittiwake-0-24-0
+      ray.io/cluster: kittiwake-0-24-1
