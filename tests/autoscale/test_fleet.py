@@ -33,6 +33,12 @@ def test_a_steep_rise_gets_one_large_step(policy, shape):
     assert outcome.reconnects <= 1.5
 
 
+def test_a_steep_rise_gets_no_small_step_while_the_wait_of_the_publishers_is_not_reported_yet(monkeypatch):
+    fleet, waits = Fleet(), Demand._do_publishers_wait
+    monkeypatch.setattr(Demand, "_do_publishers_wait", lambda self: fleet.now_s > 14 and waits(self))
+    assert sizes_of(fleet.play("ramp", until_s=45)) == [1, 8]
+
+
 @both
 def test_a_backlog_that_drains_without_a_noticeable_wait_causes_no_further_step(policy, monkeypatch):
     waits = Demand._do_publishers_wait
