@@ -311,7 +311,7 @@ def test_what_pyarrow_cannot_put_together_is_left_alone(tmp_path: Path, monkeypa
 def test_an_exit_point_tolerates_a_segment_that_it_cannot_merge_and_so_does_its_successor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("actors.storage.output_writer.REST_S", 0.001)
+    monkeypatch.setattr("actors.storage.output_writer.IDLE_S", 0.001)
     monkeypatch.setattr("actors.storage.output_writer.TIDY_S", 0.0)
     place = tmp_path / "output"
     segments = written(LocalDisk(place), 20, 2).segments()
