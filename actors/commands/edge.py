@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import sys
 import time
@@ -101,7 +102,8 @@ def run_edge(
     options override it. KITTIWAKE_CONFIG is the default for FILE. SIGHUP applies a changed FILE, as `kittiwake reload`
     does.
 
-    When clients can connect, the broker's URL is printed to stdout.
+    When clients can connect, the broker's URL is printed to stdout. If the broker hangs for about a minute while its
+    disk works, it exits, so that a service manager restarts it.
     """
     from actors.commands.broker import check_directory, list_as_starting, placed, started_file
     from actors.edge.settings import load_edge_settings
@@ -136,6 +138,7 @@ async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
     from actors.commands.config_warnings import start_warnings
     from actors.commands.status import mqtt_line
     from actors.edge.broker import single_process_broker
+    from actors.edge.watchdog import exit_if_hung
     from actors.lifecycle.reloading import reloading
     from actors.lifecycle.service_files import ServiceFiles
     from actors.pipeline.supervisor import supervised_pipeline
@@ -161,6 +164,8 @@ async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
         for line in (ready, *mqtt_line(broker.mqtt_addresses, config), *access_warnings(config)):
             announce(line)
         notify_ready()
+        directories = [one for one in (config.directory, config.output_folder) if one is not None]
+        stack.callback(asyncio.create_task(exit_if_hung(directories)).cancel)
         await broker.serve_forever()
 
 

@@ -6,4 +6,5 @@ site          connects a running broker to its upstream
 settings      the keys of the configuration file that belong to the uplink
 privacy_file  reads the privacy rules, and again when the file changes
 control       the socket through which commands query a running uplink
+watchdog      ends an edge that hangs
 """

@@ -171,9 +171,14 @@ def drain_streams() -> None:
         relay.drain(time.monotonic() + DRAIN_S)
 
 
+def original_stderr() -> int:
+    """Return the descriptor of stderr without the relay, which needs the GIL."""
+    return _relays[STDERR].target if _relays and _relays[STDERR].target != CLOSED else STDERR
+
+
 def has_terminal() -> bool:
     """Return whether the original stderr is a terminal that is still open."""
-    return os.isatty(_relays[STDERR].target if _relays else STDERR)
+    return os.isatty(original_stderr())
 
 
 def are_guarded() -> bool:
