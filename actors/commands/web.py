@@ -9,7 +9,7 @@ import click
 from msgspec.structs import replace
 
 from actors.commands.choosing import chosen_config, given_config
-from actors.commands.failures import Interrupted
+from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import cluster_option
 from actors.commands.running import run
 from actors.process.streams import guard_streams
@@ -32,7 +32,8 @@ from cluster.errors import ConfigError
     help="HTTP port; overrides web.port. 0 picks a free port.",
 )
 @click.option("--dev", is_flag=True, help="Re-read the page's files on each reload, for development.")
-def web(config_path: str | None, url: str | None, port: int | None, dev: bool) -> None:
+@click.option("--print-key", is_flag=True, help="Serve nothing, and print the console's access key to stdout.")
+def web(config_path: str | None, url: str | None, port: int | None, dev: bool, print_key: bool) -> None:
     """Serve the web page until SIGINT (Ctrl-C) or SIGTERM, and print its address.
 
     `kittiwake up` already serves the page. Use this command on another machine, or for a cluster with `web: {enabled:
@@ -41,7 +42,14 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool) -
     \b
     kittiwake web --port 8080
     kittiwake web --url kittiwakes://broker.example --config portal.yaml
+    kittiwake web --print-key
     """
+    if print_key:
+        if url is not None:
+            raise click.UsageError("--print-key reads the data directory or the store, so it does not work with --url")
+        click.echo(_console_key(chosen_config(config_path)))
+        return
+
     from actors.clients.service_load import reporting_load
     from actors.clients.service_login import local_client, remote_client
     from actors.web.addresses import address_lines
@@ -76,3 +84,12 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool) -
             run(lambda _: serve(), fast=True)
         except Interrupted:
             click.echo("kittiwake: down", err=True)
+
+
+def _console_key(config: Config) -> str:
+    from actors.web.console.key import read_key
+
+    if (key := read_key(config)) is None:
+        place = config.directory if config.store.url is None else "the store"
+        raise CommandFailure(f"no console key can be read from {place}; `kittiwake up` or `kittiwake web` creates it")
+    return key

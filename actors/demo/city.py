@@ -9,6 +9,7 @@ import asyncio
 import itertools
 import os
 import shutil
+import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -77,10 +78,11 @@ async def go_on(
     grows: bool,
 ) -> None:
     """Replay the city after its first `skip` readings until cancelled. With `grows`, add a matcher meanwhile."""
+    from actors.web.addresses import console_address
     from actors.web.console.key import new_key
 
     show(f"\nthe replay continues, one hour per second: {page.url}{FIRST_VIEW}")
-    show(f"the cluster behind it: {page.url}cluster#{new_key(config)}\nCtrl-C ends it")
+    show(f"the cluster behind it: {console_address(page.url, new_key(config), sys.stdout)}\nCtrl-C ends it")
     growing = asyncio.create_task(_grow(broker.admin, config.layers.matchers + 1, page, show)) if grows else None
     try:
         await replay_for_ever(broker.endpoints[0], readings, skip)

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import sys
+from typing import TextIO
+
 from actors.clients.service_login import has_secret, has_users, login_hint
 from actors.web.console.key import new_key, read_key
 from cluster.config import Config
 
 
+def console_address(url: str, key: str, stream: TextIO) -> str:
+    """Return the console's address for printing. Only a terminal gets the key, because others may read a log."""
+    return f"{url}cluster#{key}" if stream.isatty() else f"{url}cluster (its key: kittiwake web --print-key)"
+
+
 def address_lines(config: Config, url: str, *, keep_key: bool = False) -> list[str]:
-    """Return the lines to print with the URLs of the map and the console.
+    """Return the lines for stderr with the URLs of the map and the console.
 
     A hint is added if the cluster has users but the map has no credentials. Generates a new console key, unless
     `keep_key` is set and a key exists.
     """
     key = (read_key(config) if keep_key else None) or new_key(config)
-    lines = [f"the map: {url}  the console: {url}cluster#{key}"]
+    lines = [f"the map: {url}  the console: {console_address(url, key, sys.stderr)}"]
     if config.web.login == "required":
         if not has_users(config):
             lines.append("the map needs a login (web.login), but the cluster has no users: kittiwake user add NAME")

@@ -28,7 +28,7 @@ from cluster.errors import ConnectionLostError
 from cluster.users.secrets import made_secret, stored_password, stored_secret
 from cluster.wire import frames
 from cluster.wire.codec import encode_frame
-from tests.support.processes import COMMAND, Up, eventually
+from tests.support.processes import COMMAND, Up, eventually, printed
 from tests.support.users.tokens import ISSUER, keys, public, token
 from tests.support.waiting import WAIT_LIMIT_S
 
@@ -119,8 +119,10 @@ def test_a_client_is_disconnected_when_its_token_expires(up: Up) -> None:
 
 def test_the_console_opens_with_the_printed_key_and_for_an_operator_of_the_directory(up: Up) -> None:
     async def story() -> None:
-        await eventually(lambda: "/cluster#" in up.stderr)
-        url, key = re.findall(r"(\S+/cluster)#(\S+)", up.stderr)[0]
+        await eventually(lambda: "the console: " in up.stderr)
+        url = re.findall(r"the console: (\S+)", up.stderr)[0]
+        key = printed([*COMMAND, "web", "--print-key", "--config", str(up.config_path)]).strip()
+        assert key not in up.stderr
         device = connect(up.endpoints[0], user="device", password=SECRET, connect_timeout_s=WAIT_LIMIT_S)
         async with aiohttp.ClientSession() as http, device:
 

@@ -17,7 +17,7 @@ import pytest
 from bench.common.process import free_ports
 from cluster.client import connect
 from cluster.errors import KittiwakeError
-from tests.support import manual, processes
+from tests.support import manual, processes, terminal
 from tests.support.outside import needs_programs
 from tests.support.processes import Up, printed
 from tests.support.releases import RELEASED, RELEASES, RUN_SCRIPT, check_out
@@ -73,7 +73,14 @@ def test_the_program_of_a_release_works(release, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
-def test_the_commands_of_a_release_work(release, tmp_path):
+def test_the_commands_of_a_release_work(release, tmp_path, tmp_path_factory, monkeypatch):
+    if release == "fff9232":  # it reads the console's key from the stderr of `up`, which must now be a terminal
+        command = tmp_path_factory.mktemp("bin") / "kittiwake"
+        in_terminal = f'"{sys.executable}" -P "{terminal.__file__}"'
+        real = f'"{processes.COMMAND[0]}" "$@"'
+        command.write_text(f'#!/bin/sh\n[ "$1" = up ] && exec {in_terminal} {real}\nexec {real}\n')
+        command.chmod(0o700)
+        monkeypatch.setenv("PATH", str(command.parent), prepend=os.pathsep)
     assert verdict(RELEASED / release / "commands.sh", tmp_path, free_ports(2)).startswith("released:")
 
 

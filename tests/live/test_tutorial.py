@@ -33,8 +33,9 @@ def tutorial_block(word):
 
 
 def wait_for_console(reader, screen, text):
-    """Request a screen's data with the address and the key that the broker has printed, until it contains the text."""
-    address, key = re.search(r"the console: (\S+)#(\S+)", reader.broker.messages()).groups()
+    """Request a screen's data with the address that the broker has printed, until it contains the text."""
+    address = re.search(r"the console: (\S+)", reader.broker.messages())[1]
+    (key,) = reader.run("kittiwake web --print-key")  # the test's broker has no terminal
     request = f"curl -H 'X-Kittiwake-Token: {key}' -H 'Content-Type: application/json' -d {{}} {address}/{screen}"
     wait_for(lambda: text in "".join(reader.run(request)), lambda: reader.run(request))
 

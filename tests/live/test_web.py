@@ -218,7 +218,7 @@ def test_the_demo_goes_on_in_the_browser_and_grows_until_it_is_interrupted(tmp_p
             staying_demo("--limit", 2000, "--config", tmp_path / "demo.yaml") as demo,
             opened(browser, await demo.url(), reduced_motion="reduce") as page,
         ):
-            await demo.said(r"the cluster behind it: \S+/cluster#\S+")
+            await demo.said(r"the cluster behind it: \S+/cluster \(its key")
             await expect(page.locator(".row")).to_have_count(24)
             await expect(page.locator(".status")).to_contain_text("replay")
             await demo.said("now with 2 matchers")

@@ -18,7 +18,9 @@ import yaml
 from deltalake import DeltaTable
 from pyspark.sql import functions as F
 
+from actors.web.console.key import read_key
 from bench.common.brokers import command_process
+from cluster.config import load_config
 from cluster.spark import read_table
 from tests.support import manual
 from tests.support.output.pipeline_oracle import eventually
@@ -52,7 +54,8 @@ def test_the_table_the_chart_spark_and_pandas_agree(spark, tmp_path, monkeypatch
     (settings,), snippets = manual.blocks(steps, "yaml"), manual.blocks(steps, "python")
 
     def chart():
-        address, key = re.search(r"the console: (\S+)#(\S+)", (tmp_path / "stderr").read_text()).groups()
+        address = re.search(r"the console: (\S+)", (tmp_path / "stderr").read_text())[1]
+        key = read_key(load_config(tmp_path / "config.yaml"))
         body = json.dumps({"device": "Retiro", "names": ["no2"], "period": [min(expected), max(expected)]})
         headers = {"X-Kittiwake-Token": key, "Content-Type": "application/json"}
         try:

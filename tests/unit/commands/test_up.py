@@ -20,7 +20,8 @@ import actors.web.addresses
 import actors.web.child
 from actors.commands import broker as module
 from actors.commands.broker import Incidents
-from cluster.config import Config
+from actors.web.console.key import new_key
+from cluster.config import Config, load_config
 from cluster.errors import KittiwakeError
 from tests.support.clients.cli import LOST, STATUS, interrupt, kittiwake
 
@@ -92,7 +93,7 @@ def test_it_prints_bare_addresses_for_scripts_and_sentences_for_people(launched:
         "WARNING kittiwake: loading matcher 0",
         "ready on kittiwake://127.0.0.1:7400,127.0.0.1:7401 after 0 s, data in ~/.local/state/kittiwake/local; "
         "Ctrl-C ends it",
-        f"the map: {PAGE}  the console: {PAGE}cluster#KEY",
+        f"the map: {PAGE}  the console: {PAGE}cluster (its key: kittiwake web --print-key)",
         "open to all users of this machine; kittiwake user add closes it",
         "try, in another terminal:  kittiwake sub          everything, as it comes",
         "                           kittiwake replay demo  a made-up city, an hour a second",
@@ -100,6 +101,23 @@ def test_it_prints_bare_addresses_for_scripts_and_sentences_for_people(launched:
         "INFO kittiwake: down",
     ]
     assert launched.left == 1
+
+
+def test_only_a_terminal_gets_the_key_of_the_console(launched: Launched, monkeypatch: pytest.MonkeyPatch) -> None:
+    outer, inner = os.openpty()
+    with open(outer, "rb"), open(inner, "w") as terminal, monkeypatch.context() as patch:
+        patch.setattr("sys.stderr", terminal)
+        assert actors.web.addresses.address_lines(Config(), PAGE)[0].endswith(f"{PAGE}cluster#KEY")
+
+
+def test_a_command_prints_the_key_and_creates_none(tmp_path: Path) -> None:
+    (path := tmp_path / "mine.yaml").write_text("data_directory: data\n")
+    words = "web", "--print-key", "--config", str(path)
+    missing = kittiwake(*words)
+    assert (missing.exit_code, missing.stdout, "no console key" in missing.stderr) == (1, "", True)
+    key = new_key(load_config(path))
+    assert kittiwake(*words).stdout == f"{key}\n"
+    assert kittiwake(*words, "--url", ENDPOINTS[0]).exit_code == 2
 
 
 def test_the_hints_name_the_cluster_where_others_run(launched: Launched, monkeypatch: pytest.MonkeyPatch) -> None:

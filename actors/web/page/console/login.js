@@ -45,8 +45,8 @@ export function loginView(proceed) {
       : nothing}
     <form class="stack" method="post" @submit=${useKey}>
       <p class="muted">
-        ${users ? "An operator can also open" : "Open"} the link that <code>kittiwake up</code> has printed. Its key is also in the file
-        <code>console.key</code> in the data directory.
+        ${users ? "An operator can also open" : "Open"} the link that <code>kittiwake up</code> has printed in a terminal, or enter the key that
+        <code>kittiwake web --print-key</code> prints.
       </p>
       <label>Key <input name="key" type="password" autocomplete="off" required></label>
       <button class=${users ? "" : "primary"}>Open with the key</button>
