@@ -27,9 +27,9 @@ from actors.listener.socket_state import input_counts
 from actors.runtime.node import waited_for_core_ns
 from actors.runtime.shell import Shell
 from cluster.health.verdict import LATE_S, STARVED_GAUGE, WAIT_GAUGE
-from cluster.messages import DATA_LAYERS
+from cluster.membership.member import SliceMember
+from cluster.messages import COORDINATOR_PEER
 from cluster.messages.reports import ReadingsWait
-from cluster.metrics.measures import Measures
 
 if TYPE_CHECKING:
     from cluster.connection_point.machine import ConnectionPoint
@@ -45,9 +45,10 @@ SAMPLED_SOCKETS = 32
 class QueueAges:
     """The marks of one slice. `point` is its state machine, if it is a connection point."""
 
-    def __init__(self, shell: Shell, measures: Measures, point: ConnectionPoint | None, heartbeat_ms: int) -> None:
+    def __init__(self, shell: Shell, role: SliceMember, point: ConnectionPoint | None, heartbeat_ms: int) -> None:
         self._shell = shell
-        self._measures = measures
+        assert role.measures is not None
+        self._role, self._measures = role, role.measures
         self._point = point
         self._heartbeat_ms = heartbeat_ms
         self._marks: dict[object, deque[tuple[Any, int]]] = {}  # by queue, (mark, time) from oldest to newest
@@ -73,8 +74,9 @@ class QueueAges:
             lanes_ms = max(ages.values())
             ages |= self._of_clients(self._point)
             ages["sockets"] = max(ages.get("sockets", 0), polling_ms)
-            # The coordinator's notice about these waits would be unread for just as long.
-            wait = ReadingsWait(lanes_ms + ages["sockets"], ages["sockets"])
+            # The coordinator's notice about these waits would be unread for just as long, or it is away.
+            unread_ms = max(ages["sockets"], ages["sessions"], self._of_coordinator())
+            wait = ReadingsWait(max(lanes_ms + ages["sockets"], unread_ms), unread_ms)
             self._point.parts.rule_runner.allowance.update(wait, is_own=True)
         gauges = {f"{WAIT_GAUGE}:{place}": age_ms for place, age_ms in ages.items() if age_ms >= REPORTED_MS}
         if gauges:
@@ -109,7 +111,8 @@ class QueueAges:
     def _of_lanes(self, polling_ms: int) -> dict[str, int]:
         lanes, ages = self._shell.lanes, {"input": polling_ms}
         for link in lanes.links.values():
-            if link.peer.layer in DATA_LAYERS and (held := link.lane.held):
+            # A lane to a slice that has left the view can outlive it, and is never acknowledged.
+            if (held := link.lane.held) and self._role.is_member(link.peer, link.identity.incarnation):
                 receiver = ":".join(map(str, link.identity))
                 # An acknowledgement that this process has not read is not the receiver's fault.
                 ages[receiver] = self._age_ms(receiver, held[-1], partial(le, held[0])) - polling_ms
@@ -117,6 +120,13 @@ class QueueAges:
             queued = set(map(id, events))
             ages["input"] = max(polling_ms, self._age_ms("input", events[-1], lambda event: id(event) in queued))
         return ages
+
+    def _of_coordinator(self) -> int:
+        """Return how long the heartbeats have been unacknowledged. Meanwhile, no wait elsewhere would become known."""
+        link = self._shell.lanes.links.get(COORDINATOR_PEER)
+        if link is None or not (held := link.lane.held):
+            return 0
+        return self._age_ms(link.identity, held[-1], partial(le, held[0]))
 
     def _of_clients(self, point: ConnectionPoint) -> dict[str, int]:
         clients, elapsed_ms = self._shell.clients, self._now_ms - self._former_ms
@@ -127,6 +137,8 @@ class QueueAges:
         ages = {"process": self._stall_ms if clients.sockets else 0, "sessions": 0}
         if writes := point.waits.writes:
             ages["sessions"] = self._age_ms("sessions", writes[-1][0], partial(le, writes[0][0]))
+        if point.parts.availability.is_cut_off:  # it admits no client until the store answers
+            ages["sessions"] = max(ages["sessions"], self._age_ms("fence", None, lambda _: True))
         is_slow = self._pace in ("slow", "starved")
         if is_slow or clients.gathering.pace is Pace.SATURATED:
             ages["sockets"] = self._of_sockets(point)

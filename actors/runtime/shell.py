@@ -75,6 +75,7 @@ from cluster.messages import (
     PassClient,
     PauseClient,
     Persist,
+    ReadingsWait,
     ReadOutput,
     ReadPast,
     RestAccepting,
@@ -140,7 +141,7 @@ class Handler(Protocol):
 def _needs_no_disk(instruction: Instruction) -> bool:
     return isinstance(instruction, Send) and isinstance(
         instruction.message,
-        Status | Answer | Explain | ListClients | ListUnreadPayloads | ListUsage | DisconnectClients,
+        Status | Answer | Explain | ListClients | ListUnreadPayloads | ListUsage | DisconnectClients | ReadingsWait,
     )
 
 

@@ -127,9 +127,9 @@ class Clocked:
             self._machine.process = {**(self._machine.process or {}), **event.gauges()}
         if isinstance(event, Tick):
             tick = event._replace(now_ms=event.now_ms - self._behind_ms)
-            self._timer_ms = tick.now_ms
+            elapsed_ms, self._timer_ms = max(tick.now_ms - self._timer_ms, 0), tick.now_ms
             self.ticked()
-            return [] if self.waiting.cause else self._machine.handle(tick)
+            return self._machine.health.waits.paused(elapsed_ms) if self.waiting.cause else self._machine.handle(tick)
         if self.waiting.cause or type(event.message if isinstance(event, Received) else event) in UNTIMED:
             return self._machine.handle(event)
         now_ms = time.monotonic_ns() // 1_000_000 - self._behind_ms
@@ -349,7 +349,7 @@ async def start_role(
     sdk_address, mqtt_address = own
     join = Join(incarnation, host, lane_port, sdk_address, os.getpid(), metrics_address, mqtt_address, *shared)
     role = SliceMember(peer, join, machine, config, measures)
-    _extend_heartbeats(role, shell, measures, point, config)
+    _extend_heartbeats(role, shell, point, config)
     shell.handler = role
     if may_idle(config):
         shell.idling = Idling(SLICE_TICK_S, getattr(machine, "needs_ticks", lambda: False))
@@ -365,11 +365,9 @@ async def start_role(
     return shell, role, join.client_address
 
 
-def _extend_heartbeats(
-    role: SliceMember, shell: Shell, measures: Measures, point: ConnectionPoint | None, config: Config
-) -> None:
+def _extend_heartbeats(role: SliceMember, shell: Shell, point: ConnectionPoint | None, config: Config) -> None:
     """Make a slice report its waits, its closed TLS ports, and the unusable files on its machine."""
-    ages, files = QueueAges(shell, measures, point, config.timing.role_heartbeat_ms), None
+    ages, files = QueueAges(shell, role, point, config.timing.role_heartbeat_ms), None
     if config.ray.address is not None:  # on one machine, the coordinator sees the same files
         # A reload can give the ports other files, and only connection points learn of it.
         files = FileWatch(lambda: slice_files(point.reloading.config if point else config, with_ports=bool(point)))

@@ -167,6 +167,11 @@ class SliceMember:
                 return [*out, Send(COORDINATOR_PEER, Left())]
         return out
 
+    def is_member(self, peer: Peer, incarnation: int) -> bool:
+        """Return whether this incarnation of a slice is in the current or the next view."""
+        members = (view.member(peer) for view in (self._view, self._next) if view is not None)
+        return any(one is not None and one.incarnation == incarnation for one in members)
+
     def gauges(self) -> dict[str, int]:
         return self.machine.gauges() | {"view_epoch": 0 if self._view is None else self._view.epoch}
 

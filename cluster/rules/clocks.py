@@ -60,7 +60,7 @@ class KeyClock(msgspec.Struct, array_like=True, gc=False):
     suspect: tuple[int, int] | None = None
     """The first reading in the current run of implausible timestamps: (uncorrected timestamp, arrival in rule time)."""
     gap: tuple[int, int] | None = None
-    """(start, length) of a gap in the readings that was caused by an outage or a clock jump."""
+    """(start, length) of a gap in the readings that was caused by an outage, a wait or a clock jump."""
     interval_us: int = 0
     intervals: int = 0
     """How many of the latest readings in a row were about `interval_us` apart."""

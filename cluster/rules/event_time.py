@@ -72,6 +72,7 @@ class EventTime:
         self._table = table
         self._rule = table.rule
         self._late_us = parsed.late or 0
+        self._silent_us = parsed.silent or 0
         self._reach_us = reach_us(parsed)  # how far out of order a reading may be and still be used
         self._is_ordered = parsed.ordered  # whether readings must wait for the watermark, even urgent ones
         self._is_periodic = self._rule.period_end(0) != NEVER and self._rule.by_clock  # reports on fixed periods
@@ -93,7 +94,15 @@ class EventTime:
     # Readings ------------------------------------------------------------------------------------------------------
 
     def take(
-        self, key: Key, arrival: RuleInput, attributes: dict[str, Any], now_us: int, wall_us: int, *, is_usable: bool
+        self,
+        key: Key,
+        arrival: RuleInput,
+        attributes: dict[str, Any],
+        now_us: int,
+        wall_us: int,
+        waited_us: int,
+        *,
+        is_usable: bool,
     ) -> list[RuleResult]:
         """Process or buffer a reading that arrives at the rule time `now_us`, and return the results."""
         stamp_us = timestamp_us(attributes.get(self._attribute))
@@ -112,7 +121,10 @@ class EventTime:
         if at_us is None:
             self._note_sign_of_life(key, clock, arrival, now_us)
         else:
+            former_us, is_watched = clock.newest_us, self._silent_us and clock.origin == OWN
             results += self._update_clock(key, clock, at_us, arrival, now_us, wall_us)
+            if waited_us and is_watched and clock.gap is None and 0 <= at_us - former_us - self._silent_us <= waited_us:
+                clock.gap = former_us, at_us - former_us  # the device may have waited for the broker
             results += self._buffer_or_apply(key, clock, at_us, arrival, attributes, now_us, is_usable)
         self._track_clock(key)
         return results

@@ -21,6 +21,7 @@ from cluster.client.core.notification import Notification
 from cluster.client.core.protocol import ClientProtocol, Durable, Ended, Moving, Opened, Outcome, Restored
 from cluster.client.core.requests import Request
 from cluster.connection_point.journal import SaveWatermarks
+from cluster.connection_point.rules.wait_allowance import ALLOWANCE_MS_MAX
 from cluster.messages import CONNECTION_POINT, Peer
 from cluster.wire.codec import FrameReader
 from tests.sim.client import NEVER, require
@@ -309,9 +310,8 @@ class Listeners:
 
     def _has_allowance(self) -> bool:
         assembly = self.world.assembly
-        return any(
-            assembly.roles[peer].machine.parts.rule_runner.allowance.length_us for peer in assembly.connection_points()
-        )
+        runners = (assembly.roles[peer].machine.parts.rule_runner for peer in assembly.connection_points())
+        return any(one.allowance.length_us(1000 * ALLOWANCE_MS_MAX) for one in runners)  # that of the longest `silent`
 
     def check_rest(self) -> None:
         """Check the listeners' results once everything is delivered and due. Raises Violation."""

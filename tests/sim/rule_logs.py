@@ -276,7 +276,7 @@ class RuleLogs:
             before, clock_us = rule_runner._counters["told"], rule_runner.clock_us
             tick(rule_runner)
             membership, now_us = rule_runner._membership, rule_runner._clock.time_us
-            held_us = max(clock_us, now_us - rule_runner.allowance.length_us)
+            held_us = max(clock_us, now_us - rule_runner.allowance.length_us())
             require(rule_runner.clock_us <= held_us, "the rules' clock has passed readings that wait")
             if membership.view is not None and not membership.recovering:
                 self.rejoining_us += now_us - self._restarted_us.pop(rule_runner, now_us)

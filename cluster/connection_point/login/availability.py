@@ -20,7 +20,7 @@ class Availability:
     def __init__(self, out: Output, login: Login) -> None:
         self._out = out
         self._login = login
-        self.may_serve = self._is_cut_off = False
+        self.may_serve = self.is_cut_off = False
         self._sent: ServeClients | SuspendClients | None = None
 
     def serve(self) -> None:
@@ -30,13 +30,13 @@ class Availability:
 
     def set_cut_off(self, is_cut_off: bool) -> None:
         """Record whether this connection point has lost contact with the cluster, and may have been replaced."""
-        self._is_cut_off = is_cut_off
+        self.is_cut_off = is_cut_off
         self.update()
 
     def update(self) -> None:
         """Open or close the ports if the state has changed."""
         wanted: ServeClients | SuspendClients | None = ServeClients() if self.may_serve else None
-        if self._login.is_shared and self._is_cut_off:
+        if self._login.is_shared and self.is_cut_off:
             wanted = SuspendClients("cut off")
         elif self._login.is_shared and self._login.is_closed:
             wanted = SuspendClients("leaving")

@@ -7,7 +7,7 @@ the triggering reading.
 All rules share a clock that lags wall-clock time by `folding.grace_ms`, so that in-flight readings still count. The
 clock stops during a recovery, and for one grace period after it. Timers do not fire while a client's queue is full;
 those results are delivered later with their original times. When the wall clock is set, every rule is compensated.
-The clock lags further while readings wait inside the broker (`wait_allowance.py`).
+The clock lags further while readings wait inside the broker, and for `silent` a while longer (`wait_allowance.py`).
 
 In the code, `_clock.time_us` is the wall clock, and `clock_us` the rules' clock. The monotonic `_clock.now_ms` reveals
 when the wall clock is set. An *outage* lasts from the last heartbeat on disk until readings can arrive after a restart.
@@ -551,7 +551,7 @@ class RuleRunner:
                 running_rule.skips.add("private", REASONS["private"])
                 results = []
             else:
-                waited_us = self.allowance.length_us and self.allowance.excused_us(running_rule.parsed.silent or 0)
+                waited_us = self.allowance.excused_us(running_rule.parsed.silent or 0)
                 results = running_rule.take(arrival, attributes, now_us, waited_us)
         except RefusedError as error:
             subscription.end({"code": error.code, "reason": error.reason, "limit": error.limit})
@@ -608,7 +608,7 @@ class RuleRunner:
 
     def tick(self) -> None:
         self.notices.tick()
-        self.allowance.tick()
+        self.allowance.tick(is_recovering=self._membership.recovering)
         self._follow_wall_clock()
         if self._membership.recovering or self._membership.view is None:
             self._stopped_until_us = self._clock.time_us + self.grace_us
@@ -618,9 +618,14 @@ class RuleRunner:
             self.store.heartbeat(self._clock.time_us)
         if self._clock.time_us < self._stopped_until_us:
             return
-        self.clock_us = max(self.clock_us, self._clock.time_us - max(self.grace_us, self.allowance.length_us))
+        self.clock_us = max(self.clock_us, self._clock.time_us - max(self.grace_us, self.allowance.length_us()))
         self._fire_timers()
         self.forwarders.tick()
+
+    def _clock_of(self, rule: RunningRule) -> int:
+        """Return `clock_us`, or an earlier time while a rule with `silent` waits for devices that were held back."""
+        lag_us = self.allowance.length_us(rule.parsed.silent or 0)
+        return min(self.clock_us, self._clock.time_us - lag_us) if lag_us else self.clock_us
 
     def _fire_timers(self) -> None:
         to_reschedule = []  # only after the loop, which would otherwise pop a timer that is still due for ever
@@ -633,11 +638,13 @@ class RuleRunner:
             to_reschedule.append(subscription)
             if _is_behind(subscription):
                 continue  # `rule_past.py` fires its timers
+            if due_us > (clock_us := self._clock_of(rule)):
+                continue
             if _may_emit(subscription):
                 self.store.changed(subscription)
-                results = rule.advance(self.clock_us, TIMERS_PER_TICK)
+                results = rule.advance(clock_us, TIMERS_PER_TICK)
                 if results:
-                    self.push(subscription.session, subscription.number, results, has_more=rule.due_us <= self.clock_us)
+                    self.push(subscription.session, subscription.number, results, has_more=rule.due_us <= clock_us)
             else:
                 rule.pause_idle_keys(self._clock.time_us)
         for subscription in to_reschedule:
@@ -654,7 +661,7 @@ class RuleRunner:
         if rule is None or _is_behind(subscription) or is_migrating(subscription) or not _may_emit(subscription):
             return
         self.store.changed(subscription)
-        until_us = min(progress.until_us - self.grace_us, self.clock_us)
+        until_us = min(progress.until_us - self.grace_us, self._clock_of(rule))
         if results := rule.confirm(progress.publisher, until_us, is_assumed=progress.is_assumed):
             self.push(subscription.session, subscription.number, results)
         self.schedule(subscription)

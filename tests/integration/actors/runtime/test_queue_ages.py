@@ -11,12 +11,27 @@ import pytest
 from actors.listener.gathering import Pace
 from actors.listener.socket_state import input_counts
 from actors.runtime import queue_ages
+from actors.runtime.lanes import PeerLink
 from actors.runtime.local_lanes import DirectLink
 from actors.runtime.queue_ages import QueueAges
+from actors.runtime.transport import Identity
 from cluster.client import connect
 from cluster.config import Flow, OutputSettings
 from cluster.coordinator import waits
-from cluster.messages import ACCESS_POINT, CONNECTION_POINT, EXIT_POINT, MATCHER, Peer, Stored, Tick
+from cluster.messages import (
+    ACCESS_POINT,
+    CONNECTION_POINT,
+    COORDINATOR_PEER,
+    EXIT_POINT,
+    MATCHER,
+    STORE_UNAVAILABLE,
+    Heartbeat,
+    Peer,
+    Persist,
+    Stored,
+    Tick,
+    WritesWait,
+)
 from tests.support.brokers.shells import sockets
 from tests.support.conversation import conversation
 from tests.support.waiting import until
@@ -27,13 +42,17 @@ CP, AP, M, EP = (Peer(layer, 0) for layer in (CONNECTION_POINT, ACCESS_POINT, MA
 def places(cluster, peer, *, step_ms=250, between=lambda: None, is_polling=True):
     """Return where a slice would report waits, if nothing moved for 60 heartbeats."""
     role = cluster.roles[peer]
-    ages = QueueAges(cluster.shells[peer], role.measures, role.machine if peer == CP else None, 250)
+    ages = QueueAges(cluster.shells[peer], role, role.machine if peer == CP else None, 250)
     if is_polling:  # the event loop cannot run during these heartbeats
         ages._of_event_loop = lambda: 0
     for beat in range(1, 61):
         between()
         gauges = ages.gauges(beat * step_ms, role.machine.gauges())
     return {key.split(":")[1] for key in gauges if ":" in key}
+
+
+def held_us(cluster):
+    return cluster.roles[CP].machine.parts.rule_runner.allowance.length_us()
 
 
 @conversation
@@ -77,6 +96,7 @@ async def test_a_write_that_does_not_complete(tmp_path, peer, place, gauge):
         publishing = asyncio.create_task(client.publish({"n": 1}, ack="stored"))
         await until(lambda: held and cluster.gauge(peer.layer, gauge))
         assert place in places(cluster, peer)
+        await until(lambda: held_us(cluster))
         shell.handle = handle
         shell.dispatch(held[-1])
         await publishing
@@ -130,12 +150,55 @@ async def test_a_long_turn_holds_the_rules_without_the_coordinator_and_blames_no
         await client.publish({"n": 1})
         assert places(cluster, CP, is_polling=False) == {"input", "sockets"}
         allowance = cluster.roles[CP].machine.parts.rule_runner.allowance
-        assert allowance.length_us > 14_000_000
+        assert allowance.length_us() > 14_000_000
 
 
 @conversation
 async def test_a_stall_is_repeated_until_the_coordinator_has_seen_it():
     async with sockets() as cluster, connect(cluster.doors[0]):
-        ages = QueueAges(cluster.shells[CP], cluster.roles[CP].measures, cluster.roles[CP].machine, 250)
+        ages = QueueAges(cluster.shells[CP], cluster.roles[CP], cluster.roles[CP].machine, 250)
         stalls = [ages.gauges(now_ms, {}).get("waiting_ms:process") for now_ms in (750, *range(61_000, 62_001, 250))]
         assert stalls == [None, *[60_000] * 4, None]
+
+
+@conversation
+async def test_a_lane_to_a_slice_that_has_left_holds_no_timer():
+    async with sockets() as cluster:
+        former = PeerLink(Identity(EXIT_POINT, 1, 1), None, 0)  # the notice of its end was lost with a coordinator
+        former.lane.send(b"never acknowledged")
+        lanes = cluster.shells[CP].lanes
+        lanes.links[former.peer] = former
+        await until(lambda: not any(link.lane.held for link in lanes.links.values() if link is not former))
+        assert not places(cluster, CP)
+        assert held_us(cluster) < 14_000_000
+
+
+@conversation
+async def test_timers_wait_while_the_coordinator_cannot_report_waits():
+    async with sockets() as cluster:
+        lane = cluster.shells[COORDINATOR_PEER].lanes.links[CP].protocol
+        lane.pause()
+        cluster.shells[CP].lanes.send(COORDINATOR_PEER, Heartbeat({}))
+        assert not places(cluster, CP)
+        assert held_us(cluster) > 14_000_000
+
+
+@conversation
+async def test_timers_wait_while_the_fence_is_closed():
+    async with sockets() as cluster:
+        cluster.roles[CP].machine.parts.availability.set_cut_off(True)
+        assert "sessions" in places(cluster, CP)
+        assert held_us(cluster) > 14_000_000
+
+
+@conversation
+async def test_timers_wait_while_the_coordinator_waits_for_its_store():
+    async with sockets() as cluster:
+        shell, writing = cluster.shells[COORDINATOR_PEER], asyncio.get_running_loop().create_future()
+        cluster.persist = lambda *_: writing
+        shell.perform([Persist(b"", None)])  # most later instructions wait for it
+        shell.dispatch(WritesWait(STORE_UNAVAILABLE))
+        await until(lambda: held_us(cluster))
+        writing.set_result(None)
+        shell.dispatch(WritesWait(""))
+        await until(lambda: not held_us(cluster))

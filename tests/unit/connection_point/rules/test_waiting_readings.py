@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from cluster.config import Config, FoldingSettings, Layers, Timing
 from cluster.connection_point.rules import wait_allowance
-from cluster.messages import ACCESS_POINT, CONNECTION_POINT, COORDINATOR_PEER, MATCHER, Peer
+from cluster.connection_point.state.clock import Clock
+from cluster.messages import ACCESS_POINT, CONNECTION_POINT, COORDINATOR_PEER, MATCHER, Peer, ReadingsWait
 from cluster.testing import LocalCluster
 from tests.support.cluster.faults import stalled_lane
 from tests.support.conversation import simulated
@@ -87,3 +88,41 @@ async def test_a_full_reorder_buffer_does_not_fire_the_timers_of_waiting_keys():
             await asyncio.sleep(1)
         await client.publish(reading("waiting"))
         assert await anext(one.attributes["k"] async for one in results if one.what == "silent") == "busy"
+
+
+@pytest.mark.parametrize("options", ["", "ordered", "at t", "at t late 20s"])
+@simulated
+async def test_a_device_that_waits_for_its_acknowledgement_has_time_for_its_next_reading(options):
+    async def report(device):
+        for _ in range(3):
+            await device.publish(reading("alive"))
+            await asyncio.sleep(5)
+        await device.publish(reading("alive"))
+        return time.time()
+
+    async with LocalCluster(config=CONFIG) as cluster, cluster.connect() as client, cluster.connect() as device:
+        results = await client.subscribe(f"n >= 0 then silent 6s per k {options}")
+        await device.publish(reading("dead"))
+        with stalled_lane(cluster, STUCK, COORDINATOR_PEER), stalled_lane(cluster, Peer(ACCESS_POINT, 0), STUCK):
+            reporting = asyncio.create_task(report(device))
+            await asyncio.sleep(40)
+        ended_s, first = time.time(), await anext(results)
+        assert (first.what, first.attributes["k"], ended_s - first.at) == ("silent", "dead", pytest.approx(34, abs=0.2))
+        assert time.time() - ended_s < 6 + 3  # in simulated time
+        last_s, second = await reporting, await anext(results)
+        assert (second.what, second.at - last_s) == ("silent", pytest.approx(6, abs=0.2))
+
+
+def test_a_recovery_continues_a_wait_whose_beginning_only_the_former_coordinator_knew():
+    clock = Clock(now_ms=100_000)
+    allowance = wait_allowance.WaitAllowance(clock)
+    allowance.update(ReadingsWait(5000, 5000), is_own=True)
+    for clock.now_ms in range(101_000, 131_000, 1000):
+        allowance.tick(is_recovering=True)
+    assert allowance.excused_us(3_000_000) > 35_000_000
+    clock.now_ms += 3000
+    allowance.tick(is_recovering=False)
+    assert (allowance.length_us(), allowance.length_us(3_000_000) > 0) == (0, True)
+    clock.now_ms += 3000
+    allowance.tick(is_recovering=False)
+    assert not allowance.length_us(3_000_000)
