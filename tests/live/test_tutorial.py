@@ -51,7 +51,7 @@ def tutorial(reader, text):
     reading, alarms, (webhook,) = (parsed(block.splitlines()) for block in blocks(text, "json"))
     reader.start_broker(up)
     for line in blocks(text, "text")[0].splitlines():
-        reader.broker.wait_until_it_prints(reader.with_ports(line.removesuffix("KEY")))
+        reader.broker.wait_until_it_prints(reader.with_ports(line.removesuffix("#KEY")))
     reader.run(device)
 
     subscriber = reader.subscribe(subscribe)
