@@ -26,12 +26,12 @@ from actors.storage.waiting import StoreWait
 from actors.supervision.remote_standby import RemoteStandby
 from actors.supervision.succession import STOP, StandbyActors
 from cluster.config import Config
-from cluster.coordinator.lease import EXPIRY_MS, READ_MS, RENEW_MS, Lease, LeaseWatch
+from cluster.coordinator.lease import HANDOVER_MS, READ_MS, RENEW_MS, Lease, LeaseWatch, expiry_ms
 from cluster.errors import KittiwakeError
 from cluster.messages import COORDINATOR_PEER, OPERATOR
 
-FIRST_EXPIRY_MS = EXPIRY_MS + 2000
-"""The expiry time for a cluster that is starting. It is longer, so that a running cluster's standby comes first."""
+FIRST_DELAY_MS = 2000
+"""How much longer the expiry time is for a cluster that is starting, so that a running one's standby comes first."""
 END_S = 5.0
 """How long a stopping cluster waits for each of its last writes to the store."""
 PREDECESSOR_S = 30.0
@@ -96,11 +96,12 @@ class LeaseSuccession:
         deadline = time.monotonic() + PREDECESSOR_S
         first = await self._calls.submit(read)
         # A lease that changes, and whose cluster is not stopping, shows that another cluster is alive.
-        if not await self._compete(read, LeaseWatch(FIRST_EXPIRY_MS), lambda one: one == first or is_ending(one)):
+        watch = LeaseWatch(expiry_ms(self._config.timing.machine_lost_ms) + FIRST_DELAY_MS)
+        if not await self._compete(read, watch, lambda one: one == first or is_ending(one)):
             raise KittiwakeError(f"another cluster named {self._config.name!r} is running on this store")
 
     async def follow(self, prepare: Callable[[], Awaitable[None]]) -> bool:
-        watch = LeaseWatch(EXPIRY_MS)
+        watch = LeaseWatch(expiry_ms(self._config.timing.machine_lost_ms), HANDOVER_MS)
         probes: dict[int, asyncio.Task[None]] = {}  # by term: the task that waits for the holder's exit
 
         async def probe(lease: Lease) -> None:

@@ -3,8 +3,8 @@
 The holder raises the lease's counter every RENEW_MS. A standby reads the lease every READ_MS, and takes it by
 compare-and-set on (term, counter), with the term raised by one, in any of these cases:
 
-    expired     the lease was unchanged for EXPIRY_MS of successful reads
-    released    the holder gave it up
+    expired     the lease was unchanged for `expiry_ms` of successful reads
+    released    the holder gave it up; a standby waits HANDOVER_MS, so that one which sees the holder exit comes first
     exited      the holder's machine reported that the process is gone
 
 Each process measures time only on its own clock. Safety does not depend on timing at all: the store refuses the writes
@@ -18,11 +18,19 @@ from typing import NamedTuple
 RENEW_MS = 1000
 READ_MS = 250
 EXPIRY_MS = 5000
+"""The expiry time with the default `timing.machine_lost_ms`, and the least."""
+HANDOVER_MS = 1000
+"""A standby that is cut off from the holder is the worst successor, because it may be cut off from all machines."""
 GAP_MS = 1000
 """The most that the time between two reads counts towards expiry.
 
 A longer gap means that the store or the reader stalled, and the holder may have been unable to renew as well.
 """
+
+
+def expiry_ms(machine_lost_ms: int) -> int:
+    """Return the expiry time. Whoever allows machines a longer silence expects the same of the coordinator's."""
+    return max(EXPIRY_MS, machine_lost_ms + EXPIRY_MS // 2)
 
 
 class Lease(NamedTuple):
@@ -48,8 +56,9 @@ class Lease(NamedTuple):
 class LeaseWatch:
     """Follows one process's reads of the lease, and decides when that process may try to take it."""
 
-    def __init__(self, expiry_ms: int = EXPIRY_MS) -> None:
+    def __init__(self, expiry_ms: int = EXPIRY_MS, handover_ms: int = 0) -> None:
         self._expiry_ms = expiry_ms
+        self._handover_ms = handover_ms
         self._seen: tuple[int, int] | None = None
         self._read_ms = 0
         self._unchanged_ms = 0
@@ -67,7 +76,8 @@ class LeaseWatch:
         else:
             self._seen, self._unchanged_ms = (lease.term, lease.counter), 0
         self._read_ms = now_ms
-        return lease.released or lease.term == self._exited_term or self.has_expired
+        is_free = lease.released and self._unchanged_ms >= self._handover_ms
+        return is_free or lease.term == self._exited_term or self.has_expired
 
     def failed(self) -> None:
         """Record that the store refused a request. The holder then gets the full expiry time again."""

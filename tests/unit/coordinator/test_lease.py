@@ -1,6 +1,6 @@
 """When a standby coordinator may take the lease."""
 
-from cluster.coordinator.lease import EXPIRY_MS, READ_MS, RENEW_MS, Lease, LeaseWatch
+from cluster.coordinator.lease import EXPIRY_MS, HANDOVER_MS, READ_MS, RENEW_MS, Lease, LeaseWatch, expiry_ms
 
 HELD = Lease(term=3, counter=7, run="run", released=False)
 
@@ -50,3 +50,15 @@ def test_the_exit_of_a_holder_frees_only_its_own_term():
     watch.exited(3)
     assert watch.read(HELD, 0)
     assert not watch.read(HELD._replace(term=4), READ_MS)
+
+
+def test_the_expiry_time_grows_with_the_silence_allowed_to_machines():
+    assert [expiry_ms(lost_ms) for lost_ms in (2000, 2500, 10_000)] == [EXPIRY_MS, EXPIRY_MS, 12_500]
+
+
+def test_after_a_handover_the_standby_that_sees_the_holder_exit_comes_first():
+    released = HELD._replace(released=True)
+    assert first_take(LeaseWatch(handover_ms=HANDOVER_MS), 0, lambda _: released) == HANDOVER_MS
+    watch = LeaseWatch(handover_ms=HANDOVER_MS)
+    watch.exited(HELD.term)
+    assert watch.read(released, 0)

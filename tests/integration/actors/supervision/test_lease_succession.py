@@ -35,7 +35,7 @@ NEVER_MS = 10**9
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
     """Shorten all pauses. A lease expires only in the tests that call `expire`."""
-    for name, value in (("RENEW_MS", 20), ("READ_MS", 10), ("EXPIRY_MS", NEVER_MS), ("FIRST_EXPIRY_MS", NEVER_MS)):
+    for name, value in (("RENEW_MS", 20), ("READ_MS", 10), ("expiry_ms", lambda _: NEVER_MS), ("FIRST_DELAY_MS", 0)):
         monkeypatch.setattr(lease_succession, name, value)
     monkeypatch.setattr(lease_succession, "REDIAL_S", 0.01)
     monkeypatch.setattr(store_calls, "RETRY_S", 0.01)
@@ -45,8 +45,7 @@ def quick(monkeypatch):
 
 
 def expire(monkeypatch):
-    monkeypatch.setattr(lease_succession, "EXPIRY_MS", 50)
-    monkeypatch.setattr(lease_succession, "FIRST_EXPIRY_MS", 50)
+    monkeypatch.setattr(lease_succession, "expiry_ms", lambda _: 50)
 
 
 async def nothing():
