@@ -29,6 +29,7 @@ from cluster.messages import CONNECTION_POINT, EXIT_POINT, MATCHER, Peer
 
 if TYPE_CHECKING:
     from actors.runtime.host import SliceHost
+    from actors.supervision.path_checks import PathChecker
 
 log = logging.getLogger("kittiwake")
 
@@ -79,6 +80,7 @@ class SliceActor:
         self._layers: set[str] = set()  # of all slices that were ever started here
         self._stopped: set[tuple[Peer, int]] = set()
         self._is_prepared = False
+        self._checker: PathChecker | None = None
         self._loaded: set[str] = set()
         self._loading = asyncio.Lock()
         self._loaders = [(CONNECTION_POINT, _load_connection_point), (MATCHER, _load_matcher)]
@@ -184,6 +186,22 @@ class SliceActor:
         """Return the CPU seconds used, and why this slice cannot load its saved data ("" if it can)."""
         shell = self._host.shells.get((peer, incarnation)) if self._is_prepared else None
         return time.process_time(), "" if shell is None else shell.store_wait.cause
+
+    def _checker_for(self, config: bytes) -> PathChecker:
+        from actors.supervision.path_checks import PathChecker
+
+        self._checker = self._checker or PathChecker(config_from(msgspec.json.decode(config)))
+        return self._checker
+
+    async def check_service(self, config: bytes, service: str) -> str:
+        """This method and the next two are those of `PathChecker`."""
+        return await self._checker_for(config).check_service(service)
+
+    async def await_checks(self, config: bytes) -> tuple[str, int]:
+        return await self._checker_for(config).await_checks()
+
+    async def check_lane(self, config: bytes, host: str, port: int) -> str:
+        return await self._checker_for(config).check_lane(host, port)
 
     async def last(self) -> None:
         """Block for ever. Callers detect the death of this process by the call failing."""

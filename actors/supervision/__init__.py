@@ -10,6 +10,7 @@ supervisor          starts, monitors and stops slices
 spares              the pool of preloaded slice processes
 spare_pools         one such pool for each machine
 node_watch          lists and probes the machines
+path_checks         checks whether a machine reaches another, the store or the object storage
 draining            the parts of a drain that need Ray or the lease
 autoscaling         runs the autoscaler in the coordinator's process
 growing             requests nodes from Ray, and has unneeded ones drained

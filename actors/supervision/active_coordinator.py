@@ -26,6 +26,7 @@ from actors.storage.start_check import replace_damaged_state
 from actors.storage.waiting import StoreWait
 from actors.supervision.draining import count_actors, follow_drains
 from actors.supervision.node_watch import NodeWatch
+from actors.supervision.path_checks import follow_evictions
 from actors.supervision.processes import leave, list_nodes
 from actors.supervision.spare_pools import SparePools
 from actors.supervision.spares import in_own_thread, until_answered
@@ -170,6 +171,8 @@ class ActiveCoordinator:
             self._nodes.begin(self._shell.dispatch, self._machine.spares_wanted)
             drains, hand_over = self._machine.drains, self._succession.hand_over
             self._tasks.start(follow_drains(drains, count_actors, hand_over, always=settings.ray.grow))
+            evictions, dispatch = self._machine.evictions, self._shell.dispatch
+            self._tasks.start(follow_evictions(evictions, self._config, self._process_on, dispatch, hand_over))
         if autoscaling is not None:
             autoscaling.begin(self._shell)
         if running_on:
@@ -199,6 +202,14 @@ class ActiveCoordinator:
         """Return `Coordinator.resources`, in which the memory of the expected workers' spares counts as free."""
         memory, fill = usable_memory()
         return usable_cores()[0], memory, max(fill - self._spares.extra * SPARE_BYTES / memory, 0.0)
+
+    async def _process_on(self, node: str) -> Any:
+        """Return the actor of a spare on this node, or else of a slice, whose traffic a check might delay."""
+        if (spare := self._spares.any_on(node)) is not None:
+            return spare
+        for peer, incarnation in self._machine.processes_on(node):
+            return await self._supervisor.actor_of(peer, incarnation)
+        raise LookupError(f"{self._machine.machines.address_of(node)} has no spare process yet")
 
     async def _take_over_actors(self) -> None:
         self._spares.begin(await self._supervisor.spares(self._machine.processes()))
@@ -260,6 +271,8 @@ class ActiveCoordinator:
                 self._machine.calm or (self._machine.state is State.SERVING and time.monotonic() > calm_by_s)
             ),
             on_change=self._stands_by,
+            is_silent=self._machine.machines.is_silent,
+            on_renewal=self._machine.machines.renewed,
         )
 
     def _standby_nodes(self) -> list[str]:

@@ -77,9 +77,10 @@ class Growth:
     def fleet(self) -> Fleet:
         """Return the machines and the cluster's processes as the node planner counts them."""
         machines, drains = self._machine.machines, self._machine.drains
+        silent = tuple(one.id for one in machines.workers() if one.is_silent or machines.unreachable(one.id))
         nodes = []
         for one in machines.workers():
-            if one.is_silent:
+            if one.id in silent:
                 continue
             capacity, progress = self._capacity(one), drains.progress(one.id)
             ours = len(progress["slices"]) + one.node.is_local  # the coordinator counts as one process
@@ -96,7 +97,6 @@ class Growth:
                 released=progress["by_autoscaler"],
             )
             nodes.append(node)
-        silent = tuple(one.id for one in machines.workers() if one.is_silent)
         return Fleet(tuple(nodes), self._machine.slices_wanted + self._coordinators, self._machine.spares_on, silent)
 
     def _capacity(self, machine: Machine) -> int:

@@ -70,8 +70,9 @@ class RemoteStandby:
                 self._raised[candidate.actor] = candidate, self._renewal
         self._counters = counters
         self._raised = {name: one for name, one in self._raised.items() if self._renewal - one[1] < LOST_RENEWALS}
-        nodes = self._actors.nodes()
-        alive = {name: candidate for name, (candidate, _) in self._raised.items() if candidate.node in nodes}
+        self._actors.on_renewal([one.node for one, renewal in self._raised.values() if renewal == self._renewal])
+        nodes, is_silent = self._actors.nodes(), self._actors.is_silent
+        alive = {name: one for name, (one, _) in self._raised.items() if one.node in nodes or is_silent(one.node)}
         for lost in self.ready:
             if lost.actor not in alive or alive[lost.actor].node != lost.node:
                 self._failed[lost.node] = self._renewal

@@ -60,6 +60,10 @@ class SparePools:
         """Return the number of fully loaded spares on a node."""
         return self._pools[node].warm if node in self._pools else 0
 
+    def any_on(self, node: str) -> Any:
+        """Return the actor of a fully loaded spare on a node, which stays in its pool, or None."""
+        return self._pools[node].any_warm() if node in self._pools else None
+
     @property
     def extra(self) -> int:
         """`Spares.extra` of the pool for any node."""

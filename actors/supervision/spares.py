@@ -91,6 +91,9 @@ class Spares:
         """The number of spare processes that have finished loading."""
         return len(self._first) + sum(spare.warm for spare in self._spares.values())
 
+    def any_warm(self) -> Any:
+        return next((spare.actor for spare in self._spares.values() if spare.warm), None)
+
     @property
     def extra(self) -> int:
         """The number of loaded spares that exist only because more workers are expected."""

@@ -9,7 +9,7 @@ import asyncio
 import errno
 import socket
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
@@ -37,6 +37,10 @@ class StandbyActors(NamedTuple):
     """Returns False while a new process would slow down the cluster's start or recovery."""
     on_change: Callable[[Sequence[Candidate]], None]
     """Called with the standbys that are ready, whenever they change."""
+    is_silent: Callable[[str], bool] = lambda _: False
+    """Returns whether a node is silent. Its standby stays while it reaches the store, because the fault may be ours."""
+    on_renewal: Callable[[Iterable[str]], None] = lambda _: None
+    """Called at each renewal of a lease, with the nodes whose standbys have written to the store since the last one."""
 
 
 class Succession(Protocol):

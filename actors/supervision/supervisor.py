@@ -159,6 +159,9 @@ class RaySupervisor:
             )
         return self._processes[name]
 
+    async def actor_of(self, peer: Peer, incarnation: int) -> Any:
+        return await asyncio.shield(self._process_of(peer, incarnation).actor)
+
     def stop(self, peer: Peer, incarnation: int) -> None:
         """Stop a slice gracefully in the background."""
         self._stop(peer, incarnation)

@@ -365,8 +365,9 @@ class Timing(Settings, frozen=True):
     second.
     role_lost_ms: A process that sends no heartbeat for this long is replaced. With `store.url`, the limit is at least
     `machine_lost_ms`. A process that is only busy on the coordinator's machine gets up to five times as long again.
-    machine_lost_ms: If a machine of an existing Ray cluster does not answer for this long, all its processes are
-    replaced on the other machines. Without `store.url`, the limit is at least `role_lost_ms`.
+    machine_lost_ms: If a machine of an existing Ray cluster does not answer for this long, or waits this long for
+    something that the others reach, all its processes are replaced on the other machines. Without `store.url`, the
+    limit is at least `role_lost_ms`. With it, a silent coordinator is replaced 2.5 s later, after 5 s or more.
     """
 
     client_heartbeat_ms: Positive = 10_000

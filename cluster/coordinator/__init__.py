@@ -34,6 +34,7 @@
     drains             moves everything off a machine
     recoveries         replaces dead slices
     arrivals           handles slices that join
+    evictions          replaces the slices of a machine that is alive but cannot work
     watcher            detects failures and timeouts
 
     measures           metrics and autoscaler input

@@ -12,6 +12,7 @@ import msgspec
 from cluster.conditions.definition import UNRESTRICTED
 from cluster.config import Config
 from cluster.config.ports import ports_of_slot_zero
+from cluster.coordinator.evictions import Evictions
 from cluster.coordinator.pipeline import PipelineReports
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.sinks import SILENT_MS, SinkReports
@@ -49,7 +50,9 @@ class HealthWatch:
         pipeline: PipelineReports,
         gate: StartGate,
         unread: UnreadQueues,
+        evictions: Evictions,
     ) -> None:
+        self._evictions = evictions
         self._unread = unread
         self.pipeline = pipeline
         self.waits = WaitWatch(shared, config.timing.role_heartbeat_ms)
@@ -113,13 +116,23 @@ class HealthWatch:
             *start_faults(gate["waiting"], gate["missed"], self._age_s(self._gate.opened_ms)),
             *self._closed_ports(),
             *certificate_faults(status),
-            *self.waits.faults,
-            *self.slowing.findings(are_faults=True),
+            *self._evictions.exclusions(are_faults=True),
+            *self._delays(),
             *faults_of(self._flows()),
             *self._unread.faults(),
             *self.paused_conditions(of_tenants=False),
             *self.host_faults(),
         ]
+
+    def _delays(self) -> list[Fault]:
+        """Return why messages are late. A broken path explains that better than the load, which it only resembles."""
+        late = [*self.waits.faults, *self.slowing.findings(are_faults=True)]
+        return self._evictions.blockages(are_lasting=True) or (late and self._evictions.blockages()) or late
+
+    def flow_warnings(self) -> list[Fault]:
+        """Warn of machines on probation, and of slowed publishers unless a broken path has held them."""
+        slowed = [] if self._evictions.blockages() else self.slowing.findings(are_faults=False)
+        return self._evictions.exclusions(are_faults=False) + slowed
 
     def paused_conditions(self, *, of_tenants: bool) -> list[Fault]:
         """Describe the paused conditions of restricted users, which are only warnings, or those of the others."""

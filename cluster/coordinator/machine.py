@@ -36,6 +36,7 @@ from cluster.coordinator.balancing import Balancing
 from cluster.coordinator.conditions import ConditionKeeper
 from cluster.coordinator.demand import Demand
 from cluster.coordinator.drains import Drains
+from cluster.coordinator.evictions import Evictions
 from cluster.coordinator.groups import GroupLeases
 from cluster.coordinator.health import HealthWatch
 from cluster.coordinator.leavers import Leavers
@@ -105,6 +106,7 @@ from cluster.messages import (
     Nodes,
     OperatorRequest,
     PasswordsVerified,
+    PathChecked,
     Peer,
     Rebuilt,
     Received,
@@ -186,7 +188,8 @@ class Coordinator:
         if sharing.placement == "auto":
             rule = Splitting if config.processes.follows_load else CpuSplitting
             self._splitting = rule(shared, config, operations, scaling, demand)
-        self.watcher = SliceWatcher(shared, queries, newcomers, leavers, steps, recoveries, arrivals)
+        evictions = self.evictions = Evictions(shared, steps, recoveries)
+        self.watcher = SliceWatcher(shared, queries, newcomers, leavers, steps, recoveries, arrivals, evictions)
         self._balancing = None if config.store.url is None else Balancing(shared, placement, operations, scaling)
         self._rebalancing = Rebalancing(shared, config, operations, scaling, demand, conditions.is_dividing)
         self.drains = Drains(shared, config, operations, scaling)
@@ -198,7 +201,7 @@ class Coordinator:
         self.sinks.config = lambda: self.reloads.config
         self._gate = StartGate(shared, config, self.sinks, awaited)
         self.pipeline = PipelineReports(shared, config)
-        self.health = HealthWatch(shared, config, self.sinks, self.pipeline, self._gate, self._unread)
+        self.health = HealthWatch(shared, config, self.sinks, self.pipeline, self._gate, self._unread, evictions)
         self.health.waits.growth = self._growth
         self._requests = OperatorRequests(
             shared,
@@ -260,7 +263,9 @@ class Coordinator:
 
     def spares_wanted(self) -> dict[str, int]:
         """Return the number of spare processes that each machine should keep, by Ray node id."""
-        return self._placement.spares_wanted()
+        checking = {node for path in self.evictions.checks for node in path if node in self.machines.known}
+        wanted = self._placement.spares_wanted()
+        return wanted | {node: 1 for node in checking if not wanted.get(node)}  # a check needs a process
 
     @property
     def workers_expected(self) -> int:
@@ -355,6 +360,8 @@ class Coordinator:
                 self.watcher.died(peer, reason)
             case Nodes(nodes):
                 shared.machines.report(nodes, {record.node for record in shared.records.values()})
+            case PathChecked():
+                self.evictions.checked(event)
             case Tick(now_ms):
                 self.watcher.tick(now_ms)
                 if shared.state is not State.STOPPING:
@@ -478,6 +485,10 @@ class Coordinator:
         """Return each started broker process with its incarnation (start number), in data-flow order."""
         return [(peer, self._shared.records[peer].incarnation) for peer in in_flow_order(self._shared.records)]
 
+    def processes_on(self, node: str) -> list[tuple[Peer, int]]:
+        """Return those of `processes` that are on this Ray node."""
+        return [one for one in self.processes() if self._shared.records[one[0]].node == node]
+
     def process_of(self, peer: Peer) -> str:
         """Return the `Spawn.process` of a slice that `processes` lists."""
         return self._shared.records[peer].process
@@ -516,7 +527,7 @@ class Coordinator:
         document["health"] = msgspec.to_builtins(self.health.faults(document))
         of_conditions = self.health.paused_conditions(of_tenants=True) + self.health.costly_conditions()
         warnings = [*warnings_in(document), *of_conditions, *self._unread.warnings()]
-        document["warnings"] = msgspec.to_builtins(warnings + self.health.slowing.findings(are_faults=False))
+        document["warnings"] = msgspec.to_builtins(warnings + self.health.flow_warnings())
         return document
 
     def faults(self) -> list[Fault]:

@@ -7,6 +7,9 @@ times a second, and reports the results in a Nodes event. Any message from a sli
     quiet       not heard from recently, or its node refuses connections; its slices are still members
     silent      not heard from for `timing.machine_lost_ms`; all its slices are dead
 
+A silent machine is *cut off* if its standby coordinator still writes to the store. Any machine can also be *excluded*,
+because it cannot reach something that its slices need (`evictions.py`).
+
 Time during which the coordinator itself is stalled or cut off does not count as silence. With a store, the shell pauses
 the coordinator's clock while the store does not answer. Without one, a coordinator that hears none of two or more other
 machines assumes that it is the one that is cut off.
@@ -14,12 +17,14 @@ machines assumes that it is the one that is cut off.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from cluster.config import Config
+from cluster.coordinator.lease import RENEW_MS
 from cluster.coordinator.records import SliceRecord
 from cluster.coordinator.stored_state import StoredState
+from cluster.health.paths import OBJECTS, SERVICES
 from cluster.messages import Node, Witnesses
 
 QUIET_SHARE, ISOLATED_SHARE = 0.4, 0.7
@@ -48,6 +53,13 @@ class Machine:
     """The spare processes on the machine that no start has been assigned to."""
     free: int = 0
     """The number of further slices that fit on the machine, including `spares`."""
+    wrote_ms: int | None = None
+    """A time after which a standby coordinator on the machine has written to the store."""
+    works_since_ms: int | None = None
+    """While the machine is on probation, since when the checks of its paths have passed."""
+    hold_ms: int = 0
+    """How long they must pass; 0 if the machine has not been lost recently."""
+    troubled_ms: int = 0  # when it was last lost or excluded
 
     @property
     def id(self) -> str:
@@ -69,6 +81,7 @@ class Machines:
         """The machines by Ray node id. Several nodes can have the same address."""
         self._former: set[str] = set()  # silent nodes whose address another node now has
         self._now_ms = 0
+        self._renewed_ms = 0
         self._isolated_ms = 0  # when the coordinator last seemed to be cut off
         self.are_reported = False
         """Whether the shell reports nodes. If not, Ray places the processes."""
@@ -96,7 +109,7 @@ class Machines:
             if node.answered:
                 self.heard(node.id)
         # After a reboot a machine is a new node, and Ray may go on listing the former one.
-        answering = {machine.address for machine in self.known.values() if not self.is_down(machine.id)}
+        answering = {machine.address for machine in self.known.values() if self.answers(machine)}
         for machine in list(self.known.values()):
             if machine.is_silent and machine.address in answering and machine.id not in occupied:
                 self._former.add(machine.id)
@@ -114,6 +127,20 @@ class Machines:
         if machine.is_silent:
             machine.suspect_until_ms = 0  # the outage explains the earlier failures
         machine.heard_ms, machine.is_silent = self._now_ms, False
+
+    def renewed(self, writing: Iterable[str]) -> None:
+        """Record a renewal of the lease, and the nodes whose standbys have written to the store since the last one."""
+        for node in self.known.keys() & writing:
+            self.known[node].wrote_ms = self._renewed_ms
+        self._renewed_ms = self._now_ms
+
+    def _has_standby(self, machine: Machine) -> bool:
+        return machine.wrote_ms is not None and self._now_ms - machine.wrote_ms <= RENEW_MS + self.lost_ms
+
+    def is_cut_off(self, machine: Machine) -> bool:
+        """Return whether a silent machine is alive: it has used the store well after it was last heard from."""
+        wrote_later_ms = (machine.wrote_ms or 0) - machine.heard_ms
+        return machine.is_silent and self._has_standby(machine) and wrote_later_ms > QUIET_SHARE * self.lost_ms
 
     def presume_silent(self, node: str) -> None:
         """Shorten the wait for a machine that has not answered yet, and whose coordinator has let its lease expire."""
@@ -163,11 +190,39 @@ class Machines:
         return node in self.known and self.known[node].is_silent
 
     def is_down(self, node: str) -> bool:
-        """Return whether a start on this machine cannot succeed: the machine is silent, or its Ray node has ended."""
+        """Return whether no slice can work on this machine: it is silent or excluded, or its Ray node has ended."""
         machine = self.known.get(node)
         if machine is None:
             return bool(node and self.known)
-        return machine.is_silent or not machine.is_listed or not machine.has_answered
+        return not self.answers(machine) or bool(self.unreachable(node))
+
+    def answers(self, machine: Machine) -> bool:
+        return machine.is_listed and machine.has_answered and not machine.is_silent
+
+    def unreachable(self, node: str) -> list[str]:
+        """Return the targets because of which a machine is excluded now.
+
+        A machine that is out of service itself is no reason, and the last machine is never excluded.
+        """
+        excluded = self._stored.excluded
+        if node not in excluded:
+            return []
+        alive = [one for one in self.known.values() if one.is_listed and (not one.is_silent or self.is_cut_off(one))]
+        serving = {one.id: one.node.cpus for one in alive if one.id not in excluded}
+        return [one for one in excluded[node] if one in serving or (one in SERVICES and any(serving.values()))]
+
+    def in_reserve(self) -> list[Machine]:
+        """Return the excluded machines on which slices could serve: on probation, or without the object storage."""
+        found = [(one, self.unreachable(one.id)) for one in self.workers() if self.answers(one)]
+        return [one for one, targets in found if targets and (one.works_since_ms is not None or targets == [OBJECTS])]
+
+    @property
+    def local(self) -> Machine | None:
+        """The coordinator's machine."""
+        return next((machine for machine in self.known.values() if machine.node.is_local), None)
+
+    def address_of(self, node: str) -> str:
+        return self.known[node].address if node in self.known else node
 
     def is_draining(self, machine: Machine) -> bool:
         return machine.id in self._stored.draining
@@ -184,9 +239,14 @@ class Machines:
     def witnesses(self) -> Witnesses | None:
         """Return the message that enables the connection points' fence, or None without a store or known machines.
 
-        A silent machine is left out. Otherwise its loss would make every later outage of the store stop all traffic.
+        A silent or excluded machine is left out. Otherwise its loss would make every later outage of the store stop all
+        traffic. It stays while it has a standby, which could take over and replace the connection point.
         """
-        addresses = [(machine.address, machine.node.port) for machine in self.workers() if not machine.is_silent]
+        addresses = [
+            (one.address, one.node.port)
+            for one in self.workers()
+            if self._has_standby(one) or not (one.is_silent or self.unreachable(one.id))
+        ]
         return Witnesses(addresses) if self._has_store and addresses else None
 
     def eligible(self) -> list[Machine]:

@@ -59,8 +59,8 @@ class Placement:
             former: The machine of each slot's previous process. A connection point stays there if it can, because
                 clients without a load balancer know only that address.
         """
-        usable, drained = self._machines.usable(), self.last_resort()
-        if not usable and not drained:
+        usable, reserve = self._machines.usable(), self.last_resort()
+        if not usable and not reserve:
             return {}
         layout = {peer: node for peer, node in self._layout().items() if peer not in peers}
         partitions = self._partitions()
@@ -71,25 +71,27 @@ class Placement:
                 continue
             former_node = former.get(peer) if peer.layer == CONNECTION_POINT else None
             fits = any(one.free > 0 or one.id == former_node for one in usable)
-            choices = usable if fits else ([one for one in drained if one.free > 0] or usable or drained)
+            choices = usable if fits else ([one for one in reserve if one.free > 0] or usable or reserve)
             machine = min(
                 choices, key=lambda one: self._rank(one, _crowding(peer, one.id, layout, partitions), former_node)
             )
             nodes[peer] = layout[peer] = machine.id
             machine.spares = max(machine.spares - 1, 0)
             machine.free -= 1
+            self._shared.stored.excluded.pop(machine.id, None)  # or its new slices would be evicted
         return {peer: nodes[peer] for peer in peers}
 
     def last_resort(self) -> list[Machine]:
-        """Return the drained machines that may take a slice that fits nowhere else, because service is interrupted."""
+        """Return the drained or excluded machines that may take a slice that fits nowhere else during an outage."""
         shared = self._shared
         if shared.state is State.SERVING and shared.recovery is None:
             return []
         machines = self._machines
-        is_any_in_service = any(not one.is_silent and not machines.is_draining(one) for one in machines.workers())
-        if is_any_in_service and not machines.usable():
+        alive = [one for one in machines.workers() if not one.is_silent and not machines.unreachable(one.id)]
+        if not all(map(machines.is_draining, alive)) and not machines.usable():
             return []  # the machines in service have only missed a probe
-        return [one for one in machines.workers() if machines.is_draining(one) and not machines.is_down(one.id)]
+        drained = [one for one in machines.workers() if machines.is_draining(one) and not machines.is_down(one.id)]
+        return drained + machines.in_reserve()
 
     def _rank(self, machine: Machine, crowding: Crowding, former_node: str | None) -> tuple[int, ...]:
         """Return the sort key by which the best machine for a slice comes first."""

@@ -12,6 +12,8 @@ STALL_MS = 250
 
 Ticks are normally 50 ms apart, and up to 200 ms in an idle cluster. A stall does not count as missed heartbeats.
 """
+LATE_MS = 600
+"""The silence from which a slice counts as late. An idle slice sends a heartbeat every 520 ms."""
 
 
 class State(Enum):

@@ -97,11 +97,12 @@ class StatusDocument:
         rows: list[MachineStatus] = []
         for machine in sorted(machines.known.values(), key=lambda one: (one.address, one.id)):
             state = "draining" if machines.is_draining(machine) else "up"
+            unreachable = machines.unreachable(machine.id)
             rows.append(
                 {
                     "address": machine.address,
                     "node": machine.id,
-                    "state": "silent" if machines.is_down(machine.id) else state,
+                    "state": ("excluded" if unreachable else state) if machines.answers(machine) else "silent",
                     "cpus": machine.node.cpus,
                     "coordinator": machine.node.is_local,
                     "heard_ms_ago": shared.now_ms - machine.heard_ms,
@@ -110,6 +111,8 @@ class StatusDocument:
                     "spares_wanted": wanted.get(machine.id, 0),
                 }
             )
+            if unreachable:
+                rows[-1]["unreachable"] = list(map(machines.address_of, unreachable))
         return rows
 
     def _row(self, peer: Peer, record: SliceRecord) -> MemberStatus:

@@ -91,6 +91,8 @@ class StoredState(msgspec.Struct, array_like=True):
     """The cause and the unread notifications of the deleted durable sessions whose clients have not returned."""
     finds_quantities: bool | None = None
     """Whether the default map may offer the numbers that devices send, or None before `map_quantities.py` decides."""
+    excluded: dict[str, list[str]] = {}
+    """The machines that are kept out of service, by Ray node id, each with the targets that it could not reach."""
 
     def note_output(self, path: str | None, now_us: int, *, is_cold: bool = False) -> bool:
         """Record where every publication is stored from now on (None for nowhere). Return whether that is a change."""

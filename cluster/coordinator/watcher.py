@@ -1,7 +1,8 @@
 """Failure detection and timeouts.
 
 A slice is lost while it is unreachable, and dead once its supervisor reports so or it is silent for `role_lost_ms`.
-All slices of a machine that is silent for `machine_lost_ms` are dead at once (`nodes.py`).
+All slices of a machine that is silent for `machine_lost_ms` are dead at once (`nodes.py`). So are those of a
+machine that is alive but cannot work (`evictions.py`).
 
 Time in which a slice waits for a core does not count as silence, because replacing it would add to the overload.
 Neither does a limited amount of CPU time, because a replacement would get the same expensive batch again.
@@ -13,18 +14,17 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from cluster.coordinator.arrivals import ProcessArrivals
+from cluster.coordinator.evictions import Evictions
 from cluster.coordinator.leavers import Leavers
 from cluster.coordinator.newcomers import Newcomers
 from cluster.coordinator.queries import Queries
-from cluster.coordinator.records import STALL_MS, State
+from cluster.coordinator.records import LATE_MS, STALL_MS, State
 from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.roster import send_witnesses
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
 from cluster.messages import Join, Peer
 
-LATE_MS = 600
-"""The silence from which a slice's runnable time is measured. An idle slice sends a heartbeat every 520 ms."""
 MEASURE_EVERY_MS = 50
 BUSY_TIMEOUTS = 5
 """The most CPU time that is discounted from one silence, in timeouts. A slice that needs more may be in a loop."""
@@ -47,6 +47,7 @@ class SliceWatcher:
         steps: Steps,
         recoveries: Recoveries,
         arrivals: ProcessArrivals,
+        evictions: Evictions,
     ) -> None:
         self._shared = shared
         self._queries = queries
@@ -55,6 +56,7 @@ class SliceWatcher:
         self._steps = steps
         self._recoveries = recoveries
         self._arrivals = arrivals
+        self._evictions = evictions
         self.core_wait_ms: Callable[[Join], int] = lambda _: 0
         """Returns the total time that a slice's process has waited for a core, or 0 if that is unknown."""
         self.cpu_ms: Callable[[Join], int] = lambda _: 0
@@ -85,6 +87,8 @@ class SliceWatcher:
         if shared.state is State.RESUMING:
             self._arrivals.resume()
         self._handle_unreachable()
+        if shared.state is not State.STOPPING:
+            self._evictions.tick()
         self._recoveries.watch()
         send_witnesses(shared)
         shared.out += self._queries.tick(now_ms)
@@ -175,8 +179,10 @@ class SliceWatcher:
             nodes = {shared.records[peer].node for peer in silent}
             machines = shared.machines
             lost = ", ".join(sorted(machines.known[node].address for node in nodes if machines.is_silent(node)))
-            for node in nodes:
+            for node in sorted(nodes):
                 machines.suspect(node)
+                if machines.is_silent(node):
+                    self._evictions.lost(machines.known[node])
             reason = f"no answer from {lost} for {machines.lost_ms}" if lost else f"no heartbeat for {shared.lost_ms}"
             self._recoveries.replace(silent, f"{names} lost: {reason} ms")
         if shared.recovery is None:

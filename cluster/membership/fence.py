@@ -13,6 +13,9 @@ Either is enough, so the fence stays open while only the store or only the coord
     holding   output to clients is held back, and is sent if a confirmation arrives
     closed    after CLOSE_MS of holding, the clients are disconnected and the connection point reports not ready
 
+A machine that is evicted answers probes, and may not reach the store. The coordinator therefore sends Evict, after
+which no confirmation counts, and waits for the reply before it replaces the connection point.
+
 Once `machine_lost_ms` has passed without a confirmation, the process may have been replaced, and only the store can
 reopen the fence. A confirmation counts from the time of its request, and only this process's clock is used.
 """
@@ -27,6 +30,7 @@ from cluster.messages import (
     ClientConnected,
     CloseClient,
     Event,
+    Evict,
     Instruction,
     Log,
     Received,
@@ -55,7 +59,7 @@ class Fence:
         self._confirmed_ms = self._store_ms = 0  # the latest confirmation from either source, and from the store
         self._holding_since_ms: int | None = None  # None while the fence is open
         self._held: list[Instruction] = []
-        self._is_closed = False
+        self._is_closed = self._is_evicted = False
         self.answered_ms = 0
         """When the store's latest confirmation was requested. The asking thread sets this directly."""
 
@@ -69,6 +73,8 @@ class Fence:
         if type(event) is Received and type(event.message) is Witnesses:
             self._witnesses = event.message.addresses
             return []
+        if type(event) is Received and type(event.message) is Evict and not self._is_evicted:
+            self._is_evicted, self._holding_since_ms = True, self._now_ms
         return self._pass_on(event)
 
     def _pass_on(self, event: Event) -> list[Instruction]:
@@ -97,7 +103,8 @@ class Fence:
         return self._close() if tick.now_ms - self._holding_since_ms >= CLOSE_MS else []
 
     def _is_confirmed(self) -> bool:
-        return not self._witnesses or self._now_ms - self._confirmed_ms <= self._lost_ms // 2
+        is_recent = not self._witnesses or self._now_ms - self._confirmed_ms <= self._lost_ms // 2
+        return is_recent and not self._is_evicted
 
     def _close(self) -> list[Instruction]:
         """Disconnect all clients without sending them the held output, so that they reconnect to another machine."""
@@ -106,11 +113,12 @@ class Fence:
         closing = {one.connection for one in self._held if isinstance(one, CloseClient)}
         connections = sorted({*closing, *self._parts.connections.sockets})
         self._held = []
-        out: list[Instruction] = [
-            Log(f"cut off from the store and from another machine; clients disconnected: {len(connections)}")
-        ]
+        cause = "evicted" if self._is_evicted else "cut off from the store and from another machine"
+        out: list[Instruction] = [Log(f"{cause}; clients disconnected: {len(connections)}")]
         for connection in connections:
-            out += [CloseClient(connection), *self._pass_on(ClientClosed(connection))]
+            out.append(CloseClient(connection))
+            if not self._is_evicted:  # an evicted one may still reach subscribers, and would publish false wills
+                out += self._pass_on(ClientClosed(connection))
         return out
 
     def confirm(self, asked_ms: int, now_ms: int, *, by_store: bool) -> list[Instruction]:

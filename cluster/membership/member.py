@@ -4,7 +4,8 @@ LaneUp (coordinator)  ->  send Join
 Install               ->  connect to the next layer's slices, then send Installed
 Prepare               ->  connect to the next view's slices, including those of the same layer that exchange state,
                           then send Prepared
-Tick                  ->  send Heartbeat with the counters, and Report when one is due
+Tick                  ->  send Heartbeat with the counters and the lanes that are down, and Report when one is due
+Evict                 ->  say so in every Heartbeat, starting now
 Gone                  ->  close the lane to the process that exited
 Recover               ->  like Install, for a view in which some slices have new incarnations
 Flushed               ->  send Left, because all outgoing messages have been delivered
@@ -18,6 +19,7 @@ from typing import Protocol
 from cluster.access_point.machine import AccessPoint
 from cluster.config import Config
 from cluster.exit_point.machine import ExitPoint
+from cluster.health.paths import EVICTED_GAUGE, LANE_DOWN_GAUGE
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -27,6 +29,7 @@ from cluster.messages import (
     Connect,
     Disconnect,
     Event,
+    Evict,
     Flushed,
     Gone,
     Heartbeat,
@@ -60,8 +63,10 @@ DOWNSTREAM = {
 }
 """The next layer on the data path, to which each layer opens its bidirectional links (lanes)."""
 
-OF_MEMBERSHIP = frozenset({Gone, Install, Recover, Prepare, Retire, LaneUp, LaneDown, Flushed, Tick})
+OF_MEMBERSHIP = frozenset({Evict, Gone, Install, Recover, Prepare, Retire, LaneUp, LaneDown, Flushed, Tick})
 """The messages and events that `SliceMember` handles, in addition to or instead of the layer's state machine."""
+DOWN_MS = 500
+"""A lane is reported when it has been down for this long, which exceeds the time that connecting takes."""
 
 
 class StateMachine(Protocol):
@@ -112,29 +117,40 @@ class SliceMember:
         self._view: View | None = None
         self._next: View | None = None
         self._up: set[Peer] = set()  # the peers whose lane is connected
+        self._needed: dict[Peer, int] = {}  # the incarnation of each peer to which a lane should be up
+        self._down: dict[Peer, int | None] = {}
+        """The peers whose lane is being dialled or has closed, each with the first heartbeat that found it so."""
         self._dialled: dict[Peer, int] = {}  # the incarnation last dialled for each peer
         self._missing: set[Peer] = set()  # the peers whose lane `_answer` waits for
         self._answer: Installed | Prepared | None = None  # to send once all lanes are connected
         self._joined = False
         self._left = False
+        self._is_evicted = False
 
     def handle(self, event: Event) -> list[Instruction]:
         if type(event.message if type(event) is Received else event) not in OF_MEMBERSHIP:
             return self.machine.handle(event)  # the data path avoids the slow match statement below
         if isinstance(event, Received) and isinstance(event.message, Gone):
-            return [Disconnect(event.message.member)]
-        # Apart from Gone, the layer's state machine sees every event too, and sees it first.
+            gone = event.message.member
+            if self._needed.get(gone.peer) == gone.incarnation:
+                del self._needed[gone.peer]
+            return [Disconnect(gone)]
+        if isinstance(event, Received) and isinstance(event.message, Evict):
+            self._is_evicted, self._heartbeat_sent_ms = True, None
+            return []
+        # Apart from these two, the layer's state machine sees every event too, and sees it first.
         out = self.machine.handle(event)
         match event:
             case Tick(now_ms) if self._joined:
                 if self._heartbeat_sent_ms is None or now_ms - self._heartbeat_sent_ms >= self._heartbeat_ms:
                     self._heartbeat_sent_ms = now_ms
-                    gauges = self.machine.gauges()
+                    gauges = self.machine.gauges() | self._path_gauges(now_ms)
                     out = [*out, Send(COORDINATOR_PEER, Heartbeat(gauges | self.host_gauges(now_ms, gauges)))]
                 if self.measures is not None and self.measures.due(now_ms):
                     out = [*out, Send(COORDINATOR_PEER, self.measures.report(self.gauges(), now_ms))]
             case LaneUp(peer):
                 self._up.add(peer)
+                self._down.pop(peer, None)
                 if peer == COORDINATOR_PEER:
                     self._joined = True
                     # The coordinator may have restarted and missed the earlier Left.
@@ -146,11 +162,12 @@ class SliceMember:
                     return [*out, *self._answer_if_up()]
             case LaneDown(peer):
                 self._up.discard(peer)
+                self._down.setdefault(peer, None)
             case Received(_, Install() | Recover() as install):
                 # This looks up the dropped members in the old views, so it runs before they are replaced.
                 out = [*out, *self._disconnect_dropped(install)]
                 self._view = view_of(install)
-                self._next = None
+                self._next, self._needed = None, self._neighbours(self._view)
                 return [*out, *self._connect(self._downstream(self._view), {}, Installed(install.epoch))]
             # Prepared is withheld until all lanes of the next view are up, so that the view change sends nothing to an
             # unconnected peer.
@@ -158,6 +175,7 @@ class SliceMember:
                 assert self._view is not None, "a second view before a first"
                 self._next = view_of(prepare)
                 partners = self._transfer_partners(self._view, self._next)
+                self._needed |= self._neighbours(self._next) | {peer: one.incarnation for peer, one in partners.items()}
                 return [*out, *self._connect(self._downstream(self._next), partners, Prepared(prepare.epoch))]
             case Received(_, Retire(epoch)):
                 if self._next is not None and self._next.epoch == epoch:
@@ -174,6 +192,25 @@ class SliceMember:
 
     def gauges(self) -> dict[str, int]:
         return self.machine.gauges() | {"view_epoch": 0 if self._view is None else self._view.epoch}
+
+    def _path_gauges(self, now_ms: int) -> dict[str, int]:
+        """Return what the coordinator needs to evict a machine: the needed lanes that stay down, and the reply."""
+        gauges = {EVICTED_GAUGE: 1} if self._is_evicted else {}
+        for peer, since_ms in list(self._down.items()):
+            if peer not in self._needed:
+                del self._down[peer]
+            elif since_ms is None:
+                self._down[peer] = now_ms
+            elif now_ms - since_ms >= DOWN_MS:
+                gauges[f"{LANE_DOWN_GAUGE}:{peer.layer}:{peer.slot}:{self._needed[peer]}"] = 1
+                gauges[LANE_DOWN_GAUGE] = gauges.get(LANE_DOWN_GAUGE, 0) + 1
+        return gauges
+
+    def _neighbours(self, view: View) -> dict[Peer, int]:
+        """Return the members at the other ends of this slice's lanes. No slice dials one that is outside the view."""
+        is_member = view.member(self.peer) is not None
+        upstream = [one for one in view.members if is_member and DOWNSTREAM[one.layer] == self.peer.layer]
+        return {one.peer: one.incarnation for one in (*upstream, *self._downstream(view))}
 
     def _disconnect_dropped(self, message: Install | Recover) -> list[Instruction]:
         """Close the links (lanes) to dead matchers that a failover has removed from the cluster view.
@@ -220,6 +257,7 @@ class SliceMember:
                 self._up.discard(member.peer)  # the existing lane is to an older incarnation
             self._dialled[member.peer] = member.incarnation
         self._missing -= self._up
+        self._down = dict.fromkeys([*self._down, *sorted(self._missing)])  # a new incarnation gets the full time
         return [*(Connect(member) for member in dialled if member.peer in self._missing), *self._answer_if_up()]
 
     def _answer_if_up(self) -> list[Instruction]:

@@ -104,6 +104,7 @@ from cluster.messages.events import OutputMarks as OutputMarks
 from cluster.messages.events import OutputSealed as OutputSealed
 from cluster.messages.events import OutputState as OutputState
 from cluster.messages.events import PastRead as PastRead
+from cluster.messages.events import PathChecked as PathChecked
 from cluster.messages.events import Received as Received
 from cluster.messages.events import RoundEnded as RoundEnded
 from cluster.messages.events import SpawnFailed as SpawnFailed
@@ -204,6 +205,7 @@ from cluster.messages.membership import ClientsMoved as ClientsMoved
 from cluster.messages.membership import ClientsStay as ClientsStay
 from cluster.messages.membership import DisconnectClients as DisconnectClients
 from cluster.messages.membership import Emptied as Emptied
+from cluster.messages.membership import Evict as Evict
 from cluster.messages.membership import Gone as Gone
 from cluster.messages.membership import Install as Install
 from cluster.messages.membership import Installed as Installed

@@ -80,6 +80,8 @@ class MachineStatus(TypedDict):
     slices: list[str]
     spares: int
     spares_wanted: int
+    unreachable: NotRequired[list[str]]
+    """What an excluded machine could not reach: the addresses of machines, `store` or `object_storage`."""
 
 
 class RecoveryStatus(TypedDict):

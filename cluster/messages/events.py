@@ -267,6 +267,14 @@ class Nodes(NamedTuple):
     nodes: list[Node]
 
 
+class PathChecked(NamedTuple):
+    """The result of one of `Evictions.checks`."""
+
+    node: str
+    target: str
+    error: str  # empty if the machine has reached the target
+
+
 class OutputCut(NamedTuple):
     """The result of CutOutput."""
 
@@ -326,6 +334,7 @@ Event = (
     | SpawnFailed
     | Loads
     | Nodes
+    | PathChecked
     | ClientConnected
     | ClientPassable
     | ClientWaited

@@ -146,6 +146,10 @@ class Witnesses(Message, frozen=True, array_like=True, tag=67, gc=False):
     """The IP address and raylet port of each machine on which a replacement could run."""
 
 
+class Evict(Message, frozen=True, array_like=True, tag=121, gc=False):
+    """Coordinator to a connection point that it will replace: send clients nothing more, and say so in a heartbeat."""
+
+
 MembershipMessage = (
     Join
     | Install
@@ -161,6 +165,7 @@ MembershipMessage = (
     | DisconnectClients
     | ClientsClosed
     | Witnesses
+    | Evict
 )
 
 

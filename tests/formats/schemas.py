@@ -156,7 +156,7 @@ def formats():
     sealed = [line for lines in checked for line in lines if line not in coordinator + sessions + outbox]
     outbox += describe_types(state=OutboxState, times=Times, entry=Entry, numbered=Numbered, interest=NormalForm)
     outbox += describe_types(summaries=Page)
-    # Earlier releases ignore the last four fields of a session's state, so each is a format of its own.
+    # Earlier releases ignore the last fields of a session's and the coordinator's state, so each is a format too.
     state, drop_totals, shared_matches, expects_reader, blocks_all = describe_types(state=SavedState)[0].rsplit("\n", 4)
     sessions += [state, *describe_types(notification=StoredNotification, filter=NormalForm, rule=RuleStatus)]
     sessions += describe_types(birth=SavedBirth, cut=DivisionCut)
@@ -169,7 +169,7 @@ def formats():
         Format("history", index.FORMAT, history),
         Format("signals", recording.VERSION, describe_columns(recording.SCHEMA)),
     ]
-    state, deleted_sessions, map_quantities = describe_types(state=StoredState)[0].rsplit("\n", 2)  # likewise
+    state, deleted_sessions, map_quantities, exclusions = describe_types(state=StoredState)[0].rsplit("\n", 3)
     operation, users, memory = describe_types(operation=Operation, users=UsersDocument, autoscaler=Memory)
     # This key of a role is stored only while the users file has it, which an earlier release refuses anyway.
     (role_policy,) = re.findall(r"\n +persistent_policy\?: none \| one of \[.*?\]", users)
@@ -191,6 +191,7 @@ def formats():
         Format("blocking-sessions", 1, [blocks_all.strip(), role_policy.strip()]),
         Format("deleted-sessions", 1, [deleted_sessions.strip()]),
         Format("map-quantities", 1, [map_quantities.strip()]),
+        Format("exclusions", 1, [exclusions.strip()]),
         Format("checksums", 1, sealed),
         Format("pipeline", pipeline.FORMAT, lake + describe_types(state=pipeline.State)),
         Format("postgres", postgres.FORMAT, [*tables, f"coordinator: format {store.FORMAT}"]),

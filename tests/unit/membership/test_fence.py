@@ -11,6 +11,7 @@ from cluster.messages import (
     COORDINATOR_PEER,
     ClientConnected,
     CloseClient,
+    Evict,
     Received,
     RoundEnded,
     SendClient,
@@ -33,6 +34,8 @@ class Point:
         machine.parts.availability.serve()
 
         def handle(event):
+            if isinstance(event, Received):  # Evict, which the membership layer answers
+                return []
             return [REPLY] if event == RoundEnded() else machine.handle(event)
 
         self.fence, self.now_ms = Fence(SimpleNamespace(machine=machine, handle=handle), config), 1000
@@ -113,4 +116,15 @@ def test_it_acknowledges_for_a_limited_time_after_its_last_confirmation():
     point.wait(1250)
     assert point.reply() == [REPLY]
     point.wait(50)
+    assert point.reply() == []
+
+
+@pytest.mark.parametrize("by_store", [True, False])
+def test_nothing_reopens_it_after_an_eviction(by_store):
+    point = Point()
+    point.fence.handle(Received(COORDINATOR_PEER, Evict()))
+    assert point.reply() == []
+    assert point.confirm(by_store=by_store) == []
+    assert CloseClient(1) in point.wait(1000)
+    assert point.confirm(by_store=by_store) == []
     assert point.reply() == []

@@ -18,6 +18,7 @@ class World:
         self.nodes, self.silent = ["b", "c", "d"], {"lost"}
         self.is_confirmed = self.may_create = True
         self.counters, self.reported, self.reserving = {}, [], []
+        self.cut_off, self.writing = set(), []
         actors = StandbyActors(
             find=str,
             make=self.make,
@@ -26,6 +27,8 @@ class World:
             nodes=lambda: self.nodes,
             may_create=lambda: self.may_create,
             on_change=lambda standbys: self.reported.append("".join(one.node for one in standbys)),
+            is_silent=lambda node: node in self.cut_off,
+            on_renewal=lambda nodes: self.writing.append(sorted(nodes)),
         )
         self.keeper = RemoteStandby(OWN, 2, actors, lambda: self.is_confirmed)
 
@@ -115,3 +118,15 @@ async def test_a_coordinator_that_may_be_deposed_creates_and_kills_nothing():
     world.is_confirmed = False
     await world.renew(10)
     assert world.standbys() == {"coordinator": "lost"}
+
+
+@conversation
+async def test_a_standby_on_a_silent_machine_stays_while_it_writes_to_the_store():
+    world = World()
+    await world.renew(10)
+    world.nodes, world.cut_off = ["c"], {"b"}
+    await world.renew(10)
+    assert (sorted(world.standbys().values()), world.writing[-1]) == (["b", "c"], ["b", "c"])
+    world.silent.add("b")
+    await world.renew(10)
+    assert (sorted(world.standbys().values()), world.writing[-1]) == (["c"], ["c"])
