@@ -9,5 +9,6 @@ processes   the shell around each slice and coordinator
 site        the machines, the network between them, Ray and a load balancer
 clients     SDK and MQTT clients, and what each must receive
 scenario    one run: the faults, and the checks at its end
-mutants     missing fences that the simulation must find
+cuts        the enumeration of partial faults, in which the machines stay alive
+mutants     missing fences and rules that the simulation must find
 """

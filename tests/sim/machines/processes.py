@@ -14,13 +14,19 @@ from tests.sim.client import require
 
 OVERDUE_MS = 250
 """The coordinator's clock pauses while the store has left a request unanswered for this long."""
+NOTICED_MS = 2_000
+"""How long a slice needs to notice that the store or the object storage does not answer."""
+BACKLOG_MS = 6_000
+"""How long a machine's output may wait for the object storage before its backlog is full."""
+CHECK_MS = 600
 
 
 class Link:
     """One end of a lane. `queue` holds the messages that `other` has not received."""
 
-    def __init__(self, other):
-        self.other, self.queue, self.is_up = other, deque(), False
+    def __init__(self, other, *, dials=False):
+        self.other, self.queue, self.is_up, self.dials = other, deque(), False, dials
+        self.closes_ms = None  # when this end gives up a connection that has gone silent
 
 
 class Process:
@@ -32,6 +38,7 @@ class Process:
         self.site, self.peer, self.incarnation, self.machine = site, peer, incarnation, machine
         self.is_alive, self.is_touched, self.is_flushing = True, False, False
         self.links, self.gone, self.writes = {}, {}, deque()
+        self.muted = set()  # the incarnations whose messages are discarded, while their Disconnect waits for a write
 
     def __repr__(self):
         return f"{self.peer} #{self.incarnation} on {self.machine.name}"
@@ -56,7 +63,7 @@ class Process:
             case m.Connect(member):
                 other = self.site.slices[member.incarnation]
                 if member.peer not in self.links or self.links[member.peer].other is not other:
-                    self.links[member.peer] = Link(other)
+                    self.links[member.peer] = Link(other, dials=True)
                 self.site.dial(self, other)
             case m.Disconnect(member):
                 self.gone[member.peer] = max(member.incarnation, self.gone.get(member.peer, 0))
@@ -95,6 +102,8 @@ class Slice(Process):
         join = m.Join(incarnation, machine.name, 0, address, 0)
         self.handler = SliceMember(peer, join, make_machine(peer, incarnation, site.config), site.config)
         self.fence, self.is_ready = None, False
+        self._stored_ms = self._uploaded_ms = site.now_ms  # when it last did not wait for each
+        self._waits, self.unheard = (False, False, False), None
         if peer.layer == m.CONNECTION_POINT:
             self.handler = self.fence = Fence(self.handler, site.config)
             disk = site.store.sessions[peer.slot]
@@ -126,7 +135,11 @@ class Slice(Process):
 
     def commit(self):
         """Let the store answer the oldest request."""
-        store, instruction = self.site.store, self.writes.popleft()
+        store, instruction = self.site.store, self.writes[0]
+        if self.unheard is not None:
+            event, self.unheard = self.unheard, None
+            self._answer(event)
+            return
         if not store.owns(self.peer, self.incarnation):
             self.site.end(self, "the store refuses its write")
             return
@@ -134,20 +147,42 @@ class Slice(Process):
             case m.Store(number):
                 store.sessions[self.peer.slot].ask(instruction)
                 store.sessions[self.peer.slot].sync()
-                self.feed(m.Stored(number))
+                self._answer(m.Stored(number))
             case m.AppendOutput(number, matched):
                 store.output.slot(self.peer.slot).keep(matched)
-                self.feed(m.Stored(number))
+                self._answer(m.Stored(number))
             case m.ReadOutput(_, slots):
                 store.fence_removed(slots)
-                self.feed(m.OutputMarks(store.output.marks()))
+                self._answer(m.OutputMarks(store.output.marks()))
             case m.SealOutput():
-                self.feed(m.OutputSealed())
+                self._answer(m.OutputSealed())
+
+    def _answer(self, event):
+        if self.site.reaches_store(self.machine):
+            self.writes.popleft()
+            self.feed(event)
+        else:
+            self.unheard = event  # the commit has happened, but the way back is cut
+
+    def _report_waits(self, now_ms):
+        site = self.site
+        if not self.writes or (site.reaches_store(self.machine) and not site.store.is_full):
+            self._stored_ms = now_ms
+        writes_output = self.peer.layer == m.EXIT_POINT and site.config.output.path is not None
+        if not writes_output or site.reaches_objects(self.machine):
+            self._uploaded_ms = now_ms
+        upload_ms, former = now_ms - self._uploaded_ms, self._waits
+        self._waits = now_ms - self._stored_ms > NOTICED_MS, upload_ms > NOTICED_MS, upload_ms > BACKLOG_MS
+        if self._waits[0] != former[0]:
+            self.feed(m.WritesWait(m.STORE_UNAVAILABLE if self._waits[0] else ""))
+        if self._waits[1:] != former[1:]:
+            self.feed(m.OutputState(0, 0, 0, 0, self._waits[2], 0, self._waits[1]))
 
     def tick(self, now_ms):
         site = self.site
+        self._report_waits(now_ms)
         self.feed(m.Tick(now_ms))
-        if self.fence is None:
+        if self.fence is None:  # also once the process has ended
             return
         if not site.reaches_store(self.machine):
             addresses = self.fence.to_probe()
@@ -163,11 +198,12 @@ class Leader(Process):
     """A coordinator. Its incarnation is its term, and every instruction after a Persist waits for that write."""
 
     def __init__(self, site, machine, predecessor):
+        was_released = site.store.lease.released
         super().__init__(site, m.COORDINATOR_PEER, site.store.take_lease(), machine)
         self.handler = Coordinator(site.config, *site.store.coordinator.read())
-        self._ticked_ms = self._renewed_ms = self._written_ms = self._clock_ms = site.now_ms
+        self._ticked_ms = self._renewed_ms = self._written_ms = self._clock_ms = self._checked_ms = site.now_ms
         self.feed(site.nodes_seen_from(machine))
-        if predecessor is not None:
+        if predecessor is not None and not was_released:
             self.handler.machines.presume_silent(predecessor.machine.id)
         self.perform(self.handler.start())
 
@@ -176,13 +212,18 @@ class Leader(Process):
             if not self.writes:
                 self._written_ms = self.site.now_ms
             self.writes.append(instruction)
+            if type(instruction) is m.Disconnect:
+                self.muted.add(instruction.member.incarnation)
             return
         match instruction:
             case m.Spawn(peer, incarnation, _, node):
                 require(incarnation not in self.site.spawned, f"safety: incarnation {incarnation} is started twice")
                 self.site.spawn(self, peer, incarnation, node)
             case m.Stop(_, incarnation) | m.Kill(_, incarnation):
-                self.site.doomed.add(incarnation)
+                site = self.site
+                site.doomed.add(incarnation)
+                if type(instruction) is m.Kill and site.killed_ms != site.now_ms:
+                    site.kills, site.killed_ms = site.kills + 1, site.now_ms
             case _:
                 super().execute(instruction)
 
@@ -190,9 +231,11 @@ class Leader(Process):
         if not self.site.store.leads(self.incarnation):
             self.site.end(self, "the store refuses its write")
             return
-        waiting, self.writes = self.writes, deque()
-        self.site.store.coordinator.write(waiting.popleft())
-        self.perform(waiting)
+        self.site.store.coordinator.write(self.writes[0])
+        if self.site.reaches_store(self.machine):  # otherwise the answer is lost, and it writes the same again
+            waiting, self.writes = self.writes, deque()
+            waiting.popleft()
+            self.perform(waiting)
 
     def tick(self, now_ms):
         site, passed_ms, self._ticked_ms = self.site, now_ms - self._ticked_ms, now_ms
@@ -202,8 +245,16 @@ class Leader(Process):
                 return
             site.store.renew_lease()
             self._renewed_ms = now_ms
+            self.handler.machines.renewed([one.id for one in site.standbys() if site.reaches_store(one)])
         self.feed(site.nodes_seen_from(self.machine))
         is_overdue = bool(self.writes) and now_ms - self._written_ms > OVERDUE_MS
         if not is_overdue and now_ms - self._renewed_ms <= RENEW_MS + OVERDUE_MS:
             self._clock_ms += passed_ms
             self.feed(m.Tick(self._clock_ms))
+        if now_ms - self._checked_ms >= CHECK_MS:
+            self._checked_ms = now_ms
+            for node, target in sorted(self.handler.evictions.checks):
+                site.check(self, node, target)
+            is_due = self.handler.evictions.must_hand_over or self.handler.drains.must_hand_over
+            if is_due and not self.writes and site.reaches_store(self.machine) and self is site.leader:
+                site.hand_over()

@@ -32,6 +32,8 @@ class Run:
     """The cluster, its clients and its faults, all drawn from one seed."""
 
     until = scenario.Run.until
+    first = None  # the machine of the first coordinator, or None for any
+    needs_output = False
 
     def __init__(self, seed, trace):
         self.rng = rng = random.Random(seed)
@@ -49,9 +51,9 @@ class Run:
             ray=RaySettings(placement="spread" if self._spreads else "pack"),
             store=StoreSettings(url="postgresql:///simulated"),
             client_port=ClientPort(advertise="balancer:7400"),
-            output=OutputSettings(path="s3://simulated" if rng.random() < 0.5 else None),
+            output=OutputSettings(path="s3://simulated" if rng.random() < 0.5 or self.needs_output else None),
         )
-        self.network = self.site = Site(self.config, rng, self.note)
+        self.network = self.site = Site(self.config, rng, self.note, self.first)
         self.is_publishing = True
         self._read = Publisher(self, "read")
         self._retained = Publisher(self, "retained", retains=True)
@@ -91,6 +93,10 @@ class Run:
         request = {"workers" if self._has_workers else sizes: rng.randint(1, 3)}
         self.note(f"the cluster is scaled: {request}")
         leader.feed(Received(Peer(OPERATOR, 0), OperatorRequest("scale", msgspec.json.encode(request))))
+
+    async def _faults(self):
+        for number in range(self.rng.choice((1, 1, 2))):
+            await self._fault(number)
 
     async def _fault(self, number):
         site, rng = self.site, self.rng
@@ -177,8 +183,7 @@ class Run:
             await self.until(lambda: not self._missing(), lambda: "nobody can subscribe")
             self._publish(self._read)
             self._publish(self._retained)
-            for number in range(self.rng.choice((1, 1, 2))):
-                await self._fault(number)
+            await self._faults()
             self.is_publishing = False
             await self.until(lambda: not self._stalled(), lambda: f"{self._stalled()} cannot publish")
             await self._restart_connection_points()

@@ -14,6 +14,7 @@ from cluster.testing.session_disk import SessionDisk
 class Store:
     def __init__(self):
         self.is_up = True
+        self.is_full = False  # the slices' writes wait, while the lease and the checks, which update a row, succeed
         self.lease = Lease()
         self.coordinator = CoordinatorDisk()
         self.sessions = defaultdict(SessionDisk)
