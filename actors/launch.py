@@ -368,8 +368,10 @@ async def start_cluster(
             nodes = await asyncio.to_thread(list_nodes, config.ray.cpus_per_role) if config.is_detached else []
             near = await reachable_node(nodes)
         else:
+            from actors.startup.replacement import plan_processes
+
             progress.step("waiting until the new Ray has CPUs for all processes")
-            near, *planned = await replacement.plan()
+            near, *planned = await plan_processes(config)
         options = actor_options(COORDINATOR, config, is_local_ray, max_restarts=-1, near=near)
         encoded = None if policy is None else msgspec.json.encode(policy)
         arguments = (msgspec.json.encode(config), secret, host, is_local_ray, encoded, RELEASE)

@@ -134,6 +134,7 @@ async def _start(
             request_stop(store, earlier)  # in case a machine of the earlier run comes back
             delete_record(store, earlier)
         await asyncio.to_thread(kill_actors)
+        await _wait_for_capacity(ray, config, fresh, progress, say)
         new_key(config)
         try:
             await start_cluster(ray, config, [], fresh, policy, None, progress, [SINKS])
@@ -141,6 +142,21 @@ async def _start(
             await _discard_start(store)
             raise
     return None
+
+
+async def _wait_for_capacity(
+    ray: Any, config: Config, fresh: bool, progress: StepProgress, say: Callable[[str], None]
+) -> None:
+    """Wait for the nodes that are still booting, because a process that is placed on a full node never starts."""
+    from actors.startup.replacement import plan_processes  # imports Ray
+
+    # Without any CPUs, the pending coordinator may be what makes Ray's autoscaler add a node.
+    if (await asyncio.to_thread(ray.cluster_resources)).get("CPU"):
+        progress.step("waiting until Ray's nodes have CPUs for all processes")
+        try:
+            await plan_processes(config, fresh=fresh)
+        except KittiwakeError as error:
+            say(f"{error}; trying to start anyway")
 
 
 async def _discard_start(store: SharedStore) -> None:

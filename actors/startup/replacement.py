@@ -36,7 +36,7 @@ from cluster.messages import Node, Nodes, Spawn
 
 
 class NoCapacity(KittiwakeError):
-    """The new Ray cluster cannot run all processes of the running cluster."""
+    """The Ray cluster cannot run all processes."""
 
 
 def place_processes(config: Config, stored: StoredState | None, nodes: list[Node]) -> list[str]:
@@ -46,16 +46,31 @@ def place_processes(config: Config, stored: StoredState | None, nodes: list[Node
     """
     usable = sorted((one for one in nodes if one.answered and one.free), key=lambda one: (one.is_head, -one.free))
     if not usable:
-        raise NoCapacity("the new Ray has no reachable node with free CPUs")
+        raise NoCapacity("Ray has no reachable node with free CPUs")
     machine = Coordinator(config, stored, cold=True, can_share=True)
     machine.handle(Nodes([usable[0]._replace(free=usable[0].free - 1), *usable[1:]]))  # less the coordinator's place
     processes = {one.process or one.peer: one.node for one in machine.start() if isinstance(one, Spawn)}
     placed, free = [usable[0].id, *processes.values()], sum(one.free for one in usable)
     if len(placed) > free:
-        raise NoCapacity(
-            f"the new Ray has CPUs for {free} of {len(placed)} processes: add nodes, or lower ray.cpus_per_role"
-        )
+        raise NoCapacity(f"Ray has CPUs for {free} of {len(placed)} processes: add nodes, or lower ray.cpus_per_role")
     return placed
+
+
+async def plan_processes(config: Config, *, fresh: bool = False) -> list[str]:
+    """Return the result of `place_processes`, waiting up to `ray.start_timeout_s` for nodes that still start."""
+    deadline = time.monotonic() + config.ray.start_timeout_s
+    while True:
+        with contextlib.closing(PostgresCoordinatorStore(config, 0)) as store:  # without `open`, which fences
+            stored = None if fresh else await asyncio.to_thread(store.read_state)
+        nodes = await asyncio.to_thread(list_nodes, config.ray.cpus_per_role)
+        answers = await asyncio.gather(*(probe(one.address, one.port) for one in nodes))
+        probed = [one._replace(answered=answer) for one, answer in zip(nodes, answers, strict=True)]
+        try:
+            return place_processes(config, stored, probed)
+        except NoCapacity:
+            if time.monotonic() > deadline:
+                raise
+        await asyncio.sleep(LIST_S)
 
 
 @dataclass
@@ -67,22 +82,6 @@ class Replacement:
     """The id of the run to replace."""
     is_switching: bool = False
     """Whether the old cluster may have been asked to stop."""
-
-    async def plan(self) -> list[str]:
-        """Return the result of `place_processes`, waiting up to `ray.start_timeout_s` for nodes that still start."""
-        deadline = time.monotonic() + self.config.ray.start_timeout_s
-        while True:
-            with contextlib.closing(PostgresCoordinatorStore(self.config, 0)) as store:  # without `open`, which fences
-                stored, _ = await asyncio.to_thread(store.read)
-            nodes = await asyncio.to_thread(list_nodes, self.config.ray.cpus_per_role)
-            answers = await asyncio.gather(*(probe(one.address, one.port) for one in nodes))
-            probed = [one._replace(answered=answer) for one, answer in zip(nodes, answers, strict=True)]
-            try:
-                return place_processes(self.config, stored, probed)
-            except NoCapacity:
-                if time.monotonic() > deadline:
-                    raise
-            await asyncio.sleep(LIST_S)
 
     async def warm_up(self, coordinator: Any, nodes: list[str]) -> list[tuple[str, Any]]:
         """Start a process on each of these nodes, and return their names and actors once all are ready."""

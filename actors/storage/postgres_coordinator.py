@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import functools
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -64,10 +64,21 @@ class PostgresCoordinatorStore:
 
     def read(self) -> tuple[StoredState | None, list[Operation]]:
         """Return the saved state (None if there is none) and the operation history, oldest first."""
-        state = Documents(self._postgres).get(STATE_DOCUMENT)
+        state = self.read_state()
         rows = self._postgres.run(("SELECT document FROM coordinator_history ORDER BY number", ()))
+        with self._decoding():
+            return state, [decode_operation(row[0]) for row in rows]
+
+    def read_state(self) -> StoredState | None:
+        """Return only the saved state. This also works before the first `open`."""
+        state = Documents(self._postgres).get(STATE_DOCUMENT)
+        with self._decoding():
+            return None if state is None else decode_state(state)
+
+    @contextlib.contextmanager
+    def _decoding(self) -> Iterator[None]:
         try:
-            return None if state is None else decode_state(state), [decode_operation(row[0]) for row in rows]
+            yield
         except msgspec.DecodeError as error:
             raise StoreError(f"{self._postgres.name}: the coordinator's state is unreadable: {error}") from error
 
