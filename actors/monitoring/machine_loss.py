@@ -75,9 +75,12 @@ def _ray_risks(config: Config, status: ClusterStatus) -> Iterator[tuple[str, str
         yield "ray_unknown", f"Ray's head does not report its nodes, so no process can be replaced: {ray['error']}"
         return
     if ray["has_redis"] is None:
-        yield "ray_unknown", "it is not known yet whether Ray's head keeps its tables in Redis"
-    elif not ray["has_redis"]:
-        yield "no_redis", "Ray's head keeps its tables in memory: start it with RAY_REDIS_ADDRESS"
+        yield "ray_unknown", "it is not known yet where Ray's head keeps its tables"
+    elif not ray["has_redis"] and not ray.get("has_embedded_store"):
+        advice = (
+            "use the unit of `kittiwake config show service --role head` with Ray 2.57 or later, or RAY_REDIS_ADDRESS"
+        )
+        yield "no_redis", f"Ray's head keeps its tables in memory: {advice}"
     hosts = {row.get("host") for row in status["members"]}
     hosts |= {row["address"] for row in status.get("machines", []) if row["coordinator"]}
     if ray["head"] is not None and ray["head"] in hosts:

@@ -24,15 +24,15 @@ class RayFacts:
     """Queries Ray about its nodes and its head, for `kittiwake status`."""
 
     def __init__(self) -> None:
-        self._probes: dict[str, futures.Future[tuple[bool, str | None]]] = {}
+        self._probes: dict[str, futures.Future[tuple[str, str | None]]] = {}
         """The task that examines each node, by node ID, oldest first."""
 
     def read(self) -> dict[str, Any]:
-        """Return the CPUs by node address, the head's address, and whether the head uses Redis (None: unknown).
+        """Return the CPUs by node address, the head's address, and where the head keeps its tables (None: unknown).
 
         Under Kubernetes, where a node is a pod, `machines` has the boot ID of each address's machine, if it is known.
         """
-        facts: dict[str, Any] = {"cpus": {}, "head": None, "has_redis": None}
+        facts: dict[str, Any] = {"cpus": {}, "head": None, "has_redis": None, "has_embedded_store": None}
         nodes = {node["NodeID"]: node for node in _ray().nodes() if node["Alive"]}
         self._probes = {node: task for node, task in self._probes.items() if node in nodes}
         for id, node in nodes.items():
@@ -40,24 +40,26 @@ class RayFacts:
             facts["cpus"][address] = facts["cpus"].get(address, 0.0) + node["Resources"].get("CPU", 0.0)
             if HEAD in node["Resources"]:
                 facts["head"] = address
-                facts["has_redis"], boot_id = self._examine([id]).get(id, (None, None))
+                tables, boot_id = self._examine([id]).get(id, (None, None))
+                if tables is not None:
+                    facts |= {"has_redis": tables == "redis", "has_embedded_store": tables == "rocksdb"}
                 if boot_id is not None:
                     # A lost pod is listed for a day. If a new pod has its address, the new answer comes later.
                     answers = self._examine(nodes).items()
                     facts["machines"] = {nodes[one]["NodeManagerAddress"]: boot for one, (_, boot) in answers if boot}
         return facts
 
-    def _examine(self, nodes: Collection[str]) -> dict[str, tuple[bool, str | None]]:
-        """Return for each node that has answered whether it uses Redis and, for a pod, the kernel's boot ID.
+    def _examine(self, nodes: Collection[str]) -> dict[str, tuple[str, str | None]]:
+        """Return for each node that has answered its storage for Ray's tables and, for a pod, the kernel's boot ID.
 
         Ray has no API for either, so one task runs on each node. All pods of a machine share its kernel.
         """
         ray = _ray()
 
-        def probe() -> tuple[bool, str | None]:  # a local function is sent by value, so no node must import Kittiwake
+        def probe() -> tuple[str, str | None]:  # a local function is sent by value, so no node must import Kittiwake
             is_pod = "KUBERNETES_SERVICE_HOST" in os.environ
             boot_id = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip() if is_pod else None
-            return bool(os.environ.get("RAY_REDIS_ADDRESS")), boot_id
+            return "redis" if os.environ.get("RAY_REDIS_ADDRESS") else os.environ.get("RAY_gcs_storage", ""), boot_id  # noqa: SIM112
 
         for node in nodes:
             if node not in self._probes:

@@ -127,6 +127,29 @@ def test_only_pods_are_asked_for_their_machines_and_only_once(is_pod, monkeypatc
     assert facts.get("machines") == ({"head": boot_id(), "a": boot_id()} if is_pod else None)
 
 
+@pytest.mark.parametrize(
+    ("variables", "kept", "risks"),
+    [
+        ({"RAY_gcs_storage": "rocksdb"}, (False, True), []),
+        ({"RAY_REDIS_ADDRESS": "redis:6379"}, (True, False), []),
+        ({"RAY_gcs_storage": "memory"}, (False, False), ["no_redis"]),
+    ],
+)
+def test_the_head_may_keep_its_tables_in_redis_or_in_the_embedded_store(variables, kept, risks, monkeypatch):
+    ray, answer = MagicMock(), Future()
+    head = {"NodeID": "head", "Alive": True, "NodeManagerAddress": "head", "Resources": {ray_facts.HEAD: 1}}
+    ray.nodes.return_value = [head]
+    ray.remote.return_value = lambda probe: (
+        answer.set_result(probe()) or MagicMock(remote=lambda: MagicMock(future=lambda: answer))
+    )
+    monkeypatch.setattr(ray_facts, "_ray", lambda: ray)
+    monkeypatch.setattr(os, "environ", variables)
+    status = copy.deepcopy(STATUS)
+    facts = status["environment"]["ray"] = ray_facts.RayFacts().read()
+    assert (facts["has_redis"], facts["has_embedded_store"]) == kept
+    assert list(loss_risks(config_from(SETTINGS), status)) == risks
+
+
 def test_a_single_machine_may_not_be_lost():
     assert list(loss_risks(Config(), {})) == ["one_machine"]
 
