@@ -45,7 +45,7 @@ spec:
               - name: RAY_health_check_failure_threshold   # a head that is cut off must not declare all workers dead
                 value: "28800"
             resources:
-              requests: {cpu: "1", memory: 4Gi}
+              requests: {cpu: "1", memory: 4Gi, ephemeral-storage: 2Gi}
               limits: {memory: 4Gi}
             volumeMounts: &mounts
               - {name: config, mountPath: /etc/kittiwake, readOnly: true}
@@ -117,7 +117,7 @@ spec:
                       - -c
                       - kittiwake drain "$POD_IP" --timeout 300 --config /etc/kittiwake/cluster.yaml
               resources:
-                requests: {cpu: "4", memory: 8Gi}
+                requests: {cpu: "4", memory: 8Gi, ephemeral-storage: 2Gi}   # the logs and the data directory
                 limits: {memory: 8Gi}
               volumeMounts: *mounts
           volumes: *volumes

@@ -65,7 +65,8 @@ class Kubernetes:
 
     def add_nodes(self, count, cores, memory):
         for number in itertools.islice(self._numbers, count):
-            name, status = f"node-{number}", {"capacity": {"cpu": cores, "memory": memory, "pods": "110"}}
+            capacity = {"cpu": cores, "memory": memory, "ephemeral-storage": "20Gi", "pods": "110"}
+            name, status = f"node-{number}", {"capacity": capacity}
             self.create("Node", name, {"kubernetes.io/hostname": name}, status=status)
 
     def workers(self, cluster):

@@ -133,6 +133,11 @@ def test_a_worker_has_the_memory_and_the_files_for_its_limits(config):
     assert files > config.client_limits.connections + 1024
 
 
+def test_every_pod_requests_ephemeral_storage():
+    for container in (HEAD_POD["containers"][0], WORKER, JOB):
+        assert "ephemeral-storage" in container["resources"]["requests"]
+
+
 def test_no_two_pods_share_a_node():
     for pod in (HEAD_POD, WORKER_POD):
         (term,) = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
