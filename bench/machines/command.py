@@ -4,7 +4,7 @@
     sudo .venv/bin/python -m bench.machines --plan wipe:coordinator,cut:node2,wipe:head --logs /tmp/logs
     sudo .venv/bin/python -m bench.machines --plan failover,flap:node1,wipe-two:coordinator
 
-Ray's head and three nodes run in namespaces of their own and share no directory. PostgreSQL, Redis, HAProxy and
+Ray's head and three nodes run in namespaces of their own and share no directory. PostgreSQL, HAProxy and
 SeaweedFS run beside them. The SDK and MQTT clients can reach only HAProxy. See faults.py for the faults. A fault lasts
 until every subscriber receives from every publisher again, and the next begins when the cluster has repaired itself.
 
@@ -62,6 +62,9 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
         "--plan",
         help="faults as KIND:HOST,...; HOST is head (the default), node1, node2, node3 or coordinator\n"
         f"KIND is one of {', '.join(faults.KINDS)}",
+    )
+    parser.add_argument(
+        "--redis", action="store_true", help="keep the tables of Ray's head in Redis, as --previous also does"
     )
     parser.add_argument("--upgrade", action="store_true", help="measure upgrades instead of faults; see below")
     parser.add_argument("--devices", type=int, default=1000, help="with --upgrade, the size of the mixed fleet")
@@ -220,7 +223,10 @@ def main() -> int:
         work = options.logs or Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
         work.mkdir(exist_ok=options.logs is None)
         has_standby = "failover" in (options.plan or "")
-        site = stack.enter_context(install(work.resolve(), has_standby=has_standby, boots=not options.upgrade))
+        has_redis = options.redis or options.previous is not None
+        site = stack.enter_context(
+            install(work.resolve(), has_standby=has_standby, has_redis=has_redis, boots=not options.upgrade)
+        )
         if options.upgrade:
             results = run(upgrade.UpgradeTrial(site, clients, options).run()) | described
         else:

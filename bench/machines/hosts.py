@@ -96,10 +96,15 @@ class Host:
         self._boots = 0
 
     def boot(self, image: Path) -> None:
-        """Start the host with a disk that contains only a copy of the folder `image`."""
+        """Start the host with a disk that contains only a copy of the folder `image`, whose `.hosts` adds names."""
         shutil.copytree(image, self.disk)
         self.home.mkdir(exist_ok=True)
-        (self.disk / ".hosts").write_text(f"127.0.0.1 localhost\n{self.address} {self.name}\n")
+        with (self.disk / ".hosts").open("a") as names:
+            names.write(f"127.0.0.1 localhost\n{self.address} {self.name}\n")
+        self.power_on()
+
+    def power_on(self) -> None:
+        """Start the host with the disk that it has."""
         script = (
             'hostname "$0" && mount --bind "$1" "$2" && mount --bind "$2/.hosts" /etc/hosts && echo ready'
             " && exec env --ignore-signal=CHLD sleep infinity"
@@ -127,12 +132,16 @@ class Host:
     def reconnect(self) -> None:
         _ip(f"link set {self._link} master {BRIDGE}")
 
-    def destroy(self) -> None:
-        """Cut the host off, so that no peer sees a connection close. Then kill its processes and delete its disk."""
+    def power_off(self) -> None:
+        """Cut the host off, so that no peer sees a connection close. Then kill its processes."""
         self.cut_off()
         os.kill(self._init, signal.SIGKILL)
         for process in reversed(self._processes):
             process.wait()
+
+    def destroy(self) -> None:
+        """Switch the host off, and delete its disk."""
+        self.power_off()
         shutil.rmtree(self.disk)
 
     def run(self, *command: str) -> str:

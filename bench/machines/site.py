@@ -1,4 +1,7 @@
-"""Installs a cluster on test hosts with the commands and configuration files of "Run on several machines"."""
+"""Installs a cluster on test hosts with the shipped configuration files, behind HAProxy and without systemd.
+
+`tests/live/guide_hosts.py` follows "Run on several machines" literally, with its units.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,8 @@ class Site:
     standby: PostgresServer | None
     """The synchronous standby of `postgres`."""
     s3: S3Server
-    redis: str
+    redis: str | None
+    """The address of the Redis with the tables of Ray's head, or None if the head uses its embedded store."""
     password: str = ""
     ray: RayCluster = field(default_factory=RayCluster)
 
@@ -79,9 +83,17 @@ class Site:
         return f"{self.head.address}:{RAY_PORT + self.ray.number}"
 
     def boot(self, host: Host) -> None:
-        """Boot a host with an empty disk and start Ray, which is restarted whenever it exits, as systemd would."""
+        """Boot a host with an empty disk and start Ray, which is restarted whenever it exits, as systemd would.
+
+        Without Redis, a new head has lost its tables and ends all nodes. The cluster is then started again, as the
+        nodes' units would do.
+        """
         host.boot(self.image)
         self._start_ray(host)
+        if host is self.head and self.redis is None and self.password:
+            running = [node for node in self.nodes if node.disk.exists()]
+            wait_for_ray(running, self.ray_address, COMMAND_S)
+            self.kittiwake(running[0], "up", "--detach")
 
     def use_ray(self, ray: RayCluster) -> None:
         """Point the hosts' configuration to another Ray cluster, and start it there unless it is running."""
@@ -98,7 +110,9 @@ class Site:
         ray = ["ray", "start", *RAY_OPTIONS, f"--node-ip-address={host.address}"]
         ray += [*BESIDE_OPTIONS, f"--temp-dir={host.home}/ray{number}"] if number else []
         if host is self.head:
-            variables = [f"RAY_REDIS_ADDRESS={self.redis}", f"RAY_external_storage_namespace=city-{number}"]
+            variables = ["RAY_gcs_storage=rocksdb", f"RAY_gcs_storage_path={host.home}/tables{number}"]
+            if self.redis is not None:
+                variables = [f"RAY_REDIS_ADDRESS={self.redis}", f"RAY_external_storage_namespace=city-{number}"]
             ray = [*variables, *ray, *HEAD_OPTIONS, f"--port={RAY_PORT + number}"]
         else:
             ray += [f"--address={self.ray_address}", f"--num-cpus={NODE_CPUS}"]
@@ -121,7 +135,12 @@ class Site:
 
 @contextlib.contextmanager
 def install(
-    work: Path, *, has_standby: bool = False, boots: bool = True, variables: Mapping[str, str] | None = None
+    work: Path,
+    *,
+    has_standby: bool = False,
+    has_redis: bool = False,
+    boots: bool = True,
+    variables: Mapping[str, str] | None = None,
 ) -> Iterator[Site]:
     """Start the servers and, with `boots`, the hosts. The cluster itself is not started yet.
 
@@ -133,7 +152,8 @@ def install(
         enter = stack.enter_context
         postgres = enter(PostgresServer(BRIDGE_ADDRESS, variables=variables, **settings))
         standby = enter(PostgresServer(BRIDGE_ADDRESS, primary=postgres, **settings)) if has_standby else None
-        redis, s3 = enter(redis_server(BRIDGE_ADDRESS)), enter(s3_server(BRIDGE_ADDRESS))
+        redis = enter(redis_server(BRIDGE_ADDRESS)) if has_redis else None
+        s3 = enter(s3_server(BRIDGE_ADDRESS))
         environment = _environment() | s3.environment
         head = Host("head", 10, work, environment)
         nodes = [Host(f"node{number}", 10 + number, work, environment) for number in (1, 2, 3)]
@@ -199,6 +219,7 @@ def _make_image(site: Site) -> None:
     if site.standby is not None:
         url = url.replace("@", "@{}:{},".format(*site.standby.address))
     config["store"] = {"url": url}
+    config["ray"]["address"] = "auto"
     config["client_port"] |= {"advertise": f"{PUBLIC_ADDRESS}:{SDK_PORT}", "proxies": [BRIDGE_ADDRESS]}
     config["output"] |= {"path": f"s3://{site.s3.bucket}/matched", "endpoint": site.s3.endpoint}
     (site.image / "machines.yaml").write_text(yaml.safe_dump(config))
