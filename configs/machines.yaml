@@ -14,7 +14,7 @@ output:                  # the log of matched publications
   retention_age_s: 604800
 
 ray:
-  address: auto          # join the Ray cluster that runs on this machine
+  address: head.city.example:6379   # Ray's head
   cpus_per_role: 0.5     # cores reserved per process; after a loss, the other machines need free cores for all
 
 layers:                  # each layer is spread over the machines
@@ -27,8 +27,8 @@ layers:                  # each layer is spread over the machines
 client_port:
   host: 0.0.0.0
   port: 7400
-  advertise: broker.city.example:7400   # the load balancer, as clients reach it
-  proxies: [10.0.0.5]                   # the load balancer, as the machines see it
+  advertise: broker.city.example:7400   # a DNS name with the address of every node, or of a load balancer
+  # proxies: [10.0.0.5]                 # the load balancer, if any, as the machines see it
   ready_port: 7401
   tls:
     certificate: server.pem

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import shutil
 import sys
 from collections.abc import Sequence
@@ -13,6 +12,7 @@ import click
 from actors.commands.choosing import file_config, given_config
 from actors.commands.failures import CommandFailure
 from actors.commands.options import completing
+from actors.commands.units import ROLES, machine_unit, unit_words
 from actors.monitoring.text_table import table
 from cluster.config import read_yaml
 from cluster.helpers.installation import CONFIGS
@@ -133,11 +133,24 @@ def list_files() -> None:
     metavar="FILE",
     help="With `service` or `edge-service`: the YAML file that the unit starts. Default: KITTIWAKE_CONFIG.",
 )
-def show(name: str, config_path: str | None) -> None:
+@click.option(
+    "--role",
+    type=click.Choice(ROLES),
+    help="With `service`: print a system unit for a cluster on several machines, which runs Ray's head, a Ray node, or "
+    "`kittiwake up` on a node. Requires store.url, and the head's HOST:PORT in ray.address.",
+)
+def show(name: str, config_path: str | None, role: str | None) -> None:
     """Print the example file NAME. `kittiwake config list` shows the names.
 
     `settings` prints every configuration key with its default, and `service` and `edge-service` print a systemd unit.
     """
+    if role is not None:
+        path = given_config(config_path)
+        if name != "service" or path is None:
+            raise click.UsageError("--role applies only to `service`, and requires --config")
+        commands = _unit_command("up", path), _unit_command("reload", path)
+        click.echo(machine_unit(role, Path(path).expanduser().absolute(), *commands), nl=False)
+        return
     if name in ("service", "edge-service"):
         path = given_config(config_path)
         if path is not None and not Path(path).expanduser().is_file():
@@ -219,5 +232,4 @@ def _unit_command(subcommand: str, config_path: str | None) -> str:
     command: Sequence[str] = [str(Path(here).absolute())] if here else [sys.executable, "-P", "-m", "kittiwake"]
     if config_path is not None:
         config_path = str(Path(config_path).expanduser().absolute())
-    words = [*command, subcommand, *([] if config_path is None else ["--config", config_path])]
-    return " ".join(shlex.quote(word).replace("%", "%%").replace("$", "$$") for word in words)
+    return unit_words([*command, subcommand, *([] if config_path is None else ["--config", config_path])])

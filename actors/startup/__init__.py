@@ -4,6 +4,7 @@ obstacles      checks ports, folders and certificates before a start
 local_ray      starts Ray on loopback
 ray_folder     that Ray's private folder for sockets and logs
 ray_needs      what that Ray needs in order to start another process
+ray_service    runs the head or a node of a Ray cluster under systemd
 ray_worker     the entry point of that Ray's workers
 lean_ray       keeps Ray from loading unused libraries
 worker_logs    follows the workers' output, and deletes old log files

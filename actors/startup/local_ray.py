@@ -180,14 +180,8 @@ class LocalRay:
         from ray._private import node, ray_constants, services
 
         kind: Any = node.Node
-        ray_create = kind.__init__
         ray_get_node: Any = services.get_node
         ray_start_process: Any = services.start_ray_process
-
-        def create(this: Any, *arguments: Any, **keywords: Any) -> None:
-            self._nodes.append(this)
-            keywords["ray_params"].session_name = ray_folder.SESSION
-            ray_create(this, *arguments, **keywords)
 
         def get_node(address: str, *arguments: Any, **keywords: Any) -> Any:
             _wait_for_node(address, self.ended)
@@ -206,7 +200,7 @@ class LocalRay:
             _replaced(services, "start_ray_process", start_process),
             _replaced(services, "ConsolePopen", _ShieldedProcess),
             _replaced(ray_constants, "ENABLE_RAY_CLUSTER", False),
-            _replaced(kind, "__init__", create),
+            observing_nodes(self._nodes.append, session=ray_folder.SESSION),
             _replaced(services, "get_node", get_node),
             _environment(SETTINGS | self._settings),
         ):
@@ -290,6 +284,20 @@ def without_dashboard() -> contextlib.AbstractContextManager[None]:
     from ray._private import node
 
     return _replaced(node.Node, "start_api_server", _nothing)
+
+
+def observing_nodes(observe: Callable[[Any], None], session: str = "") -> contextlib.AbstractContextManager[None]:
+    """Within the block, pass each new Ray `Node` to `observe` before it starts its processes, and name its session."""
+    from ray._private import node
+
+    ray_create: Any = node.Node.__init__
+
+    def create(this: Any, ray_params: Any, *arguments: Any, **keywords: Any) -> None:
+        observe(this)
+        ray_params.session_name = session or ray_params.session_name
+        ray_create(this, ray_params, *arguments, **keywords)
+
+    return _replaced(node.Node, "__init__", create)
 
 
 def _token() -> str:

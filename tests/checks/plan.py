@@ -48,7 +48,7 @@ class Chunk(NamedTuple):
 
 
 TEST_PARTS = {
-    "machines": "tests/live/test_machines.py",
+    "machines": "tests/live/test_machines",
     "starts": "tests/live/test_ready.py",
     "releases": "tests/live/test_releases.py",
     "python": "tests/deployment/test_newest_python.py",
