@@ -8,6 +8,7 @@ import itertools
 import json
 import math
 import threading
+import time
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future
 from pathlib import Path
@@ -17,7 +18,7 @@ import paho.mqtt.client as paho
 from paho.mqtt.enums import CallbackAPIVersion
 
 from bench.machines.hosts import PUBLIC_ADDRESS, enter_client_network
-from bench.machines.ledger import Ledger, Sent
+from bench.machines.ledger import Alarms, Ledger, Sent
 from cluster import connect
 
 USER = "bench"
@@ -38,6 +39,11 @@ SDK_SUBSCRIBERS = ("durable-0", "durable-1", "durable-2")
 MQTT_SUBSCRIBERS = ("persistent",)
 RARE = 5
 """Every RARE-th reading of the SDK_PUBLISHERS is retained, and queued for a session that is offline until the end."""
+ALARM_SUBSCRIBERS = ("alarms-0", "alarms-1", "alarms-2")
+"""They have the same `silent` rule. There is one per node, because a rule runs at its session's connection point."""
+SILENT_S = 10
+"""The duration of that rule, which is shorter than the default duration of a fault."""
+KEEP_ALIVE_S = 60
 
 
 class Clients:
@@ -47,6 +53,8 @@ class Clients:
         self.ledger = Ledger(
             [*SDK_PUBLISHERS, BURST_PUBLISHER, *MQTT_PUBLISHERS], [*SDK_SUBSCRIBERS, *MQTT_SUBSCRIBERS]
         )
+        self.alarms = Alarms(ALARM_SUBSCRIBERS)
+        self._idle_devices: list[paho.Client] = []
         self._loop = asyncio.new_event_loop()
         self._stack = contextlib.AsyncExitStack()
         self._tasks: list[asyncio.Task[None]] = []
@@ -70,6 +78,18 @@ class Clients:
     def start(self, password: str, ca: Path, timeout_s: float) -> None:
         self._password, self._ca = password, str(ca)
         asyncio.run_coroutine_threadsafe(self._start(), self._loop).result(timeout_s)
+
+    def subscribe_to_alarms(self, timeout_s: float) -> None:
+        asyncio.run_coroutine_threadsafe(self._subscribe_to_alarms(), self._loop).result(timeout_s)
+
+    def publish_once(self, device: str, timeout_s: float) -> float:
+        """Let a device send its first and last reading, and return when its `silent` alarm is due."""
+        return asyncio.run_coroutine_threadsafe(self._publish_once(device), self._loop).result(timeout_s)
+
+    def add_idle_device(self, timeout_s: float) -> None:
+        """Connect an MQTT device that sends nothing but its pings."""
+        connecting = self._connect_mqtt(f"idle-{len(self._idle_devices)}")
+        self._idle_devices.append(asyncio.run_coroutine_threadsafe(connecting, self._loop).result(timeout_s))
 
     def check(self) -> None:
         """Raise the exception that ended a client, if any did."""
@@ -115,6 +135,23 @@ class Clients:
             reading = notification.attributes
             self.ledger.streams[name, reading["source"]].add(reading["n"], notification.redelivered)
 
+    async def _subscribe_to_alarms(self) -> None:
+        async def receive(name: str, subscription: AsyncIterator[Any]) -> None:
+            async for result in subscription:
+                if result.what == "silent":
+                    self.alarms.add(name, result.per, result.since)
+
+        for name in ALARM_SUBSCRIBERS:
+            client = await self._stack.enter_async_context(self._connect(name, durable=True))
+            subscription = await client.subscribe("exists source", silent=SILENT_S, per="source")
+            self._tasks.append(asyncio.create_task(receive(name, subscription)))
+
+    async def _publish_once(self, device: str) -> float:
+        async with self._connect(device) as client:
+            due = time.monotonic() + SILENT_S
+            await client.publish({"source": device})
+        return due
+
     async def _publish(self, name: str) -> None:
         async with self._connect(name) as client:
             for number in itertools.takewhile(lambda _: self._is_publishing, itertools.count()):
@@ -138,7 +175,7 @@ class Clients:
         client.username_pw_set(USER, self._password)
         client.tls_set(self._ca)
         client.reconnect_delay_set(RECONNECT_S, RECONNECT_S)
-        client.connect_async(PUBLIC_ADDRESS, MQTT_PORT)
+        client.connect_async(PUBLIC_ADDRESS, MQTT_PORT, KEEP_ALIVE_S)
         client.loop_start()
         while not client.is_connected():
             await asyncio.sleep(0.01)

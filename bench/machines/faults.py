@@ -10,9 +10,22 @@
 * `wipe-with-head:NODE`: The node and Ray's head are wiped at once; delivery continues when the head is back
 * `wipe-with-store:NODE`: The node is wiped, and PostgreSQL crashes; delivery continues when PostgreSQL is back
 
-`NODE` is `node1`, `node2`, `node3` or `coordinator`. PostgreSQL runs with a synchronous standby if the plan contains
-`failover`. On a busy machine, raise `--timeout` for the double faults. `pytest --slow tests/live/test_machines.py`
-injects each of these faults, and checks that nothing is lost, duplicated or reordered.
+In a *partial* fault, the bridge drops the packets of some paths. The node's *peer* is another node, which does not run
+the coordinator. The plan `partial` stands for PARTIAL_PLAN.
+
+* `split:NODE`: The node and its peer cannot reach each other
+* `split-from:NODE`, `split-to:NODE`: Only the packets from the node to its peer are dropped, or only those to the node
+* `split-brief:NODE`: A split of 1.5 s, which is shorter than `timing.machine_lost_ms`
+* `split-twice:NODE`: Two splits of 5 s
+* `split-flap:NODE`: Seven splits, with the times of `flap`, three times over
+* `no-store:NODE`, `no-objects:NODE`: The node cannot reach PostgreSQL, or the object storage
+* `reload-cut:NODE`: HAProxy is reloaded, and then the node is cut off
+* `reload-strand:NODE`: HAProxy is reloaded, and then the node reaches only HAProxy
+
+`NODE` is `node1`, `node2`, `node3`, `coordinator`, `node` (one without the coordinator) or `busiest` (the one with most
+MQTT clients). PostgreSQL runs with a synchronous standby if the plan contains `failover` or a partial
+fault. On a busy machine, raise `--timeout` for the double faults. `pytest --slow tests/live/test_machines.py` injects
+each of these faults, and checks that nothing is lost, duplicated or reordered.
 
 With `--upgrade`, `--plan kills` kills the command, all old processes or all new processes, at each of four steps of the
 switch. `--previous CHECKOUT` starts with an earlier release.
@@ -24,15 +37,25 @@ import contextlib
 import os
 import signal
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 from bench.machines.hosts import Host
+from bench.machines.paths import dropped, packets, server_packets
 from bench.machines.site import Site
+
+Fault = contextlib.AbstractContextManager[None]
 
 FLAPS_S = (0.5, 1.5, 2.5, 1.0, 3.5, 2.0, 6.0)
 """The outages of a flapping link. They end before, at and after the fence and the replacement of the machine."""
 BETWEEN_FLAPS_S = 1.0
+PARTIAL_PLAN = (
+    "reload-cut:busiest,reload-strand:busiest,split-brief:node,split-twice:node,split:node,split-from:node,"
+    "split:coordinator,split-from:coordinator,split-to:coordinator,no-store:node,no-store:coordinator,no-objects:node,"
+    "split-flap:node"
+)
 
 
 @contextlib.contextmanager
@@ -133,14 +156,70 @@ def objects(site: Site, host: Host) -> Iterator[None]:
     os.kill(site.s3.pid, signal.SIGCONT)
 
 
+def split(site: Site, host: Host, peer: Host) -> Fault:
+    """Two nodes cannot reach each other."""
+    return dropped(packets(host, peer), packets(peer, host))
+
+
+@contextlib.contextmanager
+def splits(outages_s: Sequence[float], between_s: float, site: Site, host: Host, peer: Host) -> Iterator[None]:
+    """Two nodes cannot reach each other for each of these times. The last outage is over on entry."""
+    for number, outage_s in enumerate(outages_s):
+        time.sleep(between_s if number else 0)
+        with split(site, host, peer):
+            time.sleep(outage_s)
+    yield
+
+
+def no_store(site: Site, host: Host) -> Fault:
+    """The node reaches neither PostgreSQL's primary nor its standby."""
+    return dropped(*_store_packets(site, host))
+
+
+def no_objects(site: Site, host: Host) -> Fault:
+    """The node cannot reach the object storage."""
+    port = urlsplit(site.s3.endpoint).port
+    assert port is not None
+    return dropped(*server_packets(host, [port]))
+
+
+def strand(site: Site, host: Host) -> Fault:
+    """The node reaches neither another machine nor PostgreSQL, but the load balancer still reaches it."""
+    others = [other for other in (site.head, *site.nodes) if other is not host]
+    between = [packets(*pair) for other in others for pair in ((host, other), (other, host))]
+    return dropped(*between, *_store_packets(site, host))
+
+
+def _store_packets(site: Site, host: Host) -> list[str]:
+    return server_packets(host, [server.address[1] for server in (site.postgres, site.standby) if server is not None])
+
+
 class Kind(NamedTuple):
-    inject: Callable[[Site, Host], contextlib.AbstractContextManager[None]]
+    inject: Callable[..., Fault]
+    """Takes the site, the host and, with `has_peer`, the peer."""
     stops_service: bool = False
     """Whether delivery may wait for the repair. The pause then counts from the repair."""
     is_final: bool = False
     """Whether the fault is never repaired, so that no other fault may follow."""
+    has_peer: bool = False
+    is_short: bool = False
+    """Whether the fault repairs itself, so that it is not held."""
+    follows_reload: bool = False
+    """Whether HAProxy is reloaded before the fault."""
 
 
+PARTIAL = {
+    "split": Kind(split, has_peer=True),
+    "split-from": Kind(lambda _, host, peer: dropped(packets(host, peer)), has_peer=True),
+    "split-to": Kind(lambda _, host, peer: dropped(packets(peer, host)), has_peer=True),
+    "split-brief": Kind(partial(splits, [1.5], 0.0), has_peer=True, is_short=True),
+    "split-twice": Kind(partial(splits, [5.0, 5.0], 5.0), has_peer=True, is_short=True),
+    "split-flap": Kind(partial(splits, FLAPS_S * 3, BETWEEN_FLAPS_S), has_peer=True, is_short=True),
+    "no-store": Kind(no_store),
+    "no-objects": Kind(no_objects),
+    "reload-cut": Kind(cut, follows_reload=True),
+    "reload-strand": Kind(strand, follows_reload=True),
+}
 KINDS = {
     "cut": Kind(cut),
     "wipe": Kind(wipe),
@@ -153,6 +232,7 @@ KINDS = {
     "wipe-two": Kind(wipe_two),
     "wipe-with-head": Kind(wipe_with_head, stops_service=True),
     "wipe-with-store": Kind(wipe_with_store, stops_service=True),
+    **PARTIAL,
 }
 
 

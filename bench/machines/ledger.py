@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
+
+INTERRUPTION_S = 2.0
+"""A gap of this length in a publisher's readings counts as an interruption of service."""
 
 
 @dataclass
@@ -73,8 +77,37 @@ class Ledger:
         Args:
             pairs: The subscribers and publishers to consider. Default: all.
         """
-        longest = 0.0
+        return max(later - earlier for earlier, later in self._gaps(begin, end, pairs))
+
+    def served_s(self, begin: float, end: float) -> float | None:
+        """Return how long after `begin` the last interruption ended: 0 without any, and None if one lasts at `end`."""
+        ends = [later for earlier, later in self._gaps(begin, end) if later - earlier >= INTERRUPTION_S]
+        return None if end in ends else max(ends, default=begin) - begin
+
+    def _gaps(self, begin: float, end: float, pairs: Iterable[tuple[str, str]] = ()) -> Iterator[tuple[float, float]]:
         for stream in (self.streams[pair] for pair in pairs or self.streams):
             times = [begin, *(one for one in list(stream.arrivals.values()) if begin < one < end), end]
-            longest = max(longest, *(later - earlier for earlier, later in itertools.pairwise(times)))
-        return longest
+            yield from itertools.pairwise(times)
+
+
+class Alarms:
+    """The `silent` alarms that each subscriber received. Only the clients' thread adds to them."""
+
+    def __init__(self, subscribers: Iterable[str]) -> None:
+        self._subscribers = tuple(subscribers)
+        self._arrivals: dict[tuple[str, str, float | None], float] = {}
+        """The time of each alarm's first delivery, by subscriber, device and the beginning of the silence."""
+
+    def add(self, subscriber: str, device: str, since: float | None) -> None:
+        self._arrivals.setdefault((subscriber, device, since), time.monotonic())
+
+    def count(self, devices: Container[str], begin: float, end: float) -> int:
+        """Return how many alarms for these devices arrived in this period, at the subscriber that received most."""
+        arrivals = self._arrivals.copy().items()
+        counts = Counter(name for (name, device, _), at in arrivals if device in devices and begin <= at < end)
+        return max(counts.values(), default=0)
+
+    def arrival(self, device: str) -> float | None:
+        """Return when the last subscriber received the alarm for a device, or None if one still waits for it."""
+        times = {name: at for (name, one, _), at in self._arrivals.copy().items() if one == device}
+        return max(times.values()) if len(times) == len(self._subscribers) else None
