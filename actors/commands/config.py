@@ -17,7 +17,7 @@ from actors.monitoring.text_table import table
 from cluster.config import read_yaml
 from cluster.helpers.installation import CONFIGS
 
-KINDS = (".yaml", ".yml", ".json", ".cfg", ".env")
+KINDS = (".yaml", ".yml", ".json", ".cfg", ".env", ".lua")
 
 MADE = {
     "settings": "Every setting of a cluster, with its default and what it means.",
@@ -223,7 +223,7 @@ def _first_line(path: Path) -> str:
     """Return the comment in a file's first line. A file without one is described as a dashboard."""
     with path.open(encoding="utf-8") as lines:
         first = lines.readline().strip()
-    return first.removeprefix("# ") if first.startswith("#") else "A Grafana dashboard."
+    return first.partition(" ")[2] if first.startswith(("# ", "-- ")) else "A Grafana dashboard."
 
 
 def _unit_command(subcommand: str, config_path: str | None) -> str:
