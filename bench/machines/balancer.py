@@ -10,11 +10,18 @@ import time
 from bench.common.servers import START_S, find_program
 from bench.machines.clients import MQTT_PORT, SDK_PORT
 from bench.machines.hosts import PUBLIC_ADDRESS, Host
-from bench.machines.site import Site
+from bench.machines.site import CONFIGS, Site
+
+
+def load_reload_script(site: Site) -> None:
+    """Enable the script that checks the servers after a reload, as "Give clients one address" says."""
+    path = site.image.parent / "haproxy.cfg"
+    path.write_text(path.read_text().replace("# lua-load /etc/haproxy/", f"lua-load {CONFIGS}/"))
+    reload(site)
 
 
 def reload(site: Site) -> None:
-    """Start a new HAProxy process with `-sf`. The old process keeps its connections, and checks no server any more.
+    """Start a new HAProxy process with `-sf`. The old process keeps its connections.
 
     The new process ends with the benchmark's process namespace.
     """

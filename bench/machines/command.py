@@ -26,6 +26,7 @@ happen.
     served_s      from the fault until the last gap of 2 s or more has ended; null if it ended only with the repair
     evicted       the nodes that lost all their slices
     recoveries    the recoveries until the cluster has repaired itself
+    dropped       the packets that the cut paths dropped; 0 if the fault was never felt, and for `reload-cut`
     left_s        from the fault until HAProxy has closed all of the `connections` that it had to the node
     ready         each node's answers to `/ready` during the fault, with the time of each change
     status        the faults and warnings of the status during the fault, with the time at which each appeared
@@ -133,6 +134,8 @@ class Trial:
     def run(self) -> dict[str, Any]:
         site = self._site
         start_cluster(site)
+        if any(faults.KINDS[name].follows_reload for name in _kinds_in(self._options.plan or "") if name):
+            balancer.load_reload_script(site)
         captures = {
             "between_machines": Capture(f"tcp and not host {BRIDGE_ADDRESS}", MARKER),
             "to_postgresql": Capture(f"tcp port {site.postgres.address[1]}", MARKER),
@@ -179,7 +182,9 @@ class Trial:
     def _host(self, wanted: str, besides: Host | None = None) -> Host:
         if wanted == "busiest":
             return max(self._site.nodes, key=lambda node: len(balancer.connections(node, (MQTT_PORT,))))
-        hosts = (self._site.head, *self._site.nodes)
+        hosts = [self._site.head, *self._site.nodes]
+        if wanted == "node":  # one that has just come back has no clients
+            hosts.sort(key=lambda host: -len(balancer.connections(host)))
         return next(host for host in hosts if host is not besides and wanted in (host.name, self._role_of(host)))
 
     def _role_of(self, host: Host) -> str:
@@ -210,6 +215,7 @@ class Trial:
     def _inject_partial(self, kind: faults.Kind, host: Host) -> dict[str, Any]:
         """Inject a partial fault. If the service or the status does not recover, that is a result and no error."""
         options, alarms = self._options, self._clients.alarms
+        self._waited(self._is_healthy, time.monotonic() + options.patience, 0.5)  # an earlier fault may still show
         peers = [self._host("node", besides=host)] if kind.has_peer else []
         if kind.follows_reload:
             self._add_idle_device(host)

@@ -22,10 +22,10 @@ the coordinator. The plan `partial` stands for PARTIAL_PLAN.
 * `reload-cut:NODE`: HAProxy is reloaded, and then the node is cut off
 * `reload-strand:NODE`: HAProxy is reloaded, and then the node reaches only HAProxy
 
-`NODE` is `node1`, `node2`, `node3`, `coordinator`, `node` (one without the coordinator) or `busiest` (the one with most
-MQTT clients). PostgreSQL runs with a synchronous standby if the plan contains `failover` or a partial
-fault. On a busy machine, raise `--timeout` for the double faults. `pytest --slow tests/live/test_machines.py` injects
-each of these faults, and checks that nothing is lost, duplicated or reordered.
+`NODE` is `node1`, `node2`, `node3`, `coordinator`, `node` (the one with most clients, other than the coordinator's) or
+`busiest` (the one with most MQTT clients). PostgreSQL runs with a synchronous standby if the plan contains `failover`
+or a partial fault. On a busy machine, raise `--timeout` for the double faults. `pytest --slow
+tests/live/test_machines.py` injects each of these faults, and checks that nothing is lost, duplicated or reordered.
 
 With `--upgrade`, `--plan kills` kills the command, all old processes or all new processes, at each of four steps of the
 switch. `--previous CHECKOUT` starts with an earlier release.

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
-from bench.machines import balancer
+from bench.machines import balancer, paths
 from bench.machines.hosts import Host
 from bench.machines.site import Site
 from cluster.errors import KittiwakeError
@@ -42,6 +42,7 @@ class Observer:
         self._held = balancer.connections(host)
         self._held_before = len(self._held)
         self._left_s: float | None = None
+        self._dropped_before = paths.count_dropped()
         self._begin = time.monotonic()
 
     @property
@@ -73,6 +74,7 @@ class Observer:
         return {
             "evicted": sorted(names[address] for address in emptied_machines(self.statuses)),
             "recoveries": count_recoveries(self.statuses),
+            "dropped": paths.count_dropped() - self._dropped_before,
             "connections": self._held_before,
             "left_s": self._left_s,
             "ready": {name: _changes(answers) for name, answers in self._answers.items()},

@@ -6,11 +6,14 @@ The bridge drops a packet after it has left its sender, so the sender gets neith
 from __future__ import annotations
 
 import contextlib
+import re
 import subprocess
 from collections.abc import Iterable, Iterator
 
 from bench.common.servers import find_program
 from bench.machines.hosts import BRIDGE_ADDRESS, Host
+
+_COUNTER = "add table bridge cuts\nadd counter bridge cuts dropped\n"
 
 
 def packets(source: Host, destination: Host) -> str:
@@ -30,15 +33,21 @@ def server_packets(host: Host, ports: Iterable[int]) -> list[str]:
 @contextlib.contextmanager
 def dropped(*matches: str) -> Iterator[None]:
     """Drop the matching packets until the block ends. Blocks cannot be nested."""
-    rules = "".join(f"{match} drop\n" for match in matches)
+    rules = "".join(f"{match} counter name dropped drop\n" for match in matches)
     # Packets for the servers pass `input`, and those for the hosts `postrouting`.
     chains = (f"chain {hook} {{\ntype filter hook {hook} priority 0\n{rules}}}\n" for hook in ("input", "postrouting"))
-    _nft(f"table bridge cuts {{\n{''.join(chains)}}}\n")
+    _nft(f"{_COUNTER}table bridge cuts {{\n{''.join(chains)}}}\n")
     try:
         yield
     finally:
-        _nft("delete table bridge cuts\n")
+        _nft("flush table bridge cuts\n")  # keeps the counter
 
 
-def _nft(script: str) -> None:
-    subprocess.run([find_program("nft"), "--file", "-"], input=script, text=True, check=True)
+def count_dropped() -> int:
+    """Return how many packets have been dropped so far."""
+    _nft(_COUNTER)
+    return int(re.findall(r"packets (\d+)", _nft("list counter bridge cuts dropped\n"))[0])
+
+
+def _nft(script: str) -> str:
+    return subprocess.check_output([find_program("nft"), "--file", "-"], input=script, text=True)
