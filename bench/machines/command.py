@@ -78,7 +78,8 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--faults", type=int, default=33, help="how many faults of the standard schedule to inject")
     parser.add_argument(
         "--plan",
-        help="faults as KIND:HOST,...; HOST is head (the default), node1, node2, node3, coordinator, node or busiest\n"
+        help="faults as KIND:HOST,...; HOST is head (the default), node1, node2, node3, coordinator, node,\n"
+        "busiest or writer; see faults.py\n"
         f"KIND is one of {', '.join(faults.KINDS)}\n`partial` stands for all partial faults",
     )
     parser.add_argument(
@@ -182,6 +183,9 @@ class Trial:
     def _host(self, wanted: str, besides: Host | None = None) -> Host:
         if wanted == "busiest":
             return max(self._site.nodes, key=lambda node: len(balancer.connections(node, (MQTT_PORT,))))
+        if wanted == "writer":
+            writers = {row["host"] for row in self._status["members"] if row["layer"] == "exit_point"}
+            return next(node for node in self._site.nodes if node.address in writers)
         hosts = [self._site.head, *self._site.nodes]
         if wanted == "node":  # one that has just come back has no clients
             hosts.sort(key=lambda host: -len(balancer.connections(host)))
@@ -223,6 +227,7 @@ class Trial:
         observer = Observer(self._site, host, self._status)
         begin = time.monotonic()
         with observer.watching(), kind.inject(self._site, host, *peers):
+            time.sleep(kind.unnoticed_s)
             injected = time.monotonic()
             time.sleep(0 if kind.is_short else options.hold)
             mark = self._ledger.mark()

@@ -18,14 +18,16 @@ the coordinator. The plan `partial` stands for PARTIAL_PLAN.
 * `split-brief:NODE`: A split of 1.5 s, which is shorter than `timing.machine_lost_ms`
 * `split-twice:NODE`: Two splits of 5 s
 * `split-flap:NODE`: Seven splits, with the times of `flap`, three times over
-* `no-store:NODE`, `no-objects:NODE`: The node cannot reach PostgreSQL, or the object storage
+* `no-store:NODE`, `no-objects:NODE`: The node cannot reach PostgreSQL, or the object storage. The second lasts
+  60 s longer, because the output is written only once a minute
 * `reload-cut:NODE`: HAProxy is reloaded, and then the node is cut off
 * `reload-strand:NODE`: HAProxy is reloaded, and then the node reaches only HAProxy
 
-`NODE` is `node1`, `node2`, `node3`, `coordinator`, `node` (the one with most clients, other than the coordinator's) or
-`busiest` (the one with most MQTT clients). PostgreSQL runs with a synchronous standby if the plan contains `failover`
-or a partial fault. On a busy machine, raise `--timeout` for the double faults. `pytest --slow
-tests/live/test_machines.py` injects each of these faults, and checks that nothing is lost, duplicated or reordered.
+`NODE` is `node1`, `node2`, `node3`, `coordinator`, `node` (the one with most clients, other than the coordinator's),
+`busiest` (the one with most MQTT clients) or `writer` (one with an exit point). PostgreSQL runs with a synchronous
+standby if the plan contains `failover` or a partial fault. On a busy machine, raise `--timeout` for the double faults.
+`pytest --slow tests/live/test_machines.py` injects each of these faults, and checks that nothing is lost, duplicated or
+reordered.
 
 With `--upgrade`, `--plan kills` kills the command, all old processes or all new processes, at each of four steps of the
 switch. `--previous CHECKOUT` starts with an earlier release.
@@ -53,8 +55,8 @@ FLAPS_S = (0.5, 1.5, 2.5, 1.0, 3.5, 2.0, 6.0)
 BETWEEN_FLAPS_S = 1.0
 PARTIAL_PLAN = (
     "reload-cut:busiest,reload-strand:busiest,split-brief:node,split-twice:node,split:node,split-from:node,"
-    "split:coordinator,split-from:coordinator,split-to:coordinator,no-store:node,no-store:coordinator,no-objects:node,"
-    "split-flap:node"
+    "split:coordinator,split-from:coordinator,split-to:coordinator,no-store:node,no-store:coordinator,"
+    "no-objects:writer,split-flap:node"
 )
 
 
@@ -206,6 +208,8 @@ class Kind(NamedTuple):
     """Whether the fault repairs itself, so that it is not held."""
     follows_reload: bool = False
     """Whether HAProxy is reloaded before the fault."""
+    unnoticed_s: float = 0.0
+    """How long the cluster may not use the cut path. The fault lasts that much longer."""
 
 
 PARTIAL = {
@@ -216,7 +220,7 @@ PARTIAL = {
     "split-twice": Kind(partial(splits, [5.0, 5.0], 5.0), has_peer=True, is_short=True),
     "split-flap": Kind(partial(splits, FLAPS_S * 3, BETWEEN_FLAPS_S), has_peer=True, is_short=True),
     "no-store": Kind(no_store),
-    "no-objects": Kind(no_objects),
+    "no-objects": Kind(no_objects, unnoticed_s=60.0),
     "reload-cut": Kind(cut, follows_reload=True),
     "reload-strand": Kind(strand, follows_reload=True),
 }

@@ -56,6 +56,7 @@ def test_nothing_is_lost_in_partial_faults():
     check_nothing_is_lost(results, plan)
     assert {row["fault"] for row in results["faults"]} == set(PARTIAL)
     for row in results["faults"]:
+        assert row["dropped"] > 0 or row["fault"] == "reload-cut", row
         assert row["healthy_s"] is not None, row
         assert row["alarm_late_s"] is not None, row
         if PARTIAL[row["fault"]].follows_reload:
