@@ -58,8 +58,8 @@ class Observer:
             while not ended.wait(interval_s):
                 sample()
 
-        sources = [(partial(self._ask_ready, node), 0.5) for node in self._site.nodes]
-        sources += [(self._ask_status, 1.0), (self._list_connections, 0.25)]
+        sources: list[tuple[Callable[[], None], float]] = [(self._ask_status, 1.0), (self._list_connections, 0.25)]
+        sources += [(partial(self._ask_ready, node), 0.5) for node in self._site.nodes]
         with ThreadPoolExecutor(len(sources)) as threads:
             samplers = [threads.submit(repeat, *source) for source in sources]
             try:
