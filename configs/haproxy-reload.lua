@@ -35,8 +35,8 @@ local function watch(name, servers)
         local is_needed = core.get_info().Stopping == 1 and has_clients(servers)
         local host = servers[1]:get_addr():match("^%[?(.-)%]?:%d+$")
         failures = is_needed and not is_up(host) and failures + 1 or 0
+        if failures == FALL then core.Warning(name .. " is down; closing the connections of the old process") end
         if failures >= FALL then
-            core.Warning(name .. " is down; closing the connections of the old process")
             for _, server in ipairs(servers) do server:shut_sess() end
         end
     end

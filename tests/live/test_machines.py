@@ -52,11 +52,12 @@ def test_nothing_is_lost_with_a_machine(plan):
 @pytest.mark.live
 def test_nothing_is_lost_in_partial_faults():
     plan = PARTIAL_PLAN.split(",")
-    results = benchmark(plan, "--hold=10")
+    results = benchmark(plan, "--hold=10", "--patience=300")
     check_nothing_is_lost(results, plan)
     assert {row["fault"] for row in results["faults"]} == set(PARTIAL)
     for row in results["faults"]:
         assert row["dropped"] > 0 or row["fault"] == "reload-cut", row
+        assert row["served_s"] is not None, row
         assert row["healthy_s"] is not None, row
         assert row["alarm_late_s"] is not None, row
         if PARTIAL[row["fault"]].follows_reload:
