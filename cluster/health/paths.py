@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from textwrap import shorten
 from typing import NamedTuple
 
 from cluster.health.verdict import Fault
@@ -43,7 +44,7 @@ class PathFacts(NamedTuple):
     def text(self) -> str:
         if not self.targets:
             return f"{self.machine} was evicted"
-        return f"{self.machine} cannot reach {self.names}" + (f" ({self.error})" if self.error else "")
+        return f"{self.machine} cannot reach {self.names}" + (f" ({shorten(self.error, 160)})" if self.error else "")
 
     @property
     def advice(self) -> str:
