@@ -187,21 +187,12 @@ class SliceActor:
         shell = self._host.shells.get((peer, incarnation)) if self._is_prepared else None
         return time.process_time(), "" if shell is None else shell.store_wait.cause
 
-    def _checker_for(self, config: bytes) -> PathChecker:
+    async def check(self, config: bytes, step: str, *arguments: object) -> object:
+        """Call the method of `PathChecker` with the name `step`."""
         from actors.supervision.path_checks import PathChecker
 
         self._checker = self._checker or PathChecker(config_from(msgspec.json.decode(config)))
-        return self._checker
-
-    async def check_service(self, config: bytes, service: str) -> str:
-        """This method and the next two are those of `PathChecker`."""
-        return await self._checker_for(config).check_service(service)
-
-    async def await_checks(self, config: bytes) -> tuple[str, int]:
-        return await self._checker_for(config).await_checks()
-
-    async def check_lane(self, config: bytes, host: str, port: int) -> str:
-        return await self._checker_for(config).check_lane(host, port)
+        return await getattr(self._checker, step)(*arguments)
 
     async def last(self) -> None:
         """Block for ever. Callers detect the death of this process by the call failing."""

@@ -26,10 +26,10 @@ from actors.storage.start_check import replace_damaged_state
 from actors.storage.waiting import StoreWait
 from actors.supervision.draining import count_actors, follow_drains
 from actors.supervision.node_watch import NodeWatch
-from actors.supervision.path_checks import follow_evictions
+from actors.supervision.path_checks import PathChecker, follow_evictions
 from actors.supervision.processes import leave, list_nodes
 from actors.supervision.spare_pools import SparePools
-from actors.supervision.spares import in_own_thread, until_answered
+from actors.supervision.spares import call, in_own_thread, until_answered
 from actors.supervision.succession import StandbyActors, Succession, wait_for_port
 from actors.supervision.supervisor import RaySupervisor
 from cluster.config import Config
@@ -99,6 +99,7 @@ class ActiveCoordinator:
         self._services: ClusterServices | None = None
         self._tasks = Tasks()
         self._growth: Growth | None = None
+        self._checker = PathChecker(settings)
 
     async def begin(
         self,
@@ -172,7 +173,7 @@ class ActiveCoordinator:
             drains, hand_over = self._machine.drains, self._succession.hand_over
             self._tasks.start(follow_drains(drains, count_actors, hand_over, always=settings.ray.grow))
             evictions, dispatch = self._machine.evictions, self._shell.dispatch
-            self._tasks.start(follow_evictions(evictions, self._config, self._process_on, dispatch, hand_over))
+            self._tasks.start(follow_evictions(evictions, self._check_on, dispatch, hand_over))
         if autoscaling is not None:
             autoscaling.begin(self._shell)
         if running_on:
@@ -203,13 +204,16 @@ class ActiveCoordinator:
         memory, fill = usable_memory()
         return usable_cores()[0], memory, max(fill - self._spares.extra * SPARE_BYTES / memory, 0.0)
 
-    async def _process_on(self, node: str) -> Any:
-        """Return the actor of a spare on this node, or else of a slice, whose traffic a check might delay."""
-        if (spare := self._spares.any_on(node)) is not None:
-            return spare
-        for peer, incarnation in self._machine.processes_on(node):
-            return await self._supervisor.actor_of(peer, incarnation)
-        raise LookupError(f"{self._machine.machines.address_of(node)} has no spare process yet")
+    async def _check_on(self, node: str, step: str, *arguments: Any) -> Any:
+        """Run a step of a check on this node: in a spare, or else in a process whose work it might delay."""
+        actor = self._spares.any_on(node)
+        if actor is None and (slices := self._machine.processes_on(node)):
+            actor = await self._supervisor.actor_of(*slices[0])
+        if actor is not None:
+            return await call(actor.check, self._config, step, *arguments)
+        if node != self.process.node:
+            raise LookupError(f"{self._machine.machines.address_of(node)} has no spare process yet")
+        return await getattr(self._checker, step)(*arguments)
 
     async def _take_over_actors(self) -> None:
         self._spares.begin(await self._supervisor.spares(self._machine.processes()))
@@ -278,7 +282,7 @@ class ActiveCoordinator:
     def _standby_nodes(self) -> list[str]:
         if self._own:  # there is only this machine
             return [self.process.node] if self._settings.ray.spares else []
-        others = [one for one in self._machine.machines.eligible() if not one.node.is_local and not one.node.is_head]
+        others = self._machine.machines.for_standbys()
         return [one.id for one in sorted(others, key=lambda one: one.address == self.process.host)]
 
     def _stands_by(self, standbys: Sequence[Candidate]) -> None:

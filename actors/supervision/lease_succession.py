@@ -110,7 +110,8 @@ class LeaseSuccession:
 
         def goes_on(lease: Lease) -> bool:
             if lease.actor == self._own.actor:
-                watch.exited(lease.term)  # Ray has restarted the holder's actor as this process
+                if not lease.released:  # a holder that has handed over comes last
+                    watch.exited(lease.term)  # Ray has restarted the holder's actor as this process
             elif lease.port and lease.term not in probes:
                 for earlier in probes.values():
                     earlier.cancel()

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 from actors.process.tasks import Tasks
 from actors.runtime.lane_sockets import CONNECT_S, LaneSockets
 from actors.supervision.processes import node_address
-from actors.supervision.spares import call, in_own_thread
+from actors.supervision.spares import in_own_thread
 from cluster.config import Config
 from cluster.errors import KittiwakeError
 from cluster.health.paths import SERVICES, STORE
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 CHECK_S = 0.5
 TIMEOUT_S = 15.0
-THREADS = 16
+THREADS = 8
 """The most checks of servers that wait in one process. A commit at a former primary never returns."""
 GREETING = bytes(16_384)
 """Longer than a packet, so that a path which drops only large packets fails the check."""
@@ -34,34 +34,31 @@ GREETING = bytes(16_384)
 
 async def follow_evictions(
     evictions: Evictions,
-    config: bytes,
-    process_on: Callable[[str], Awaitable[Any]],
+    run_on: Callable[..., Awaitable[Any]],
     dispatch: Callable[[PathChecked], None],
     hand_over: Callable[[], object],
 ) -> None:
     """Check the wanted paths, and move the coordinator when it is due. Never returns.
 
     Args:
-        process_on: Returns a SliceActor on the Ray node with this id, or raises LookupError.
+        run_on: Calls a method of `PathChecker` on a machine, given the Ray node id, its name and its arguments.
     """
 
     async def attempt(node: str, target: str) -> str:
-        here = await process_on(node)
         if target in SERVICES:
-            return str(await call(here.check_service, config, target))
-        there = await process_on(target)
-        for listener, dialler in ((there, here), (here, there)):  # a firewall may admit only one direction
-            if error := await call(dialler.check_lane, config, *await call(listener.await_checks, config)):
+            return str(await run_on(node, "check_service", target))
+        for listener, dialler in ((target, node), (node, target)):  # a firewall may admit only one direction
+            if error := await run_on(dialler, "check_lane", *await run_on(listener, "await_checks")):
                 return str(error)
         return ""
 
     async def check(node: str, target: str) -> None:
         try:
             async with asyncio.timeout(TIMEOUT_S):
-                error = await attempt(node, target)
+                result = PathChecked(node, target, await attempt(node, target))
         except Exception as failure:  # the process has died, or Ray cannot reach it
-            error = f"not checked: {_first_line(failure)}"
-        dispatch(PathChecked(node, target, error))
+            result = PathChecked(node, target, f"not checked: {_first_line(failure)}", has_run=False)
+        dispatch(result)
 
     tasks = Tasks()
     try:
@@ -105,7 +102,6 @@ class PathChecker:
 
     def __init__(self, config: Config) -> None:
         self._config = config
-        self._host = config.ray.lane_host or node_address()
         self._sockets = LaneSockets(config.lanes)
         self._opening = asyncio.Lock()
         self._listener: tuple[int, asyncio.TimerHandle] | None = None  # the port, and the timer that closes it
@@ -125,14 +121,15 @@ class PathChecker:
 
     async def await_checks(self) -> tuple[str, int]:
         """Listen on a lane port for TIMEOUT_S from now, and return the address."""
+        host = self._config.ray.lane_host or node_address()
         async with self._opening:
             if self._listener is None:
-                port = await self._sockets.listen(_Greeter, self._host, 0)
+                port = await self._sockets.listen(_Greeter, host, 0)
             else:
                 port, timer = self._listener
                 timer.cancel()
             self._listener = port, asyncio.get_running_loop().call_later(TIMEOUT_S, self._close)
-        return self._host, port
+        return host, port
 
     def _close(self) -> None:
         self._listener = None

@@ -62,7 +62,7 @@ class LaneSettings(Settings, frozen=True):
     mutual TLS 1.3. Paths are relative to the configuration file, and the files must exist on every machine. `kittiwake
     tls new --lanes` creates them.
     ports: The ports that cluster processes listen on for each other, such as `7500-7599`, for use in firewall rules.
-    Each process on a machine needs one port. null uses any free port.
+    Each process on a machine needs one port, and the check of a broken path another. null uses any free port.
     insecure: true allows unencrypted connections between machines. Otherwise a cluster with both `store.url` and
     `ray.address` requires `tls`.
     """

@@ -21,7 +21,7 @@ the coordinator excludes its own machine instead, and hands over.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -57,32 +57,26 @@ class _Wait:
     """The part of the wait in which another machine reached the target."""
 
 
-def _is_prompt(record: SliceRecord, now_ms: int) -> bool:
-    """Return whether a slice would complete a lane's handshake. The lanes of a dead or busy one prove nothing."""
-    is_busy = STARVED_GAUGE in record.counters or f"{WAIT_GAUGE}:input" in record.counters
-    return record.has_joined and record.connected and now_ms - record.heard_ms < LATE_MS and not is_busy
-
-
 class Evictions:
     """Excludes and readmits machines, and replaces the slices of those that it has excluded."""
 
-    def __init__(self, shared: SharedState, steps: Steps, recoveries: Recoveries) -> None:
+    def __init__(self, shared: SharedState, heartbeat_ms: int, steps: Steps, recoveries: Recoveries) -> None:
+        self._late_ms = max(LATE_MS, 2 * heartbeat_ms)
         self._shared = shared
         self._machines = shared.machines
         self._steps = steps
         self._recoveries = recoveries
-        self._now_ms = 0
+        self._now_ms, self._evicted_ms = 0, -FORGET_MS
         self._waits: dict[Path, _Wait] = {}
         self._passed_ms: dict[Path, int] = {}
-        self._errors: dict[Path, str] = {}
+        self._latest: dict[Path, PathChecked] = {}
         self.checks: set[Path] = set()
         """The paths that the shell should check again and again, and report as PathChecked."""
 
     def checked(self, event: PathChecked) -> None:
-        if (path := Path(event.node, event.target)) in self.checks:
-            self._errors[path] = event.error
-            if not event.error:
-                self._passed_ms[path] = self._shared.now_ms
+        self._latest[path := Path(event.node, event.target)] = event
+        if not event.error:
+            self._passed_ms[path] = self._shared.now_ms
 
     def _works(self, path: Path) -> bool:
         return path in self._passed_ms and self._now_ms - self._passed_ms[path] < self._machines.lost_ms
@@ -99,22 +93,27 @@ class Evictions:
             self._exclude(machine, [path.target for path in counting if path.node == machine.id])
         if shared.state is State.SERVING:
             self._replace_slices()
-        self._passed_ms = {path: at_ms for path, at_ms in self._passed_ms.items() if path in self.checks}
-        self._errors = {path: error for path, error in self._errors.items() if path in self.checks}
+        self._passed_ms = {path: at_ms for path, at_ms in self._passed_ms.items() if self._works(path)}
+        self._latest = {path: one for path, one in self._latest.items() if path in self.checks or path in self._waits}
 
     # Which machine goes
 
+    def _is_prompt(self, record: SliceRecord) -> bool:
+        """Return whether a slice would complete a lane's handshake. The lanes of a dead or busy one prove nothing."""
+        is_busy = STARVED_GAUGE in record.counters or f"{WAIT_GAUGE}:input" in record.counters
+        return record.has_joined and record.connected and self._now_ms - record.heard_ms < self._late_ms and not is_busy
+
     def _reported(self) -> Iterator[Path]:
         """Yield the paths for which slices wait. A lane that is down at either end is a wait of both machines."""
-        records, now_ms = self._shared.records, self._now_ms
+        records = self._shared.records
         for record in records.values():
             yield from (Path(record.node, name) for name, one in SERVICES.items() if record.counters.get(one.gauge))
-            if LANE_DOWN_GAUGE not in record.counters or not _is_prompt(record, now_ms):
+            if LANE_DOWN_GAUGE not in record.counters or not self._is_prompt(record):
                 continue
             for key in [key for key in record.counters if key.startswith(f"{LANE_DOWN_GAUGE}:")]:
                 _, layer, slot, incarnation = key.split(":")
                 other = records.get(Peer(layer, int(slot)))
-                if other is not None and other.incarnation == int(incarnation) and _is_prompt(other, now_ms):
+                if other is not None and other.incarnation == int(incarnation) and self._is_prompt(other):
                     yield from (Path(record.node, other.node), Path(other.node, record.node))
 
     def _count_waits(self, elapsed_ms: int) -> list[Path]:
@@ -129,17 +128,14 @@ class Evictions:
             if path.node not in nodes or path.target == path.node or path.target not in (*nodes, *SERVICES):
                 continue
             witnesses = [Path(node, path.target) for node in nodes if node not in path][:WITNESSES]
-            self.checks.update(witnesses)
+            self.checks.update([path, *witnesses])
             wait = self._waits.setdefault(path, _Wait(now_ms))
             wait.seen_ms = now_ms
-            if path.target in SERVICES:
-                # A server that is slow or full also makes slices wait, and would do so on any machine.
-                self.checks.add(path)
-                if self._works(path) or not witnesses:
-                    wait.counted_ms = 0
-                    continue
-            if not witnesses or any(map(self._works, witnesses)):
-                wait.counted_ms += elapsed_ms
+            if path.target in SERVICES and (self._works(path) or not witnesses):
+                wait.counted_ms = 0  # a server that is slow or full would make the slices wait on any machine
+            elif not witnesses or any(map(self._works, witnesses)):
+                # After a repair, TCP may pause for seconds before it dials a lane again.
+                wait.counted_ms += elapsed_ms // 2 if self._works(path) else elapsed_ms
                 counting.append(path)
         return counting
 
@@ -151,9 +147,14 @@ class Evictions:
             is_needed = not machines.is_draining(machine)
             return -broken[machine.id], is_needed, machine.node.is_local, self._processes_on(machine), machine.id
 
-        overdue = [path for path in counting if self._waits[path].counted_ms > machines.lost_ms]
+        overdue = list(filter(self._is_overdue, counting))
         ends = {*overdue, *(Path(target, node) for node, target in overdue)}.intersection(counting)
         return min((machines.known[path.node] for path in ends if self._fits_elsewhere(path)), key=cost, default=None)
+
+    def _is_overdue(self, path: Path) -> bool:
+        latest = self._latest.get(path)
+        has_failed = latest is not None and latest.has_run and bool(latest.error)
+        return self._waits[path].counted_ms > self._machines.lost_ms and (has_failed or path.target not in SERVICES)
 
     def _processes_on(self, machine: Machine) -> int:
         shared = self._shared
@@ -163,9 +164,11 @@ class Evictions:
     def _fits_elsewhere(self, path: Path) -> bool:
         machines = self._machines
         others = [one for one in machines.workers() if one.id != path.node and not machines.is_down(one.id)]
-        others += machines.in_reserve()
-        # Traffic flows without the object storage, so it must not come to depend on Ray's starting a process.
-        room = sum(one.spares if path.target == OBJECTS else max(one.free, 0) for one in others)
+        if path.target == OBJECTS:  # traffic still flows, so it must not come to depend on Ray's starting a process
+            room = sum(one.spares for one in others)
+        else:
+            returning = [one for one in machines.workers() if machines.unreachable(one.id) == [path.node]]
+            room = sum({one.id: max(one.free, 0) for one in others + returning + machines.in_reserve()}.values())
         return room >= self._processes_on(machines.known[path.node])
 
     def lost(self, machine: Machine) -> None:
@@ -180,8 +183,11 @@ class Evictions:
         cut_off, local = [one for one in machines.workers() if machines.is_cut_off(one)], machines.local
         if not cut_off or local is None or machines.is_down(local.id):
             return
-        # If a former coordinator has blamed itself in vain, all links are cut, and the successor stays.
-        if len(cut_off) > 1 and all(len(targets) == 1 for targets in excluded.values()):
+        # If the predecessor has excluded itself for the same reason, all links are cut, and a handover would not help.
+        has_predecessor_left = any(
+            local.id in excluded.get(one.id, ()) and len(excluded[one.id]) > 1 for one in cut_off
+        )
+        if len(cut_off) > 1 and not has_predecessor_left:
             for machine in cut_off:
                 excluded.pop(machine.id, None)
             self._exclude(local, [machine.id for machine in cut_off])
@@ -193,6 +199,9 @@ class Evictions:
         shared = self._shared
         shared.stored.excluded[machine.id] = targets
         shared.persist()
+        self._waits = {path: wait for path, wait in self._waits.items() if machine.id not in path}
+        self._passed_ms = {path: at_ms for path, at_ms in self._passed_ms.items() if path.node != machine.id}
+        self._evicted_ms = shared.now_ms
         machine.hold_ms, machine.works_since_ms = min(max(2 * machine.hold_ms, HOLD_MS), HOLD_MS_MAX), None
         shared.out.append(Log(exclusion_finding(self._facts(machine.id, targets), None).text))
 
@@ -229,7 +238,7 @@ class Evictions:
             machine, paths = machines.known.get(node), [Path(node, target) for target in machines.unreachable(node)]
             if machine is not None and paths:
                 machine.troubled_ms = now_ms
-                if not machine.is_silent:
+                if not machine.is_silent and not machines.is_draining(machine):  # a drain must end every process
                     self.checks.update(paths)
                 if not all(map(self._works, paths)):
                     machine.works_since_ms = None
@@ -252,9 +261,10 @@ class Evictions:
 
     # The status
 
-    def _facts(self, node: str, targets: Iterable[str]) -> PathFacts:
+    def _facts(self, node: str, targets: list[str]) -> PathFacts:
         name_of = self._machines.address_of
-        error = next(filter(None, (self._errors.get(Path(node, target)) for target in targets)), "")
+        results = filter(None, (self._latest.get(Path(node, target)) for target in targets))
+        error = next((one.error for one in results if one.error), "")
         return PathFacts(name_of(node), list(map(name_of, targets)), error)
 
     def exclusions(self, *, are_faults: bool) -> list[Fault]:
@@ -264,8 +274,13 @@ class Evictions:
             exclusion_finding(self._facts(one.id, targets), self._held_ms(one))
             for one in machines.workers()
             if (targets := machines.unreachable(one.id)) and are_faults == (one.works_since_ms is None)
-            if not one.is_silent or machines.is_cut_off(one)  # otherwise it may simply be dead
+            if not machines.is_draining(one) and (not one.is_silent or machines.is_cut_off(one))  # or it may be dead
         ]
+
+    @property
+    def explains_slowing(self) -> bool:
+        """Whether a broken path has held publishers recently."""
+        return self._now_ms - self._evicted_ms < FORGET_MS or bool(self.blockages())
 
     def blockages(self, *, are_lasting: bool = False) -> list[Fault]:
         """Describe the paths for which slices have recently waited, or only those that an eviction has not ended."""
@@ -274,6 +289,6 @@ class Evictions:
             is_lasting = wait.seen_ms == self._now_ms and wait.seen_ms - wait.began_ms > 2 * machines.lost_ms
             # The outage of a whole service is a fault of its own.
             if (wait.counted_ms or path.target not in SERVICES) and (is_lasting or not are_lasting):
-                is_stuck = is_lasting and wait.counted_ms > machines.lost_ms
+                is_stuck = is_lasting and self._is_overdue(path) and not self._fits_elsewhere(path)
                 faults[frozenset(path)] = self._facts(path.node, [path.target]).blockage(lacks_capacity=is_stuck)
         return list(faults.values())

@@ -131,7 +131,7 @@ class HealthWatch:
 
     def flow_warnings(self) -> list[Fault]:
         """Warn of machines on probation, and of slowed publishers unless a broken path has held them."""
-        slowed = [] if self._evictions.blockages() else self.slowing.findings(are_faults=False)
+        slowed = [] if self._evictions.explains_slowing else self.slowing.findings(are_faults=False)
         return self._evictions.exclusions(are_faults=False) + slowed
 
     def paused_conditions(self, *, of_tenants: bool) -> list[Fault]:

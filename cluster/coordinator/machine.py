@@ -188,7 +188,7 @@ class Coordinator:
         if sharing.placement == "auto":
             rule = Splitting if config.processes.follows_load else CpuSplitting
             self._splitting = rule(shared, config, operations, scaling, demand)
-        evictions = self.evictions = Evictions(shared, steps, recoveries)
+        evictions = self.evictions = Evictions(shared, config.timing.role_heartbeat_ms, steps, recoveries)
         self.watcher = SliceWatcher(shared, queries, newcomers, leavers, steps, recoveries, arrivals, evictions)
         self._balancing = None if config.store.url is None else Balancing(shared, placement, operations, scaling)
         self._rebalancing = Rebalancing(shared, config, operations, scaling, demand, conditions.is_dividing)

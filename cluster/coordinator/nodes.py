@@ -24,7 +24,7 @@ from cluster.config import Config
 from cluster.coordinator.lease import RENEW_MS
 from cluster.coordinator.records import SliceRecord
 from cluster.coordinator.stored_state import StoredState
-from cluster.health.paths import OBJECTS, SERVICES
+from cluster.health.paths import OBJECTS, SERVICES, STORE
 from cluster.messages import Node, Witnesses
 
 QUIET_SHARE, ISOLATED_SHARE = 0.4, 0.7
@@ -80,6 +80,7 @@ class Machines:
         self.known: dict[str, Machine] = {}
         """The machines by Ray node id. Several nodes can have the same address."""
         self._former: set[str] = set()  # silent nodes whose address another node now has
+        self._occupied: set[str] = set()
         self._now_ms = 0
         self._renewed_ms = 0
         self._isolated_ms = 0  # when the coordinator last seemed to be cut off
@@ -92,7 +93,7 @@ class Machines:
         Args:
             occupied: The ids of the nodes that have slices. Such a node stays known after Ray has declared it dead.
         """
-        self.are_reported = True
+        self.are_reported, self._occupied = True, occupied
         listed = {node.id for node in nodes}
         for machine in list(self.known.values()):
             machine.is_listed = machine.id in listed
@@ -207,14 +208,32 @@ class Machines:
         excluded = self._stored.excluded
         if node not in excluded:
             return []
-        alive = [one for one in self.known.values() if one.is_listed and (not one.is_silent or self.is_cut_off(one))]
-        serving = {one.id: one.node.cpus for one in alive if one.id not in excluded}
+        serving = {one.id: one.node.cpus for one in self.known.values() if self._serves(one)}
         return [one for one in excluded[node] if one in serving or (one in SERVICES and any(serving.values()))]
 
+    def _serves(self, machine: Machine) -> bool:
+        is_alive = machine.is_listed and (not machine.is_silent or self.is_cut_off(machine))
+        is_drained = self.is_draining(machine) and machine.id not in self._occupied and not machine.node.is_local
+        return is_alive and not is_drained and machine.id not in self._stored.excluded
+
     def in_reserve(self) -> list[Machine]:
-        """Return the excluded machines on which slices could serve: on probation, or without the object storage."""
+        """Return the excluded machines on which slices could serve if need be.
+
+        Such a machine is on probation, lacks only the object storage, or answers the coordinator that it had missed.
+        """
+        harmless = [[OBJECTS], *([one.id] for one in self.known.values() if one.node.is_local)]
         found = [(one, self.unreachable(one.id)) for one in self.workers() if self.answers(one)]
-        return [one for one, targets in found if targets and (one.works_since_ms is not None or targets == [OBJECTS])]
+        return [one for one, targets in found if targets and (one.works_since_ms is not None or targets in harmless)]
+
+    def for_standbys(self) -> list[Machine]:
+        """Return the machines on which a standby should run. An excluded one will do if it is the only other."""
+        local = self.local
+        others = [one for one in self.workers() if one is not local and not one.node.is_head and self.answers(one)]
+        others = [one for one in others if not self.is_draining(one)]
+        in_service = [one for one in others if not self.unreachable(one.id)]
+        if in_service or (local is not None and self.is_down(local.id)):  # two excluded ones would hand over in turns
+            return in_service
+        return [one for one in others if one.works_since_ms is not None or STORE not in self.unreachable(one.id)]
 
     @property
     def local(self) -> Machine | None:
@@ -240,12 +259,12 @@ class Machines:
         """Return the message that enables the connection points' fence, or None without a store or known machines.
 
         A silent or excluded machine is left out. Otherwise its loss would make every later outage of the store stop all
-        traffic. It stays while it has a standby, which could take over and replace the connection point.
+        traffic. It stays while it has a coordinator or a standby, which could replace the connection point.
         """
         addresses = [
             (one.address, one.node.port)
             for one in self.workers()
-            if self._has_standby(one) or not (one.is_silent or self.unreachable(one.id))
+            if one.node.is_local or self._has_standby(one) or not (one.is_silent or self.unreachable(one.id))
         ]
         return Witnesses(addresses) if self._has_store and addresses else None
 

@@ -26,6 +26,7 @@ from cluster.messages import (
     COORDINATOR_PEER,
     EXIT_POINT,
     MATCHER,
+    Abort,
     Connect,
     Disconnect,
     Event,
@@ -63,7 +64,7 @@ DOWNSTREAM = {
 }
 """The next layer on the data path, to which each layer opens its bidirectional links (lanes)."""
 
-OF_MEMBERSHIP = frozenset({Evict, Gone, Install, Recover, Prepare, Retire, LaneUp, LaneDown, Flushed, Tick})
+OF_MEMBERSHIP = frozenset({Abort, Evict, Gone, Install, Recover, Prepare, Retire, LaneUp, LaneDown, Flushed, Tick})
 """The messages and events that `SliceMember` handles, in addition to or instead of the layer's state machine."""
 DOWN_MS = 500
 """A lane is reported when it has been down for this long, which exceeds the time that connecting takes."""
@@ -180,6 +181,8 @@ class SliceMember:
             case Received(_, Retire(epoch)):
                 if self._next is not None and self._next.epoch == epoch:
                     self._view = self._next
+            case Received(_, Abort()) if self._view is not None:
+                self._needed = self._neighbours(self._view)  # a partner that has missed Prepare will never dial
             case Flushed():
                 self._left = True
                 return [*out, Send(COORDINATOR_PEER, Left())]

@@ -273,6 +273,7 @@ class PathChecked(NamedTuple):
     node: str
     target: str
     error: str  # empty if the machine has reached the target
+    has_run: bool = True  # False if no process on the machine has answered, which says nothing about the path
 
 
 class OutputCut(NamedTuple):

@@ -68,7 +68,9 @@ def no_witnesses():
             self._waits.setdefault(path, evictions._Wait(self._now_ms)).counted_ms += elapsed_ms
         return paths
 
-    return patch.object(Evictions, "_count_waits", count)
+    return patch.multiple(
+        Evictions, _count_waits=count, _is_overdue=lambda self, path: self._waits[path].counted_ms > 2500
+    )
 
 
 @contextmanager
@@ -115,7 +117,7 @@ def evicts_at_once():
 
     def impatient(self, counting):
         for path in counting:
-            self._waits[path].counted_ms += self._machines.lost_ms
+            self._waits[path].counted_ms += self._machines.lost_ms + 1
         return choose(self, counting)
 
     return patch.object(Evictions, "_choose", impatient)

@@ -250,7 +250,7 @@ class Site:
             return [one for one in found if one in self._standbys or one is leader.machine]
         known = leader.handler.machines
         others = [one for one in found if one is not leader.machine]
-        kept = {one.id for one in known.eligible()}
+        kept = {one.id for one in known.for_standbys()}
         self._standbys = [one for one in others if one.id in kept or known.is_silent(one.id)]
         return self._standbys
 

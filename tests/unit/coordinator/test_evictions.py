@@ -13,7 +13,7 @@ class Cut(Site):
     """`broken` has the paths whose checks fail, in either direction. Connection points reply to Evict if `replies`."""
 
     def __init__(self, names="abc", **options):
-        self.broken, self.replies, self._gauges = set(), True, {}
+        self.broken, self.replies, self.have_run, self._gauges = set(), True, True, {}
         super().__init__(names, connection_points=len(names), matchers=len(names), **options)
         self.take()
 
@@ -30,7 +30,7 @@ class Cut(Site):
         self.gauges = {peer: self._gauges.get((peer, number), {}) for peer, number in self.running.items()}
         for node, target in self.machine.evictions.checks:
             is_broken = not self.broken.isdisjoint({(node, target), (target, node)})
-            self.feed(PathChecked(node, target, "timed out" * is_broken))
+            self.feed(PathChecked(node, target, "timed out" * is_broken, self.have_run or not is_broken))
 
     def cut_lane(self, node, target, **more):
         self.broken.add((node, target))
@@ -99,7 +99,7 @@ def test_without_room_elsewhere_the_status_names_the_path_and_not_the_load():
     site.run_ms(10_000)
     assert not site.taken(Kill)
     (finding,) = site.findings()
-    assert finding.startswith("slices wait because ip-c cannot reach ip-b, and they do not fit on the other machines")
+    assert finding.startswith("slices wait because ip-c cannot reach ip-b (timed out), and they do not fit")
     assert finding.endswith("or add a machine")
 
 
@@ -151,3 +151,65 @@ def test_a_coordinator_hands_over_if_both_standbys_are_alive_and_cut_off(cut, is
     assert site.machine.evictions.must_hand_over == hands_over
     assert any("cannot reach" in one for one in site.findings()) == is_alive
     assert (("ip-b", 1) in site.machine.machines.witnesses().addresses) == is_alive  # its standby could take over
+
+
+def test_an_excluded_coordinator_stays_a_witness():
+    site = Cut()
+    site.spares.update(b=3, c=3)
+    site.wait_for("a", OBJECTS)
+    site.run_ms(4000)
+    assert site.machine.evictions.must_hand_over
+    assert ("ip-a", 1) in site.machine.machines.witnesses().addresses
+
+
+def test_slices_do_not_move_between_two_machines_that_lack_the_object_storage():
+    site = Cut()
+    site.spares["c"] = 3
+    site.wait_for("b", OBJECTS)
+    site.run_ms(4000)
+    site.take()
+    site.spares.update(b=9, c=-3)
+    site.wait_for("c", OBJECTS)
+    site.run_ms(10_000)
+    assert not site.taken(Kill)
+
+
+@pytest.mark.parametrize("drained", "bc")
+def test_either_end_of_a_cut_can_be_drained(drained):
+    site = Cut()
+    site.cut_lane("b", "c")
+    site.run_ms(4000)
+    site.ask("drain", action="start", node=drained)
+    site.run_ms(10_000)
+    assert not site.on(drained)
+    assert not site.machine.spares_wanted().get(drained)
+    assert site.states()[min({*"bc"} - {drained})] == "up"
+    assert site.findings() == []
+
+
+def test_a_machine_on_which_no_check_has_run_is_not_evicted_for_a_server():
+    site = Cut()
+    site.wait_for("b", STORE)
+    site.have_run = False
+    site.run_ms(10_000)
+    assert not site.taken(Kill)
+
+
+def test_an_eviction_counts_on_the_machine_that_it_brings_back():
+    site = Cut()
+    site.cut_lane("b", "c")
+    site.run_ms(4000)
+    back, lost = sorted("bc", key=lambda name: bool(site.on(name)))
+    site.full.add("a")
+    site.wait_for(lost, STORE)
+    site.run_ms(4000)
+    assert site.on(back)
+    assert not site.on(lost)
+
+
+def test_the_only_other_machine_keeps_its_standby_while_it_is_excluded():
+    site = Cut("ab")
+    site.cut_lane("a", "b")
+    site.run_ms(4000)
+    assert site.states()["b"] == "excluded"
+    assert [one.id for one in site.machine.machines.for_standbys()] == ["b"]
