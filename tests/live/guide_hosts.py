@@ -222,6 +222,18 @@ def reboot_head(site):
     site.follow(site.nodes[0], ["kittiwake scale matchers=2 --config machines.yaml"])
 
 
+def stop(site):
+    """`kittiwake stop` ends every `kittiwake-up` for good, and starting one of them starts the cluster."""
+    former = site.run_id()
+    site.follow(site.nodes[1], ["kittiwake stop --config machines.yaml"])
+    state = ("systemctl", "show", "--value", "--property=ActiveState", "kittiwake-up")
+    wait_for(lambda: all(host.run(*state) == "inactive\n" for host in site.nodes), lambda: "a unit still runs")
+    assert not site.read_status()
+    for host in site.nodes:
+        host.run("systemctl", "start", "kittiwake-up")
+    site.wait_for_restart(former)
+
+
 def cold_start(site):
     """All machines lose power. The nodes boot first and fail to join, then the head, and PostgreSQL last."""
     former = site.run_id()
@@ -293,7 +305,7 @@ def lost_node(site):
 
 FAULTS = {
     one.__name__: one
-    for one in (reboot_head, cold_start, new_head, second_ray, damaged_tables, emptied_redis, lost_node)
+    for one in (reboot_head, stop, cold_start, new_head, second_ray, damaged_tables, emptied_redis, lost_node)
 }
 
 

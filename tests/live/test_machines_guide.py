@@ -25,7 +25,7 @@ def test_the_guide_has_at_most_twelve_commands():
     [
         ([], {"reboot_head": False, "cold_start": True, "lost_node": False}),
         ([], {"new_head": True, "damaged_tables": True, "second_ray": True}),
-        (["--redis"], {"emptied_redis": True}),
+        (["--redis"], {"emptied_redis": True, "reboot_head": False, "stop": True}),
     ],
     ids=["power", "tables", "redis"],
 )
