@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import json
 import os
+import secrets
 import shutil
 import signal
 import socket
@@ -38,7 +39,8 @@ def find_program(name: str) -> str:
 
 _PORTS = range(30_000, 32_768)
 """Below the ephemeral ports, which the system may give to any socket before the caller has bound its own."""
-_port_offsets = itertools.count(os.getpid() * 997)
+_port_offsets = itertools.count(secrets.randbelow(len(_PORTS)))
+"""Random, because isolated runs have the same pid, and SeaweedFS names its sockets in /tmp after its ports."""
 
 
 def unused_port(host: str = LOOPBACK) -> int:
