@@ -316,6 +316,11 @@ class Journal:
         return len(self._batches)
 
     @property
+    def is_written(self) -> bool:
+        """Whether every `write` so far is on disk."""
+        return not self._writes and not self._batches
+
+    @property
     def has_callbacks(self) -> bool:
         """Whether a callback waits for the current batch, and that batch can be written now."""
         return self.is_due and not self.waits_for and bool(self._actions)

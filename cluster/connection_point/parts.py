@@ -314,7 +314,8 @@ class Parts:
         release = self.release = ConnectionRelease(
             clock, membership, table, counters, connections, publication_intake, wills, clocks
         )
-        departure.has_duties = lambda: wills.is_busy
+        # A will whose deletion is not on disk would be published when the slot is used again.
+        departure.has_duties = lambda: wills.is_busy or not journal.is_written
         departure.before_leaving = connections.loss_log.flush
         self.memory_receiver = MemoryReceiver(membership, table, channel, connections, resumption, changes, retained)
         self.client_moves = ClientMoves(

@@ -422,3 +422,18 @@ def test_a_retained_qos_2_message_in_flight_is_retained(steps):
     Scripted(world, "sensor", **SESSIONS["persistent"]).say(packet)
     world.wait(1)
     assert Scripted(world, "late", 0, "air/#").messages() == [("air/1", "7")]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_connection_point_leaves_only_when_its_wills_are_deleted_from_its_disk(seed, monkeypatch):
+    world = started(seed=seed)
+    lamp = device(world, "lamp", "clean")
+    world.wait(1)
+    assert len(notes(world)) == 1
+    with monkeypatch.context() as slow_disk:
+        slow_disk.setattr(world.assembly, "unsynced", list)
+        lamp.say(DisconnectPacket())
+        world.scale(connection_points=1)
+        world.wait(5)
+    world.run_until(lambda: len(world.assembly.connection_points()) == 1)
+    assert notes(world) == []
