@@ -28,7 +28,7 @@ from actors.runtime.node import waited_for_core_ns
 from actors.runtime.shell import Shell
 from cluster.health.verdict import LATE_S, STARVED_GAUGE, WAIT_GAUGE
 from cluster.membership.member import SliceMember
-from cluster.messages import COORDINATOR_PEER
+from cluster.messages import COORDINATOR_PEER, STORE_UNAVAILABLE
 from cluster.messages.reports import ReadingsWait
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ class QueueAges:
             ages["sockets"] = max(ages.get("sockets", 0), polling_ms)
             # The coordinator's notice about these waits would be unread for just as long, or it is away.
             unread_ms = max(ages["sockets"], ages["sessions"], self._of_coordinator())
-            wait = ReadingsWait(max(lanes_ms + ages["sockets"], unread_ms), unread_ms)
+            wait = ReadingsWait(max(lanes_ms + ages["sockets"], unread_ms), unread_ms, bool(own.get(STORE_UNAVAILABLE)))
             self._point.parts.rule_runner.allowance.update(wait, is_own=True)
         gauges = {f"{WAIT_GAUGE}:{place}": age_ms for place, age_ms in ages.items() if age_ms >= REPORTED_MS}
         if gauges:

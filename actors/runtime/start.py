@@ -54,6 +54,7 @@ from cluster.messages import (
     COORDINATOR,
     COORDINATOR_PEER,
     EXIT_POINT,
+    STORE_UNAVAILABLE,
     Connect,
     Event,
     FindHome,
@@ -129,7 +130,11 @@ class Clocked:
             tick = event._replace(now_ms=event.now_ms - self._behind_ms)
             elapsed_ms, self._timer_ms = max(tick.now_ms - self._timer_ms, 0), tick.now_ms
             self.ticked()
-            return self._machine.health.waits.paused(elapsed_ms) if self.waiting.cause else self._machine.handle(tick)
+            if self.waiting.cause:
+                return self._machine.health.waits.paused(
+                    elapsed_ms, is_for_store=self.waiting.cause == STORE_UNAVAILABLE
+                )
+            return self._machine.handle(tick)
         if self.waiting.cause or type(event.message if isinstance(event, Received) else event) in UNTIMED:
             return self._machine.handle(event)
         now_ms = time.monotonic_ns() // 1_000_000 - self._behind_ms

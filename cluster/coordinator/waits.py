@@ -85,10 +85,10 @@ class WaitWatch:
         else:
             shared.out += self.paused(elapsed_ms)
 
-    def paused(self, elapsed_ms: int) -> list[Instruction]:
+    def paused(self, elapsed_ms: int, *, is_for_store: bool = False) -> list[Instruction]:
         """Return the notices for a further part of a pause. The host calls this while it withholds the ticks."""
         wait_ms = self._notified_ms + min(elapsed_ms, CHECK_MS + STEP_MS_MAX)
-        return self._notices(wait_ms, wait_ms)
+        return self._notices(wait_ms, wait_ms, is_for_store=is_for_store)
 
     def _along_path_ms(self, waits: list[Wait]) -> int:
         """Add up the waits that one message can have met. The slices of a layer work in parallel.
@@ -134,8 +134,9 @@ class WaitWatch:
         elif self._now_ms >= self._fault_until_ms or self._shared.recovery is not None:
             self.faults = []
 
-    def _notices(self, wait_ms: int, unread_ms: int) -> list[Instruction]:
+    def _notices(self, wait_ms: int, unread_ms: int, *, is_for_store: bool = False) -> list[Instruction]:
         former_ms, self._notified_ms = self._notified_ms, wait_ms
         if max(former_ms, wait_ms) < NOTICED_WAIT_MS:
             return []
-        return [Send(peer, ReadingsWait(wait_ms, unread_ms)) for peer in self._shared.serving_connection_points()]
+        notice = ReadingsWait(wait_ms, unread_ms, is_for_store)
+        return [Send(peer, notice) for peer in self._shared.serving_connection_points()]

@@ -44,6 +44,8 @@ class ReadingsWait(Message, frozen=True, array_like=True, tag=215, gc=False):
     wait_ms: int
     unread_ms: int
     """The part of it before they were accepted, and so got their time."""
+    is_for_store: bool = False
+    """Whether the external store is unavailable. No result can be stored then, so timers wait however long it lasts."""
 
 
 ReportMessage = Heartbeat | Report | ReadingsWait

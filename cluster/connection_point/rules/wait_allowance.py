@@ -21,7 +21,10 @@ DRAIN_MS = 2000
 NOTICE_MS = 10_000
 """How long the newest measurement holds. A coordinator that crashes does not withdraw it."""
 ALLOWANCE_MS_MAX = 300_000
-"""The longest delay of an alarm, so that one stuck slice cannot hide the silent devices of all others for ever."""
+"""The longest delay of an alarm, so that one stuck slice cannot hide the silent devices of all others for ever.
+
+It does not apply to an outage of the store, during which no alarm could be sent anyway.
+"""
 STEP_MS = 250
 """The beginning of a wait is rounded down to this, so that the measurements of one wait replace each other."""
 
@@ -30,6 +33,7 @@ class _Wait(NamedTuple):
     is_own: bool  # whether this connection point has measured it, and not the coordinator
     began_ms: int
     unread_since_ms: int | None  # None if the readings were accepted in time
+    is_for_store: bool
 
 
 @dataclass(slots=True)
@@ -53,7 +57,7 @@ class WaitAllowance:
                 validity.until_ms = min(validity.until_ms, now_ms + DRAIN_MS)
         if wait.wait_ms >= NOTICED_WAIT_MS:
             began_ms, unread_ms = ((now_ms - ms) // STEP_MS * STEP_MS for ms in (wait.wait_ms, wait.unread_ms))
-            measured = _Wait(is_own, began_ms, unread_ms if wait.unread_ms else None)
+            measured = _Wait(is_own, began_ms, unread_ms if wait.unread_ms else None, wait.is_for_store)
             self._recent[measured] = _Validity(now_ms, now_ms + NOTICE_MS)
         self._lengths_us.clear()
 
@@ -89,9 +93,11 @@ class WaitAllowance:
         """Return how long a reading may have waited in total, and before its acceptance."""
         if silent_us not in self._lengths_us:
             waits = self._valid(silent_us // 1000)
-            unread = [one.unread_since_ms for one in waits if one.unread_since_ms is not None]
-            self._lengths_us[silent_us] = self._since_us([one.began_ms for one in waits]), self._since_us(unread)
+            unread = [self._since_us(one.unread_since_ms, one) for one in waits if one.unread_since_ms is not None]
+            total = [self._since_us(one.began_ms, one) for one in waits]
+            self._lengths_us[silent_us] = max(total, default=0), max(unread, default=0)
         return self._lengths_us[silent_us]
 
-    def _since_us(self, starts_ms: list[int]) -> int:
-        return 1000 * min(self._clock.now_ms - min(starts_ms) + MARGIN_MS, ALLOWANCE_MS_MAX) if starts_ms else 0
+    def _since_us(self, start_ms: int, wait: _Wait) -> int:
+        length_ms = self._clock.now_ms - start_ms + MARGIN_MS
+        return 1000 * (length_ms if wait.is_for_store else min(length_ms, ALLOWANCE_MS_MAX))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -126,3 +127,11 @@ def test_a_recovery_continues_a_wait_whose_beginning_only_the_former_coordinator
     clock.now_ms += 3000
     allowance.tick(is_recovering=False)
     assert not allowance.length_us(3_000_000)
+
+
+@pytest.mark.parametrize(("is_for_store", "expected_s"), [(True, 3600), (False, 300)])
+def test_only_an_outage_of_the_store_holds_the_timers_beyond_the_limit(is_for_store, expected_s):
+    clock = SimpleNamespace(now_ms=4_000_000)
+    allowance = wait_allowance.WaitAllowance(clock)
+    allowance.update(ReadingsWait(3_600_000, 3_600_000, is_for_store))
+    assert allowance.length_us() / 1e6 == pytest.approx(expected_s, abs=2)
