@@ -31,7 +31,7 @@ from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
 from cluster.health.paths import EVICTED_GAUGE, LANE_DOWN_GAUGE, OBJECTS, SERVICES, PathFacts, exclusion_finding
-from cluster.health.verdict import STARVED_GAUGE, WAIT_GAUGE, Fault
+from cluster.health.verdict import Fault
 from cluster.messages import CONNECTION_POINT, Evict, Log, PathChecked, Peer, Send
 
 CHECK_MS = 100
@@ -66,7 +66,7 @@ class Evictions:
         self._machines = shared.machines
         self._steps = steps
         self._recoveries = recoveries
-        self._now_ms, self._evicted_ms = 0, -FORGET_MS
+        self._now_ms = 0
         self._waits: dict[Path, _Wait] = {}
         self._passed_ms: dict[Path, int] = {}
         self._latest: dict[Path, PathChecked] = {}
@@ -100,8 +100,8 @@ class Evictions:
 
     def _is_prompt(self, record: SliceRecord) -> bool:
         """Return whether a slice would complete a lane's handshake. The lanes of a dead or busy one prove nothing."""
-        is_busy = STARVED_GAUGE in record.counters or f"{WAIT_GAUGE}:input" in record.counters
-        return record.has_joined and record.connected and self._now_ms - record.heard_ms < self._late_ms and not is_busy
+        is_late = self._now_ms - record.heard_ms >= self._late_ms
+        return record.has_joined and record.connected and not is_late and not record.is_busy
 
     def _reported(self) -> Iterator[Path]:
         """Yield the paths for which slices wait. A lane that is down at either end is a wait of both machines."""
@@ -201,7 +201,6 @@ class Evictions:
         shared.persist()
         self._waits = {path: wait for path, wait in self._waits.items() if machine.id not in path}
         self._passed_ms = {path: at_ms for path, at_ms in self._passed_ms.items() if path.node != machine.id}
-        self._evicted_ms = shared.now_ms
         machine.hold_ms, machine.works_since_ms = min(max(2 * machine.hold_ms, HOLD_MS), HOLD_MS_MAX), None
         shared.out.append(Log(exclusion_finding(self._facts(machine.id, targets), None).text))
 
@@ -276,11 +275,6 @@ class Evictions:
             if (targets := machines.unreachable(one.id)) and are_faults == (one.works_since_ms is None)
             if not machines.is_draining(one) and (not one.is_silent or machines.is_cut_off(one))  # or it may be dead
         ]
-
-    @property
-    def explains_slowing(self) -> bool:
-        """Whether a broken path has held publishers recently."""
-        return self._now_ms - self._evicted_ms < FORGET_MS or bool(self.blockages())
 
     def blockages(self, *, are_lasting: bool = False) -> list[Fault]:
         """Describe the paths for which slices have recently waited, or only those that an eviction has not ended."""

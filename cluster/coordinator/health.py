@@ -12,6 +12,7 @@ import msgspec
 from cluster.conditions.definition import UNRESTRICTED
 from cluster.config import Config
 from cluster.config.ports import ports_of_slot_zero
+from cluster.coordinator.demand import Demand
 from cluster.coordinator.evictions import Evictions
 from cluster.coordinator.pipeline import PipelineReports
 from cluster.coordinator.shared import SharedState
@@ -51,12 +52,13 @@ class HealthWatch:
         gate: StartGate,
         unread: UnreadQueues,
         evictions: Evictions,
+        demand: Demand,
     ) -> None:
         self._evictions = evictions
         self._unread = unread
         self.pipeline = pipeline
         self.waits = WaitWatch(shared, config.timing.role_heartbeat_ms)
-        self.slowing = SlowingWatch(shared, self.waits)
+        self.slowing = SlowingWatch(shared, self.waits, demand)
         self._shared = shared
         self._config = config
         self._sinks = sinks
@@ -130,9 +132,8 @@ class HealthWatch:
         return self._evictions.blockages(are_lasting=True) or (late and self._evictions.blockages()) or late
 
     def flow_warnings(self) -> list[Fault]:
-        """Warn of machines on probation, and of slowed publishers unless a broken path has held them."""
-        slowed = [] if self._evictions.explains_slowing else self.slowing.findings(are_faults=False)
-        return self._evictions.exclusions(are_faults=False) + slowed
+        """Warn of machines on probation, and of slowed publishers."""
+        return self._evictions.exclusions(are_faults=False) + self.slowing.findings(are_faults=False)
 
     def paused_conditions(self, *, of_tenants: bool) -> list[Fault]:
         """Describe the paused conditions of restricted users, which are only warnings, or those of the others."""

@@ -201,7 +201,9 @@ class Coordinator:
         self.sinks.config = lambda: self.reloads.config
         self._gate = StartGate(shared, config, self.sinks, awaited)
         self.pipeline = PipelineReports(shared, config)
-        self.health = HealthWatch(shared, config, self.sinks, self.pipeline, self._gate, self._unread, evictions)
+        self.health = HealthWatch(
+            shared, config, self.sinks, self.pipeline, self._gate, self._unread, evictions, demand
+        )
         self.health.waits.growth = self._growth
         self._requests = OperatorRequests(
             shared,

@@ -170,7 +170,7 @@ class Machines:
             if now_ms - machine.heard_ms > self.lost_ms and not was_cut_off:
                 machine.is_silent = True
 
-    def _is_quiet(self, machine: Machine) -> bool:
+    def is_quiet(self, machine: Machine) -> bool:
         return self._now_ms - machine.heard_ms > QUIET_SHARE * self.lost_ms
 
     def _is_isolated(self) -> bool:
@@ -274,4 +274,4 @@ class Machines:
 
     def usable(self) -> list[Machine]:
         """Return the machines on which a process may start now."""
-        return [machine for machine in self.eligible() if not self._is_quiet(machine)]
+        return [machine for machine in self.eligible() if not self.is_quiet(machine)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import Enum
 
+from cluster.health.verdict import STARVED_GAUGE, WAIT_GAUGE
 from cluster.messages import Join, Member, Peer, Report, Witnesses
 
 STALL_MS = 250
@@ -79,6 +80,11 @@ class SliceRecord:
     @property
     def is_running(self) -> bool:
         return self.is_starting or self.has_joined
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the slice reports that it lacks the CPU time to read its input promptly."""
+        return STARVED_GAUGE in self.counters or f"{WAIT_GAUGE}:input" in self.counters
 
     @property
     def moving(self) -> bool:

@@ -325,6 +325,7 @@ def latency_fault(wait_s: float, place: str, process: str, growth: str, *, is_st
 SLOWING_LIMITS = {
     "process": ("the CPU time of {}", _ADD_CAPACITY),
     "disk": ("the disk or store of {}", _CHECK_STORAGE),
+    "network": ("the network to {}", "check the network between the machines; one that stays cut off is evicted"),
     "subscriber": (
         "the subscriber {}",
         "make it read faster, raise its receive window or narrow its filter; or replace the policy `block`",

@@ -44,8 +44,8 @@ groups:
           summary: "publishers are slowed, and the limit is a {{ $labels.limit }}"
           description: >-
             Their messages wait at the devices and in the sockets, which the notification latency does not show.
-            `kittiwake status` names the process, disk or subscriber. Add capacity, use a faster disk, or make the
-            subscriber with the policy `block` read faster.
+            `kittiwake status` names the process, disk, network or subscriber. Add capacity, use a faster disk, repair
+            the network, or make the subscriber with the policy `block` read faster.
       # The delay outlasts a renewal that replaces a certificate and its key one after the other.
       - alert: KittiwakeFileUnusable
         expr: kittiwake_unusable_files > 0

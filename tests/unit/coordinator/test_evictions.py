@@ -213,3 +213,16 @@ def test_the_only_other_machine_keeps_its_standby_while_it_is_excluded():
     site.run_ms(4000)
     assert site.states()["b"] == "excluded"
     assert [one.id for one in site.machine.machines.for_standbys()] == ["b"]
+
+
+@pytest.mark.parametrize(("own", "limit"), [({}, "the network to"), ({STARVED_GAUGE: 1}, "the CPU time of")])
+def test_a_wait_for_an_idle_slice_on_another_machine_is_put_down_to_the_network(own, limit):
+    site = Cut()
+    point, other = site.on("b")[0], site.on("c")[0]
+    assert point.layer == CONNECTION_POINT
+    lane = f"{WAIT_GAUGE}:{other.layer}:{other.slot}:{site.running[other]}"
+    site.set_gauges(point, {"slowed_ms:elsewhere": 1000, WAIT_GAUGE: 1000, lane: 1000})
+    site.set_gauges(other, own)
+    site.run_ms(1000)
+    (warning,) = site.findings("warnings")
+    assert f"the limit is {limit} " in warning
