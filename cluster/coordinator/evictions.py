@@ -267,13 +267,13 @@ class Evictions:
         return PathFacts(name_of(node), list(map(name_of, targets)), error)
 
     def exclusions(self, *, are_faults: bool) -> list[Fault]:
-        """Describe the excluded machines whose paths are broken, which are faults, or else those on probation."""
+        """Describe the excluded machines that need an operator, or else those that are on probation or drained."""
         machines = self._machines
         return [
             exclusion_finding(self._facts(one.id, targets), self._held_ms(one))
             for one in machines.workers()
-            if (targets := machines.unreachable(one.id)) and are_faults == (one.works_since_ms is None)
-            if not machines.is_draining(one) and (not one.is_silent or machines.is_cut_off(one))  # or it may be dead
+            if (targets := machines.unreachable(one.id)) and (not one.is_silent or machines.is_cut_off(one))  # or dead
+            if are_faults == (one.works_since_ms is None and not machines.is_draining(one))
         ]
 
     def blockages(self, *, are_lasting: bool = False) -> list[Fault]:

@@ -218,7 +218,8 @@ class CutRun(Run):
         ends, status = self.cut.ends, self.site.leader.handler.status()
         require(len(self._out_of_service | out) <= 1 and out <= ends, f"one: {out} are out of service")
         require(not [one for one in newer if one.machine.name in out], f"one: {out} gets slices before the repair")
-        require(out or not self.site.kills, "one: slices were replaced, and every machine is in service")
+        drained = {row["name"] for row in status["drains"]} & ends  # the other end may serve again then
+        require(out or drained or not self.site.kills, "one: slices were replaced, and every machine is in service")
         findings = status["health"] + status["warnings"]
         require(not any("capacity" in one["advice"] for one in findings), f"status: {findings}")
         names = [SERVICES[end].name if end in SERVICES else end for end in ends]
