@@ -6,7 +6,7 @@ from cluster.coordinator.evictions import HOLD_MS
 from cluster.health.paths import EVICTED_GAUGE, LANE_DOWN_GAUGE, OBJECTS, STORE
 from cluster.health.verdict import STARVED_GAUGE, WAIT_GAUGE
 from cluster.messages import CONNECTION_POINT, Evict, Kill, PathChecked
-from tests.unit.coordinator.test_machines import Site
+from tests.unit.coordinator.machines_support import Site
 
 
 class Cut(Site):

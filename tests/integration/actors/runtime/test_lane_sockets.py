@@ -1,7 +1,4 @@
-"""TLS and port ranges for the connections between cluster processes.
-
-A connection to 127.0.0.2 comes from 127.0.0.1, so its two ends count as different machines.
-"""
+"""TLS and port ranges for the connections between cluster processes."""
 
 from __future__ import annotations
 
@@ -15,9 +12,7 @@ import struct
 import msgspec
 import pytest
 import uvloop
-from click.testing import CliRunner
 
-from actors.commands.tls import tls
 from actors.runtime.lane_sockets import LaneSockets, certificate_gauges
 from actors.runtime.shell import Shell
 from actors.runtime.transport import Identity
@@ -29,16 +24,11 @@ from cluster.messages import COORDINATOR, MATCHER
 from cluster.metrics.measures import Measures
 from tests.support.brokers.shells import LOOPBACK, MANY, SECRET, read, sockets
 from tests.support.conversation import conversation
+from tests.support.lanes import OTHER_MACHINE, new_files
 from tests.support.users.certificates import Authority
 from tests.support.waiting import until
 
-OTHER_MACHINE = "127.0.0.2"
 READING = b"a reading that must stay private"
-
-
-def new_files(folder):
-    assert CliRunner().invoke(tls, ["new", "--lanes", "--directory", str(folder)]).exit_code == 0
-    return LaneTls(*(str(folder / name) for name in ("lanes-ca.pem", "lanes.pem", "lanes.key")))
 
 
 @pytest.fixture

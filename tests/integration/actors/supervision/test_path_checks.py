@@ -8,10 +8,10 @@ from actors.storage.postgres import Postgres
 from actors.supervision.path_checks import PathChecker
 from cluster.config import Config, LaneSettings, OutputSettings, RaySettings
 from cluster.health.paths import OBJECTS, STORE
-from tests.integration.actors.runtime.test_lane_sockets import OTHER_MACHINE, new_files
 from tests.integration.actors.storage.contract.conftest import configured
 from tests.support.brokers.shells import LOOPBACK
 from tests.support.conversation import conversation
+from tests.support.lanes import OTHER_MACHINE, new_files
 
 HERE = RaySettings(lane_host=LOOPBACK)
 
