@@ -86,7 +86,7 @@ class Site:
         """Boot a host with an empty disk and start Ray, which is restarted whenever it exits, as systemd would.
 
         Without Redis, a new head has lost its tables and ends all nodes. The cluster is then started again, as the
-        nodes' units would do.
+        nodes' units would do. That restart is part of the repair, so `wipe-with-head` does not count it as a pause.
         """
         host.boot(self.image)
         self._start_ray(host)
