@@ -45,7 +45,7 @@ class ReadingsWait(Message, frozen=True, array_like=True, tag=215, gc=False):
     unread_ms: int
     """The part of it before they were accepted, and so got their time."""
     is_for_store: bool = False
-    """Whether the external store is unavailable. No result can be stored then, so timers wait however long it lasts."""
+    """Whether the external store is unavailable. That holds only the rules with `silent`, however long it lasts."""
 
 
 ReportMessage = Heartbeat | Report | ReadingsWait

@@ -181,8 +181,9 @@ class RunningRule:
         if self._event_time is None:
             results += self._take_by_arrival(key, arrival, attributes, now_us - self._skew_us, waited_us)
         else:
-            times_us = now_us - self._skew_us, now_us, waited_us
-            results += self._event_time.take(key, arrival, attributes, *times_us, is_usable=unusable is None)
+            results += self._event_time.take(
+                key, arrival, attributes, now_us - self._skew_us, now_us, waited_us, is_usable=unusable is None
+            )
             self._schedule(key)
         if unusable is not None and self.skips.latest is None:
             self.skips.add("no_value", f"{value_text(unusable, attributes)}, so the rule has no value to use")

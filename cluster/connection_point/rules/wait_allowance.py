@@ -23,7 +23,7 @@ NOTICE_MS = 10_000
 ALLOWANCE_MS_MAX = 300_000
 """The longest delay of an alarm, so that one stuck slice cannot hide the silent devices of all others for ever.
 
-It does not apply to an outage of the store, during which no alarm could be sent anyway.
+It does not apply to an outage of the store, which may keep any device from sending, and holds only `silent` rules.
 """
 STEP_MS = 250
 """The beginning of a wait is rounded down to this, so that the measurements of one wait replace each other."""
@@ -67,7 +67,8 @@ class WaitAllowance:
             now_ms = self._clock.now_ms
             self._recent = {one: self._recent[one] for one in self._valid(ALLOWANCE_MS_MAX)}
             for validity in self._recent.values() if is_recovering else ():
-                validity.measured_ms, validity.until_ms = now_ms, now_ms + DRAIN_MS
+                if now_ms < validity.until_ms:  # a wait that has ended must not be revived by every later crash
+                    validity.measured_ms, validity.until_ms = now_ms, now_ms + DRAIN_MS
             self._lengths_us.clear()
 
     def length_us(self, silent_us: int = 0) -> int:
@@ -92,7 +93,7 @@ class WaitAllowance:
     def _lengths(self, silent_us: int) -> tuple[int, int]:
         """Return how long a reading may have waited in total, and before its acceptance."""
         if silent_us not in self._lengths_us:
-            waits = self._valid(silent_us // 1000)
+            waits = [one for one in self._valid(silent_us // 1000) if silent_us or not one.is_for_store]
             unread = [self._since_us(one.unread_since_ms, one) for one in waits if one.unread_since_ms is not None]
             total = [self._since_us(one.began_ms, one) for one in waits]
             self._lengths_us[silent_us] = max(total, default=0), max(unread, default=0)

@@ -130,8 +130,19 @@ def test_a_recovery_continues_a_wait_whose_beginning_only_the_former_coordinator
 
 
 @pytest.mark.parametrize(("is_for_store", "expected_s"), [(True, 3600), (False, 300)])
-def test_only_an_outage_of_the_store_holds_the_timers_beyond_the_limit(is_for_store, expected_s):
+def test_only_an_outage_of_the_store_holds_silent_beyond_the_limit(is_for_store, expected_s):
     clock = SimpleNamespace(now_ms=4_000_000)
     allowance = wait_allowance.WaitAllowance(clock)
     allowance.update(ReadingsWait(3_600_000, 3_600_000, is_for_store))
-    assert allowance.length_us() / 1e6 == pytest.approx(expected_s, abs=2)
+    assert allowance.length_us(silent_us=30_000_000) / 1e6 == pytest.approx(expected_s, abs=2)
+    assert bool(allowance.length_us()) != is_for_store  # the other rules go on with the readings that still arrive
+
+
+def test_a_recovery_does_not_revive_a_wait_that_has_ended():
+    clock = SimpleNamespace(now_ms=4_000_000)
+    allowance = wait_allowance.WaitAllowance(clock)
+    allowance.update(ReadingsWait(3_600_000, 3_600_000, is_for_store=True))
+    for _ in range(2):
+        clock.now_ms += 240_000
+        allowance.tick(is_recovering=True)
+    assert allowance.length_us(silent_us=900_000_000) == 0
