@@ -306,12 +306,17 @@ async def _up_detached(
     config, begun_s = site.config, time.monotonic()
     if config.web.enabled:
         check_files(config)
-    broker = await start_or_attach(config, fresh=fresh, say=report, replace=replaces)
+    try:
+        broker = await start_or_attach(config, fresh=fresh, say=report, replace=replaces)
+    except NotRunning:
+        if detach:
+            raise
+        return report(Info("down"))  # after a failure, a service manager would undo the operator's `stop`
     signals.arm()
     _ready(config, broker, begun_s, "data in the store; `kittiwake stop` ends it")
     if detach:
         await _describe_detached(site, broker)
-        return
+        return None
     try:
         await _describe_detached(site, broker)
         async with reloading(config, file, report):

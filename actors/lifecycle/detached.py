@@ -28,6 +28,7 @@ from actors.startup.run_files import RunFile, forget_run_file
 from actors.startup.run_record import (
     DEAD_S,
     POLL_S,
+    NotRunning,
     changed_keys,
     delete_record,
     has_coordinator,
@@ -150,8 +151,8 @@ async def _wait_for_capacity(
     """Wait for the nodes that are still booting, because a process that is placed on a full node never starts."""
     from actors.startup.replacement import plan_processes  # imports Ray
 
-    # Without any CPUs, the pending coordinator may be what makes Ray's autoscaler add a node.
-    if (await asyncio.to_thread(ray.cluster_resources)).get("CPU"):
+    # With `ray.grow` or without any CPUs, only the started coordinator makes Ray's autoscaler add nodes.
+    if not config.ray.grow and (await asyncio.to_thread(ray.cluster_resources)).get("CPU"):
         progress.step("waiting until Ray's nodes have CPUs for all processes")
         try:
             await plan_processes(config, fresh=fresh)
@@ -268,16 +269,20 @@ def _change_warnings(run: RunFile, config: Config, policy: ScalingPolicy | None,
 
 
 async def _wait_until_serving(config: Config) -> Broker:
-    deadline = time.monotonic() + config.ray.start_timeout_s
+    """Return the serving cluster. Raises NotRunning if it is stopped meanwhile, and otherwise KittiwakeError."""
+    deadline, has_run = time.monotonic() + config.ray.start_timeout_s, False
     while True:
         try:
             await asyncio.to_thread(locate, config)
+            has_run = True
             admin = open_admin(config)
             status = await admin.status()
             if status["state"] == "serving" and status["users"]["version"] is not None:
                 return broker_of(config, admin, status)
             reason = f"its state is {status['state']}"
         except KittiwakeError as error:
+            if has_run and isinstance(error, NotRunning):
+                raise
             reason = str(error)
         if time.monotonic() > deadline:
             raise KittiwakeError(f"cluster {config.name!r} does not serve: {reason}")
@@ -307,7 +312,7 @@ async def _wait_for_stop(store: SharedStore, run: RunFile) -> bool:
         lease = await asyncio.to_thread(read_lease, store.postgres)
         if lease != last_lease:  # the coordinator is alive as long as its lease changes
             last_lease, changed_s = lease, time.monotonic()
-        timeout_s = LAST_STEPS_S if lease.released else DEAD_S
+        timeout_s = LAST_STEPS_S if lease.released else DEAD_S + store.longer_lease_s
         if time.monotonic() > min(changed_s + timeout_s, begun_s + STOPPING_S):
             return False
         await asyncio.sleep(POLL_S)

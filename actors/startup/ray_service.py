@@ -9,7 +9,7 @@ Unlike `ray start --block`, this process
 * sets that store aside if the head keeps failing with it.
 
 The cluster's state is in PostgreSQL, so the tables can be lost. But a head without them ends all nodes, and clients
-wait until the cluster has started again. So a failure counts against the store only if the store could have caused it.
+wait until the cluster has started again. So a missing network, port or token does not count against the store.
 """
 
 from __future__ import annotations
@@ -87,9 +87,12 @@ def _prepare_head(folder: Path, options: list[str]) -> Tables | None:
     if given["node_ip_address"] is None and is_loopback(util.get_node_ip_address()):
         sys.exit("this machine has no network address yet; if it has no default route, add --node-ip-address")
     try:
-        socket.create_server(("", given["port"])).close()
+        for host in filter(None, ("0.0.0.0", given["node_ip_address"])):  # the address may come up late
+            socket.create_server(
+                (host, given["port"]), family=socket.AF_INET6 if ":" in host else socket.AF_INET
+            ).close()
     except OSError as error:
-        sys.exit(f"Ray's head cannot listen on port {given['port']}, which may be Redis's: {error}")
+        sys.exit(f"Ray's head cannot listen on port {given['port']}, which may be Redis's, or on its address: {error}")
     if os.environ.get("RAY_REDIS_ADDRESS"):
         options.append(f"--redis-password={os.environ.get('RAY_REDIS_PASSWORD', '')}")
     elif has_embedded_store():

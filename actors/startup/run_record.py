@@ -40,7 +40,7 @@ ABANDONED_S = 15.0
 TAKEN_S = 0.5
 """The time within which a waiting replacement takes a released lease."""
 DEAD_S = 8.0
-"""How long the coordinator's lease must stay unchanged before the cluster counts as dead.
+"""How long the coordinator's lease must stay unchanged before the cluster counts as dead, by default.
 
 A standby coordinator would have taken over by then.
 """
@@ -77,7 +77,7 @@ def wait_for_successor(store: SharedStore, run: RunFile) -> RunFile | None:
     """Return the record of the cluster that takes the lease which `run` has just released, or None. Blocking."""
     begun_s = time.monotonic()
     while (record := read_record(store)) is None or record.secret == run.secret:
-        if time.monotonic() - begun_s > (DEAD_S if read_lease(store.postgres).run else TAKEN_S):
+        if time.monotonic() - begun_s > (DEAD_S + store.longer_lease_s if read_lease(store.postgres).run else TAKEN_S):
             return None
         time.sleep(POLL_S)
     return record
@@ -108,8 +108,8 @@ def locate(config: Config) -> RunFile:
 
 
 async def has_coordinator(store: SharedStore, timeout_s: float) -> bool:
-    """Return whether a coordinator renews its lease within `timeout_s`. Raises StoreError."""
-    deadline = time.monotonic() + timeout_s
+    """Return whether a coordinator renews its lease within `timeout_s` and `longer_lease_s`. Raises StoreError."""
+    deadline = time.monotonic() + timeout_s + store.longer_lease_s
     lease = first = await asyncio.to_thread(read_lease, store.postgres)
     # A lease that is released but still names its run is being handed over to the standby.
     while (bool(lease.run) if lease.released else lease == first) and time.monotonic() < deadline:

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 from actors.storage.database import StoreError
 from cluster.config import Config
+from cluster.coordinator.lease import EXPIRY_MS, expiry_ms
 from cluster.errors import install_hint
 
 FRESH_S = 1.0
@@ -37,6 +38,8 @@ class SharedStore:
             ) from error
         self.postgres = Postgres(config)
         self.documents = Documents(self.postgres)
+        self.longer_lease_s = (expiry_ms(config.timing.machine_lost_ms) - EXPIRY_MS) / 1000
+        """How much later than with the default timing a standby coordinator takes over."""
 
     def digest(self, name: str) -> bytes | None:
         """Return a hash of a document, to detect a change without transferring the content."""

@@ -274,7 +274,7 @@ def second_ray(site):
         site.follow(host, [prefix + (head if host is site.head else node)])
     site.follow(site.nodes[0], [prefix + re.search(r"`(\$NEW/bin/kittiwake up --replace.*?)`", steps)[1]])
     for host in site.nodes:
-        site.follow(host, ["systemctl disable --now kittiwake-node", "systemctl restart kittiwake-up-6380"])
+        site.follow(host, ["systemctl disable --now kittiwake-node", prefix + re.search(r"`(unit up;.*?)`", steps)[1]])
 
 
 def damaged_tables(site):

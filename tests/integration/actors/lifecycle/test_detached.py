@@ -320,3 +320,20 @@ async def test_up_and_the_status_warn_of_a_store_without_fsync_on_one_machine_to
         assert [["fsync off" in line for line in incidents.news(status)] for _ in range(2)] == [[True], []]
         environment["store"]["fsync"] = "on"
         assert cluster.coordinator.status()["warnings"] == []
+
+
+@conversation
+async def test_a_stop_ends_the_wait_for_a_cluster_that_does_not_serve(machines, monkeypatch):
+    outcomes = iter([run_record.NotRunning("not yet"), None, run_record.NotRunning("stopped")])
+
+    def locate(config):
+        if (error := next(outcomes)) is not None:
+            raise error
+
+    async def status():
+        return {"state": "recovering"}
+
+    monkeypatch.setattr(detached, "locate", locate)
+    monkeypatch.setattr(detached, "open_admin", lambda _: SimpleNamespace(status=status))
+    with pytest.raises(run_record.NotRunning, match="stopped"):
+        await detached._wait_until_serving(machines[0].config)
