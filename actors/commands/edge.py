@@ -138,7 +138,7 @@ async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
     from actors.commands.config_warnings import start_warnings
     from actors.commands.status import mqtt_line
     from actors.edge.broker import single_process_broker
-    from actors.edge.watchdog import exit_if_hung
+    from actors.edge.watchdog import watch_for_hang
     from actors.lifecycle.reloading import reloading
     from actors.lifecycle.service_files import ServiceFiles
     from actors.pipeline.supervisor import supervised_pipeline
@@ -165,7 +165,7 @@ async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
             announce(line)
         notify_ready()
         directories = [one for one in (config.directory, config.output_folder) if one is not None]
-        stack.callback(asyncio.create_task(exit_if_hung(directories)).cancel)
+        stack.callback(asyncio.create_task(watch_for_hang(directories)).cancel)
         await broker.serve_forever()
 
 

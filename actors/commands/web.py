@@ -87,8 +87,12 @@ def web(config_path: str | None, url: str | None, port: int | None, dev: bool, p
 
 
 def _console_key(config: Config) -> str:
-    from actors.web.console.key import read_key
+    from actors.storage.shared_store import open_store
+    from actors.web.console.key import KEY_FILE, read_key
 
+    if config.store.url is not None:
+        with open_store(config) as store:
+            store.documents.get(KEY_FILE)  # raises the store's error, which `read_key` hides
     if (key := read_key(config)) is None:
         place = config.directory if config.store.url is None else "the store"
         raise CommandFailure(f"no console key can be read from {place}; `kittiwake up` or `kittiwake web` creates it")

@@ -23,7 +23,7 @@ BEATS = 30  # within HUNG_S
 BEATS_AFTER_DISK = 5  # the time in which the loop must go on, once the disks are known to work
 
 
-async def exit_if_hung(directories: list[Path]) -> None:
+async def watch_for_hang(directories: list[Path]) -> None:
     """Print all threads' tracebacks and exit if this task does not run for HUNG_S, although the directories work."""
     beat, ended = threading.Event(), threading.Event()
 
