@@ -31,8 +31,6 @@ from cluster.messages import Log, Peer
 CROWD = 10
 IDLE_LOAD = 0.5
 """A process with less load than this is not the reason why messages to it wait."""
-SETTLE_MS = 2000
-"""For this long after a recovery, publishers are slowed by the backlog that it has left."""
 NAME_MAX = 128  # characters of a client id
 
 
@@ -51,7 +49,7 @@ class SlowingWatch:
         self._waits = waits
         self._limits: dict[str, _Slowing] = {}
         """By key of SLOWING_LIMITS. Each stays for FAULT_MS after its end, which also limits the rate of log lines."""
-        self._now_ms = self._began_ms = self._fault_until_ms = self._settled_ms = 0
+        self._now_ms = self._began_ms = self._fault_until_ms = 0
         self._crowded_ms = 0  # rises while CROWD publishers wait for a process or disk, and falls otherwise
         self._publishers = self._socket_wait_us = 0
 
@@ -59,8 +57,6 @@ class SlowingWatch:
         if not (elapsed_ms := self._waits.checked_ms - self._now_ms):
             return
         now_ms = self._now_ms = self._waits.checked_ms
-        if self._shared.recovery is not None:
-            self._settled_ms = now_ms + SETTLE_MS
         found, crowd = self._read_reports()
         # A recovery, and a full or hung disk, are faults of their own, which end at once.
         if self._shared.recovery is not None or self._blocked_writers():
@@ -94,11 +90,11 @@ class SlowingWatch:
                 name = repr(client_id[:NAME_MAX]) if limit == "subscriber" else waits.name_of(peer)
                 reports[limit].append((gauges[key], name))
                 waiting[limit].add(peer)
-        if (unexplained := reports.pop("elsewhere", None)) and not reports and self._now_ms >= self._settled_ms:
+        if (unexplained := reports.pop("elsewhere", None)) and not reports:
             longest = waits.longest
             limit = "disk" if longest and longest.place in ("sessions", "output") else "process"
             name = waits.name_of(longest.peer) if longest else "a process of the cluster"
-            if longest and self._is_network(longest):
+            if self._is_network(longest):
                 limit = "network"
             if blocked := self._blocked_writers():
                 limit, name = "disk", blocked[0]
@@ -110,14 +106,17 @@ class SlowingWatch:
         }
         return found, sum(points[peer].get(SLOWED_PUBLISHERS_GAUGE, 0) for peer in crowded)
 
-    def _is_network(self, wait: Wait) -> bool:
+    def _is_network(self, wait: Wait | None) -> bool:
         """Return whether messages wait for a slice whose machine does not answer, or which has time to read them."""
-        machines, record = self._shared.machines, self._shared.records[wait.peer]
-        if len(machines.workers()) < 2 or wait.place not in ("process", "input"):
+        machines, records, loads = self._shared.machines, self._shared.records, self._demand.of_process
+        if len(machines.workers()) < 2 or (wait is not None and wait.place not in ("process", "input")):
             return False
-        if record.node in machines.known and machines.is_quiet(machines.known[record.node]):
-            return True
-        return wait.place == "input" and not record.is_busy and self._demand.of_process.get(wait.peer, 0.0) < IDLE_LOAD
+        if wait is not None:
+            machine = machines.known.get(records[wait.peer].node)
+            if (is_quiet := machine is not None and machines.is_quiet(machine)) or wait.place == "process":
+                return is_quiet
+        suspects = records if wait is None else [wait.peer]  # no wait is known yet, or a recovery has just ended it
+        return not any(records[peer].is_busy or loads.get(peer, 0.0) >= IDLE_LOAD for peer in suspects)
 
     def _blocked_writers(self) -> list[str]:
         records = self._shared.records.items()

@@ -226,3 +226,11 @@ def test_a_wait_for_an_idle_slice_on_another_machine_is_put_down_to_the_network(
     site.run_ms(1000)
     (warning,) = site.findings("warnings")
     assert f"the limit is {limit} " in warning
+
+
+def test_slowed_publishers_on_idle_machines_get_no_advice_to_add_capacity():
+    site = Cut()
+    site.set_gauges(site.on("b")[0], {"slowed_ms:elsewhere": 1000})
+    site.run_ms(1000)
+    (warning,) = site.findings("warnings")
+    assert "the limit is the network to a process of the cluster" in warning
