@@ -3,7 +3,7 @@
     sudo .venv/bin/python -m bench.machines --json
     sudo .venv/bin/python -m bench.machines --plan wipe:coordinator,cut:node2,wipe:head --logs /tmp/logs
     sudo .venv/bin/python -m bench.machines --plan failover,flap:node1,wipe-two:coordinator
-    sudo .venv/bin/python -m bench.machines --plan partial,store
+    sudo .venv/bin/python -m bench.machines --plan servers
 
 Ray's head and three nodes run in namespaces of their own and share no directory. PostgreSQL, HAProxy and
 SeaweedFS run beside them. The SDK and MQTT clients can reach only HAProxy. See faults.py for the faults. A fault lasts
@@ -80,7 +80,7 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
         "--plan",
         help="faults as KIND:HOST,...; HOST is head (the default), node1, node2, node3, coordinator, node,\n"
         "busiest or writer; see faults.py\n"
-        f"KIND is one of {', '.join(faults.KINDS)}\n`partial` stands for all partial faults",
+        f"KIND is one of {', '.join(faults.KINDS)}\nThe plans of partial faults are {', '.join(faults.PARTIAL_PLANS)}",
     )
     parser.add_argument(
         "--redis", action="store_true", help="keep the tables of Ray's head in Redis, as --previous also does"
@@ -111,7 +111,7 @@ def parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
     options = parser.parse_args(arguments)
     if options.plan and not options.upgrade:
-        options.plan = options.plan.replace("partial", faults.PARTIAL_PLAN)
+        options.plan = faults.PARTIAL_PLANS.get(options.plan, options.plan)
         if unknown := _kinds_in(options.plan) - faults.KINDS.keys():
             parser.error(f"--plan has unknown faults: {', '.join(sorted(unknown))}")
     return options

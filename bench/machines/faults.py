@@ -11,7 +11,7 @@
 * `wipe-with-store:NODE`: The node is wiped, and PostgreSQL crashes; delivery continues when PostgreSQL is back
 
 In a *partial* fault, the bridge drops the packets of some paths. The node's *peer* is another node, which does not run
-the coordinator. The plan `partial` stands for PARTIAL_PLAN.
+the coordinator. The plans `nodes`, `fronts` and `servers` together have all these faults.
 
 * `split:NODE`: The node and its peer cannot reach each other
 * `split-from:NODE`, `split-to:NODE`: Only the packets from the node to its peer are dropped, or only those to the node
@@ -53,11 +53,12 @@ Fault = contextlib.AbstractContextManager[None]
 FLAPS_S = (0.5, 1.5, 2.5, 1.0, 3.5, 2.0, 6.0)
 """The outages of a flapping link. They end before, at and after the fence and the replacement of the machine."""
 BETWEEN_FLAPS_S = 1.0
-PARTIAL_PLAN = (
-    "reload-cut:busiest,reload-strand:busiest,split-brief:node,split-twice:node,split:node,split-from:node,"
-    "split:coordinator,split-from:coordinator,split-to:coordinator,no-store:node,no-store:coordinator,"
-    "no-objects:writer,split-flap:node"
-)
+PARTIAL_PLANS = {
+    "nodes": "split-brief:node,split-twice:node,split:node,split-from:node",
+    "fronts": "reload-cut:busiest,reload-strand:busiest,split:coordinator,split-from:coordinator,split-to:coordinator",
+    "servers": "no-store:node,no-store:coordinator,split-flap:node,no-objects:writer,store",
+}
+"""Each needs a cluster of its own, because a machine stays out twice as long after each eviction."""
 
 
 @contextlib.contextmanager

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from bench.machines.clients import republication_recorder
-from bench.machines.faults import PARTIAL, PARTIAL_PLAN
+from bench.machines.faults import PARTIAL, PARTIAL_PLANS
 from bench.machines.ledger import Alarms, Ledger, Sent
 from bench.machines.observer import count_recoveries, emptied_machines
 from tests.support.manual import ROOT
@@ -50,12 +50,14 @@ def test_nothing_is_lost_with_a_machine(plan):
 
 @pytest.mark.slow
 @pytest.mark.live
-def test_nothing_is_lost_in_partial_faults():
-    plan = PARTIAL_PLAN.split(",")
+@pytest.mark.parametrize("name", PARTIAL_PLANS)
+def test_nothing_is_lost_in_partial_faults(name):
+    plan = PARTIAL_PLANS[name].split(",")
     results = benchmark(plan, "--hold=10", "--patience=300")
     check_nothing_is_lost(results, plan)
-    assert {row["fault"] for row in results["faults"]} == set(PARTIAL)
-    for row in results["faults"]:
+    assert set(PARTIAL) <= {step.partition(":")[0] for one in PARTIAL_PLANS.values() for step in one.split(",")}
+    assert results["false_alarms"] == 0
+    for row in [row for row in results["faults"] if row["fault"] in PARTIAL]:
         assert row["dropped"] > 0 or row["fault"] == "reload-cut", row
         assert row["served_s"] is not None, row
         assert row["healthy_s"] is not None, row
