@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast
 
 from actors.process.tasks import Tasks
-from actors.runtime.lane_sockets import CONNECT_S, LaneSockets
+from actors.runtime.lane_sockets import SILENT_MS, LaneSockets
 from actors.supervision.processes import node_address
 from actors.supervision.spares import in_own_thread
 from cluster.config import Config
@@ -81,7 +81,8 @@ def _use_service(config: Config, service: str) -> None:
         from actors.storage.postgres import Postgres
 
         with contextlib.closing(Postgres(config)) as postgres:
-            postgres.run(("UPDATE format SET version = version", ()))  # a former primary would still answer a read
+            # A write, because a former primary would still answer a read.
+            postgres.run(("UPDATE format SET version = version RETURNING %s::bytea", (GREETING,)))
     elif config.output.is_remote:
         from actors.storage.output_storage import output_places
         from cluster.output.manifest import STORE_MARKER
@@ -138,9 +139,9 @@ class PathChecker:
     async def check_lane(self, host: str, port: int) -> str:
         reader = asyncio.StreamReader()
         try:
-            transport = await self._sockets.connect(lambda: asyncio.StreamReaderProtocol(reader), host, port)
-            with contextlib.closing(transport):
-                async with asyncio.timeout(CONNECT_S):
+            async with asyncio.timeout(SILENT_MS / 1000):
+                transport = await self._sockets.connect(lambda: asyncio.StreamReaderProtocol(reader), host, port)
+                with contextlib.closing(transport):
                     await reader.readexactly(len(GREETING))
         except asyncio.IncompleteReadError:
             return f"{host} has closed the connection"

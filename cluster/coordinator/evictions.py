@@ -31,7 +31,7 @@ from cluster.coordinator.recoveries import Recoveries
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
 from cluster.health.paths import EVICTED_GAUGE, LANE_DOWN_GAUGE, OBJECTS, SERVICES, PathFacts, exclusion_finding
-from cluster.health.verdict import Fault
+from cluster.health.verdict import WAIT_GAUGE, Fault
 from cluster.messages import CONNECTION_POINT, Evict, Log, PathChecked, Peer, Send
 
 CHECK_MS = 100
@@ -53,6 +53,7 @@ class Path(NamedTuple):
 class _Wait:
     began_ms: int
     seen_ms: int = 0
+    is_down: bool = False  # whether a lane is down, and not only slow
     counted_ms: int = 0
     """The part of the wait in which another machine reached the target."""
 
@@ -103,36 +104,47 @@ class Evictions:
         is_late = self._now_ms - record.heard_ms >= self._late_ms
         return record.has_joined and record.connected and not is_late and not record.is_busy
 
-    def _reported(self) -> Iterator[Path]:
-        """Yield the paths for which slices wait. A lane that is down at either end is a wait of both machines."""
+    def _lanes(self, gauge: str, least: int) -> Iterator[Path]:
+        """Yield the paths of the lanes whose gauge is at least this high. A lane is a wait of both its machines."""
         records = self._shared.records
         for record in records.values():
-            yield from (Path(record.node, name) for name, one in SERVICES.items() if record.counters.get(one.gauge))
-            if LANE_DOWN_GAUGE not in record.counters or not self._is_prompt(record):
+            if gauge not in record.counters or not self._is_prompt(record):
                 continue
-            for key in [key for key in record.counters if key.startswith(f"{LANE_DOWN_GAUGE}:")]:
-                _, layer, slot, incarnation = key.split(":")
-                other = records.get(Peer(layer, int(slot)))
-                if other is not None and other.incarnation == int(incarnation) and self._is_prompt(other):
-                    yield from (Path(record.node, other.node), Path(other.node, record.node))
+            for key in [key for key, value in record.counters.items() if key.startswith(gauge) and value >= least]:
+                match key.split(":"):
+                    case [_, layer, slot, incarnation] if other := records.get(Peer(layer, int(slot))):
+                        if other.incarnation == int(incarnation) and self._is_prompt(other):
+                            yield from (Path(record.node, other.node), Path(other.node, record.node))
+
+    def _reported(self) -> dict[Path, bool]:
+        """Return the paths for which slices wait, each with whether a lane is down. Other waits need a failed check."""
+        machines, local = self._machines, self._machines.local
+        paths = list(self._lanes(WAIT_GAUGE, machines.lost_ms))  # a path that drops large packets lets lanes connect
+        for record in self._shared.records.values():
+            paths += [Path(record.node, name) for name, one in SERVICES.items() if record.counters.get(one.gauge)]
+        for one in machines.known.values():
+            # Its slices have fallen silent or failed to join, perhaps because they cannot reach the coordinator's port.
+            if local is not None and one.suspect_until_ms > self._now_ms and not machines.is_quiet(one):
+                paths += [Path(one.id, local.id), Path(local.id, one.id)]
+        return dict.fromkeys(paths, False) | dict.fromkeys(self._lanes(LANE_DOWN_GAUGE, 1), True)
 
     def _count_waits(self, elapsed_ms: int) -> list[Path]:
         """Advance the waits, and return the paths whose target another machine reaches."""
         now_ms, counting = self._now_ms, []
         self._waits = {path: wait for path, wait in self._waits.items() if now_ms - wait.seen_ms < FORGET_MS}
-        if not (reported := set(self._reported())):
+        if not (reported := self._reported()):
             return []
         nodes = [one.id for one in self._machines.workers() if not self._machines.is_down(one.id)]
         nodes.sort(key={path.node for path in reported}.__contains__)  # those that do not wait are better witnesses
-        for path in sorted(reported):
+        for path, is_down in sorted(reported.items()):
             if path.node not in nodes or path.target == path.node or path.target not in (*nodes, *SERVICES):
                 continue
             witnesses = [Path(node, path.target) for node in nodes if node not in path][:WITNESSES]
             self.checks.update([path, *witnesses])
             wait = self._waits.setdefault(path, _Wait(now_ms))
-            wait.seen_ms = now_ms
-            if path.target in SERVICES and (self._works(path) or not witnesses):
-                wait.counted_ms = 0  # a server that is slow or full would make the slices wait on any machine
+            wait.seen_ms, wait.is_down = now_ms, is_down
+            if (self._works(path) and not is_down) or (path.target in SERVICES and not witnesses):
+                wait.counted_ms = 0  # a target that is slow or full would make the slices wait on any machine
             elif not witnesses or any(map(self._works, witnesses)):
                 # After a repair, TCP may pause for seconds before it dials a lane again.
                 wait.counted_ms += elapsed_ms // 2 if self._works(path) else elapsed_ms
@@ -151,10 +163,12 @@ class Evictions:
         ends = {*overdue, *(Path(target, node) for node, target in overdue)}.intersection(counting)
         return min((machines.known[path.node] for path in ends if self._fits_elsewhere(path)), key=cost, default=None)
 
+    def _is_broken(self, path: Path) -> bool:
+        latest, wait = self._latest.get(path), self._waits[path]
+        return wait.is_down or bool(wait.counted_ms and latest is not None and latest.has_run and latest.error)
+
     def _is_overdue(self, path: Path) -> bool:
-        latest = self._latest.get(path)
-        has_failed = latest is not None and latest.has_run and bool(latest.error)
-        return self._waits[path].counted_ms > self._machines.lost_ms and (has_failed or path.target not in SERVICES)
+        return self._is_broken(path) and self._waits[path].counted_ms > self._machines.lost_ms
 
     def _processes_on(self, machine: Machine) -> int:
         shared = self._shared
@@ -223,11 +237,12 @@ class Evictions:
 
     @property
     def must_hand_over(self) -> bool:
-        """Whether the coordinator's machine is excluded, and the recovery has ended or cannot be run from there."""
+        """Whether the coordinator's machine is excluded, and the recovery has ended or may fail from there."""
         shared, local = self._shared, self._machines.local
         if local is None or shared.state is not State.SERVING or not self._machines.unreachable(local.id):
             return False
-        return not self._machines.usable() or (shared.recovery is None and not self._processes_on(local))
+        can_recover = self._machines.usable() and SERVICES.keys() >= set(self._machines.unreachable(local.id))
+        return not can_recover or (shared.recovery is None and not self._processes_on(local))
 
     # When it returns
 
@@ -267,22 +282,23 @@ class Evictions:
         return PathFacts(name_of(node), list(map(name_of, targets)), error)
 
     def exclusions(self, *, are_faults: bool) -> list[Fault]:
-        """Describe the excluded machines that need an operator, or else those that are on probation or drained."""
-        machines = self._machines
-        return [
-            exclusion_finding(self._facts(one.id, targets), self._held_ms(one))
-            for one in machines.workers()
-            if (targets := machines.unreachable(one.id)) and (not one.is_silent or machines.is_cut_off(one))  # or dead
-            if are_faults == (one.works_since_ms is None and not machines.is_draining(one))
-        ]
+        """Describe the excluded machines that need an operator, or else those on probation, drained or perhaps dead."""
+        machines, findings = self._machines, []
+        for one in machines.workers():
+            is_drained, is_alive = machines.is_draining(one), not one.is_silent or machines.is_cut_off(one)
+            is_fault = one.works_since_ms is None and is_alive and not is_drained
+            if (targets := machines.unreachable(one.id)) and is_fault == are_faults:
+                findings.append(
+                    exclusion_finding(self._facts(one.id, targets), self._held_ms(one), is_drained=is_drained)
+                )
+        return findings
 
     def blockages(self, *, are_lasting: bool = False) -> list[Fault]:
         """Describe the paths for which slices have recently waited, or only those that an eviction has not ended."""
         faults, machines = {}, self._machines
         for path, wait in sorted(self._waits.items()):
             is_lasting = wait.seen_ms == self._now_ms and wait.seen_ms - wait.began_ms > 2 * machines.lost_ms
-            # The outage of a whole service is a fault of its own.
-            if (wait.counted_ms or path.target not in SERVICES) and (is_lasting or not are_lasting):
+            if self._is_broken(path) and (is_lasting or not are_lasting):
                 is_stuck = is_lasting and self._is_overdue(path) and not self._fits_elsewhere(path)
                 faults[frozenset(path)] = self._facts(path.node, [path.target]).blockage(lacks_capacity=is_stuck)
         return list(faults.values())

@@ -96,13 +96,13 @@ class StatusDocument:
         peers = in_flow_order(shared.records)
         rows: list[MachineStatus] = []
         for machine in sorted(machines.known.values(), key=lambda one: (one.address, one.id)):
-            state = "draining" if machines.is_draining(machine) else "up"
             unreachable = machines.unreachable(machine.id)
+            state = "draining" if machines.is_draining(machine) else "excluded" if unreachable else "up"
             rows.append(
                 {
                     "address": machine.address,
                     "node": machine.id,
-                    "state": ("excluded" if unreachable else state) if machines.answers(machine) else "silent",
+                    "state": state if machines.answers(machine) else "silent",
                     "cpus": machine.node.cpus,
                     "coordinator": machine.node.is_local,
                     "heard_ms_ago": shared.now_ms - machine.heard_ms,

@@ -28,7 +28,7 @@ SERVICES = {
         "the object storage", "output_storage_unavailable", "check its route to the object storage, and its credentials"
     ),
 }
-_LANE_ADVICE = "check the route and the firewalls between these machines, and their files for lanes.tls"
+_LANE_ADVICE = "check the route, the MTU and the firewalls between these machines, and their files for lanes.tls"
 
 
 class PathFacts(NamedTuple):
@@ -44,7 +44,7 @@ class PathFacts(NamedTuple):
     def text(self) -> str:
         if not self.targets:
             return f"{self.machine} was evicted"
-        return f"{self.machine} cannot reach {self.names}" + (f" ({shorten(self.error, 160)})" if self.error else "")
+        return f"{self.machine} cannot reach {self.names}" + (f" ({shorten(self.error, 260)})" if self.error else "")
 
     @property
     def advice(self) -> str:
@@ -59,10 +59,15 @@ class PathFacts(NamedTuple):
         return Fault("broker", "network", "stalled", text, advice)
 
 
-def exclusion_finding(facts: PathFacts, held_ms: int | None) -> Fault:
+def exclusion_finding(facts: PathFacts, held_ms: int | None, *, is_drained: bool = False) -> Fault:
     """Return the fault about an excluded machine, or the warning if its checks must only pass for `held_ms` more."""
     if held_ms is None:
-        text, advice = f"{facts.text}, so it is out of service", f"{facts.advice}; the machine then returns by itself"
+        step = (
+            "the path is checked again after `kittiwake drain --undo`"
+            if is_drained
+            else "the machine then returns by itself"
+        )
+        text, advice = f"{facts.text}, so it is out of service", f"{facts.advice}; {step}"
     else:
         text = f"{facts.machine} reaches {facts.names.replace(' or ', ' and ')} again"
         advice = f"none; it returns to service if that holds for another {duration_text(held_ms / 1000)}"

@@ -72,7 +72,7 @@ SIMULATORS = {
     "tests.sim.edge --reports": 15,
     "tests.sim.links": 15,
     "tests.sim.machines": 60,
-    "tests.sim.machines.cuts": 454,
+    "tests.sim.machines.cuts": 466,
     "tests.sim.replay": 100,
     "tests.properties.leaks": 3,
     "tests.differential": 200,

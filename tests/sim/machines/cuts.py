@@ -68,6 +68,7 @@ SEVERAL = [
     both_ways(("b", "c"), ("a", STORE)),
     both_ways(("a", STORE), ("b", STORE)),
 ]
+FIREWALLS = [Cut("closed_ports", tuple(path for path in DIRECTED if path[1] == name)) for name in "abc"]
 OPERATIONS = ("rest", "scale-out", "scale-in", "drain")
 CASES = [
     *product(SINGLE, ("short", "lasting", "flapping"), OPERATIONS),
@@ -75,6 +76,7 @@ CASES = [
     *product(SEVERAL, ("lasting",), OPERATIONS),
     *product([both_ways(("b", "c")), both_ways(("b", STORE))], ("takeover", "others die", "no room"), ("rest",) * 2),
     *product([both_ways(("a", OBJECTS)), Cut("full")], ("last machine",), ("rest",)),
+    *product(FIREWALLS, ("lasting",), OPERATIONS),
 ]
 
 
@@ -209,7 +211,7 @@ class CutRun(Run):
         self._check_pause(self._read, began, PAUSE_S if self.cut in SINGLE else 2 * PAUSE_S)
         require(len(reader.got) > received, "pause: the subscriber receives nothing")
         if self.cut not in SINGLE:
-            if len(self.cut.paths) == 4 and len(ends) == 3 and STORE not in ends:
+            if self.cut in FIREWALLS or (len(self.cut.paths) == 4 and len(ends) == 3 and STORE not in ends):
                 require(len(self._out_of_service) <= 1, f"one: {self._out_of_service} are out of service")
         elif self.cut.kind != "half_open":  # such a path works for new lanes, so the machine returns
             self._check_exclusion(out, [one for number, one in site.slices.items() if number > started])

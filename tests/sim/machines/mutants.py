@@ -35,7 +35,7 @@ def without(*kinds):
     def is_seen(path):
         return path.target not in kinds if kinds else path.target in SERVICES
 
-    return patch.object(Evictions, "_reported", lambda self: filter(is_seen, reported(self)))
+    return patch.object(Evictions, "_reported", lambda self: {k: v for k, v in reported(self).items() if is_seen(k)})
 
 
 def only_diallers_report():
@@ -63,7 +63,11 @@ def no_witnesses():
     """Every wait counts, whatever the checks show."""
 
     def count(self, elapsed_ms):
-        paths = [path for path in sorted(set(self._reported())) if not self._machines.unreachable(path.node)]
+        paths = [
+            path
+            for path in sorted(self._reported())
+            if len(set(path)) > 1 and not self._machines.unreachable(path.node)
+        ]
         for path in paths:
             self._waits.setdefault(path, evictions._Wait(self._now_ms)).counted_ms += elapsed_ms
         return paths

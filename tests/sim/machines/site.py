@@ -52,6 +52,8 @@ class Network:
     """Packets are dropped. What is under way in the other direction still arrives, but no connection opens."""
     walls: set = field(default_factory=set)
     """A firewall drops the lanes between slices that the source dials. Probes and the coordinator's lanes pass."""
+    closed_ports: set = field(default_factory=set)
+    """The same for the lanes to the coordinator too."""
     half_open: set = field(default_factory=set)
     """(dialler, acceptor) of the lanes that only the acceptor has closed. Here the members are processes."""
     is_slow_to_end: bool = False
@@ -94,7 +96,8 @@ class Site:
 
     def _admits(self, dialler, acceptor):
         """Return whether a lane between these processes can be open."""
-        is_walled = (dialler.machine.name, acceptor.machine.name) in self.net.walls and isinstance(acceptor, Slice)
+        path = dialler.machine.name, acceptor.machine.name
+        is_walled = path in self.net.closed_ports or (path in self.net.walls and isinstance(acceptor, Slice))
         return self.reaches(dialler.machine, acceptor.machine) and not is_walled
 
     def _sends_to_store(self, machine):
@@ -113,7 +116,9 @@ class Site:
             works = (self.reaches_store if target == STORE else self.reaches_objects)(here)
         else:
             there = self.machines[target[0]]
-            is_walled = not self.net.walls.isdisjoint({(here.name, there.name), (there.name, here.name)})
+            is_walled = not (self.net.walls | self.net.closed_ports).isdisjoint(
+                {(here.name, there.name), (there.name, here.name)}
+            )
             works = self.reaches(here, there) and self.reaches(leader.machine, there) and not is_walled
         works = works and self.reaches(leader.machine, here)
         event = m.PathChecked(node, target, "" if works else "no answer")

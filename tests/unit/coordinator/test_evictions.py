@@ -59,8 +59,8 @@ def test_of_two_machines_the_one_without_the_coordinator_goes_and_returns_after_
     (row,) = [row for row in site.machine.status()["machines"] if row["node"] == "b"]
     assert (row["state"], row["unreachable"]) == ("excluded", ["ip-a"])
     assert site.findings() == [
-        "ip-b cannot reach ip-a (timed out), so it is out of service: check the route and the firewalls between these "
-        "machines, and their files for lanes.tls; the machine then returns by itself"
+        "ip-b cannot reach ip-a (timed out), so it is out of service: check the route, the MTU and the firewalls "
+        "between these machines, and their files for lanes.tls; the machine then returns by itself"
     ]
     assert site.machine.spares_wanted()["b"] == 1
     site.broken.clear()
@@ -234,3 +234,14 @@ def test_slowed_publishers_on_idle_machines_get_no_advice_to_add_capacity():
     site.run_ms(1000)
     (warning,) = site.findings("warnings")
     assert "the limit is the network to a process of the cluster" in warning
+
+
+@pytest.mark.parametrize("is_broken", [True, False])
+def test_a_lane_that_is_up_but_carries_nothing_evicts_a_machine_only_if_its_check_fails(is_broken):
+    site = Cut()
+    other = site.on("c")[0]
+    lane = f"{WAIT_GAUGE}:{other.layer}:{other.slot}:{site.running[other]}"
+    site.set_gauges(site.on("b")[0], {WAIT_GAUGE: 3000, lane: 3000})
+    site.broken = {("b", "c")} if is_broken else set()
+    site.run_ms(5000)
+    assert list(site.states().values()).count("excluded") == is_broken
