@@ -192,7 +192,9 @@ class Member(MqttClient):
                 if is_last and not one.said_goodbye and all(at < one.began - 1 for at in self.run.upheavals):
                     yield one.will.payload, True
             elif one in self._quitted and (self.is_plain or not one.socket.was_expelled):
-                yield one.will.payload, not one.said_goodbye
+                # A recovery that waits for a full disk delays the will, which is dropped if the next CONNACK is first.
+                if one.said_goodbye or not (following and self.run.crashes and any(self.run.network.full.values())):
+                    yield one.will.payload, not one.said_goodbye
             elif is_last and not one.said_goodbye:
                 yield one.will.payload, True
             elif one not in self._quitted and following and following.began < one.ended + WILL_HOLD_S - 2:
