@@ -287,11 +287,13 @@ async def _up(site: LocalUplink, signals: SignalHandlers, fresh: bool, path: str
         for warning in await start_warnings(site):
             report(warning)
         place = short_path(config.directory) if config.store.url is None else "the store"
-        _ready(config, broker, begun_s, f"data in {place}; Ctrl-C ends it")
         hints = _hints(config, broker.endpoints, path)
         addresses = [] if page is None else address_lines(config, page.url)
         risks = [] if config.ray.address is None else loss_lines(config, await broker.status())
-        for line in (*mqtt_line(broker.mqtt_addresses, config), *addresses, *access_warnings(config), *risks, hints):
+        lines = (*mqtt_line(broker.mqtt_addresses, config), *addresses, *access_warnings(config), *risks, hints)
+        # Only now, because these steps use the store, whose outage must not end a cluster that is ready.
+        _ready(config, broker, begun_s, f"data in {place}; Ctrl-C ends it")
+        for line in lines:
             announce(line)
         await _watch(config, broker, irreplaceable)
 
