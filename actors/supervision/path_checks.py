@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast
 
@@ -30,6 +31,8 @@ THREADS = 8
 """The most checks of servers that wait in one process. A commit at a former primary never returns."""
 GREETING = bytes(16_384)
 """Longer than a packet, so that a path which drops only large packets fails the check."""
+
+log = logging.getLogger("kittiwake")
 
 
 async def follow_evictions(
@@ -57,7 +60,8 @@ async def follow_evictions(
             async with asyncio.timeout(TIMEOUT_S):
                 result = PathChecked(node, target, await attempt(node, target))
         except Exception as failure:  # the process has died, or Ray cannot reach it
-            result = PathChecked(node, target, f"not checked: {_first_line(failure)}", has_run=False)
+            log.debug("the path from %s to %s was not checked: %r", node, target, failure)
+            result = PathChecked(node, target, "no process has answered the check", has_run=False)
         dispatch(result)
 
     tasks = Tasks()
@@ -73,7 +77,7 @@ async def follow_evictions(
 
 
 def _first_line(error: BaseException) -> str:
-    return str(getattr(error, "cause", None) or error).partition("\n")[0] or "no answer"
+    return str(error).partition("\n")[0] or "no answer"
 
 
 def _use_service(config: Config, service: str) -> None:

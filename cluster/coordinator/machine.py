@@ -488,8 +488,11 @@ class Coordinator:
         return [(peer, self._shared.records[peer].incarnation) for peer in in_flow_order(self._shared.records)]
 
     def processes_on(self, node: str) -> list[tuple[Peer, int]]:
-        """Return those of `processes` that are on this Ray node."""
-        return [one for one in self.processes() if self._shared.records[one[0]].node == node]
+        """Return those of `processes` that have joined from this Ray node."""
+        records = self._shared.records
+        return [
+            (peer, number) for peer, number in self.processes() if records[peer].node == node and records[peer].join
+        ]
 
     def process_of(self, peer: Peer) -> str:
         """Return the `Spawn.process` of a slice that `processes` lists."""
