@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+from cluster.coordinator.records import State
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
 from cluster.messages import CONNECTION_POINT, DisconnectClients, MoveClients, Peer, Send
@@ -93,7 +94,7 @@ class Leavers:
     def stop_departed(self) -> None:
         """Stop the processes that have finished leaving, unless a membership change or a recovery is in progress."""
         shared = self._shared
-        if shared.is_changing_view:
+        if shared.is_changing_view or shared.state is State.RESUMING:  # a slice that has not rejoined would miss Gone
             return
         gone = [member for member in shared.stored.leaving if shared.records[member.peer].left]
         if gone:
