@@ -197,7 +197,7 @@ def test_a_soak_runs_new_seeds_until_its_time_is_over_and_its_failures_block_a_r
         patch.setattr(runner, "_print_result", ended.append)
         patch.setattr("time.monotonic", lambda: 10 * len(ended))
         result, ran = check("soak 1 --first 0", FAILS="a")
-    assert (result.exit_code, ran) == (1, ["a 0", "a 300", "b 0", "b 300", "soak", "soak"])
+    assert (result.exit_code, ran) == (1, ["a 0", "a 466", "b 0", "b 466", "soak", "soak"])
     assert check("release")[0].exit_code == 1
 
 

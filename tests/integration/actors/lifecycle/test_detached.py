@@ -199,7 +199,7 @@ async def test_a_coordinator_that_is_handing_over_counts_as_running(monkeypatch)
     reads = iter([handed_over, handed_over, Lease(term=2, run="city", released=False), Lease(term=2)])
     monkeypatch.setattr(run_record, "read_lease", lambda _: next(reads))
     monkeypatch.setattr(run_record, "POLL_S", 0)
-    store = SimpleNamespace(postgres=None)
+    store = SimpleNamespace(postgres=None, longer_lease_s=0)
     assert await run_record.has_coordinator(store, 60)
     assert not await run_record.has_coordinator(store, 60)  # the cluster has stopped
 

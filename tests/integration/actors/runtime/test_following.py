@@ -64,7 +64,7 @@ def test_only_connections_between_machines_time_out(host, limit_ms):
 def test_the_clock_resumes_where_an_outage_stopped_it(monkeypatch):
     events, now_ms = [], 1000
     monkeypatch.setattr(start, "time", SimpleNamespace(monotonic_ns=lambda: now_ms * 1_000_000))
-    health = SimpleNamespace(waits=SimpleNamespace(paused=lambda elapsed_ms: [elapsed_ms]))
+    health = SimpleNamespace(waits=SimpleNamespace(paused=lambda elapsed_ms, is_for_store: [elapsed_ms]))
     clocked = Clocked(SimpleNamespace(process=None, health=health, handle=lambda event: events.append(event) or []))
     clocked.handle(Tick(1000))
     clocked.handle(WritesWait(STORE_UNAVAILABLE))
