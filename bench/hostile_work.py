@@ -18,7 +18,7 @@ from typing import Final
 from bench.common.machine_lock import run_alone
 from bench.hostile.attacks import bad_publications, costly_filters
 from cluster.config import Config
-from cluster.messages import CONNECTION_POINT, ClientBytes, ClientConnected, Peer, Tick
+from cluster.messages import CONNECTION_POINT, ClientBytes, ClientConnected, Peer
 from cluster.testing.assembly import Assembly
 from cluster.wire import frames
 from cluster.wire.codec import FrameReader, decode_server_frame, encode_frame
@@ -36,8 +36,8 @@ class World:
         self._readers: dict[int, FrameReader] = {}
         self._acknowledged: Counter[int] = Counter()
         self._window: dict[int, int] = {}
-        self._assembly = Assembly(Config(), self._written)
         self._now_ms = 0
+        self._assembly = Assembly(Config(), self._written, now_ms=lambda: self._now_ms)
         self.tick()
 
     def _written(self, _: Peer, connection: int, data: bytes | None) -> None:
@@ -65,7 +65,7 @@ class World:
     def tick(self) -> None:
         self._now_ms += TICK_MS
         for peer in list(self._assembly.roles):
-            self._assembly.feed(peer, Tick(self._now_ms))
+            self._assembly.tick(peer)
         self.settle()
 
     def login(self, client_id: str) -> int:

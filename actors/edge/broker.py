@@ -11,6 +11,7 @@ import contextlib
 import logging
 import os
 import secrets
+import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 
 import msgspec
@@ -71,7 +72,15 @@ class SingleProcessBroker:
         patient = replace(config, timing=replace(config.timing, role_lost_ms=NEVER_MS))
         stored, history = store.read()
         stored = with_map_decision(stored, config.directory)
-        self.coordinator = Coordinator(patient, stored, history, cold=True, awaits_users=True, awaited=awaited)
+        self.coordinator = Coordinator(
+            patient,
+            stored,
+            history,
+            cold=True,
+            awaits_users=True,
+            awaited=awaited,
+            now_ms=time.monotonic_ns() // 1_000_000,
+        )
 
     @property
     def url(self) -> str:

@@ -294,9 +294,9 @@ class Shell:
             began_ns: The current value of `perf_counter_ns`.
             decoding_ns: The time spent decoding the event, for the metrics.
         """
+        idle_ns, self._handled_ns = began_ns - self._handled_ns, began_ns
         if self.is_stopped or self.handler is None:
             return
-        idle_ns, self._handled_ns = began_ns - self._handled_ns, began_ns
         if idle_ns > STALL_NS and self._ticker is not None:  # report the stall before the event
             self.handle(Tick(time.monotonic_ns() // 1_000_000, idle_ns // 1_000_000, time.time_ns() // 1000), began_ns)
             if type(event) is not Tick:

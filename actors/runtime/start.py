@@ -105,8 +105,8 @@ class Clocked:
         self._machine = machine
         self._measures = measures
         self._now_ms = 0  # the time of the last Tick that was inserted before an event
-        self._timer_ms = 0  # the time of the timer's last Tick, or 0 before the first
-        self._measured_ms, self._useful_ns = time.monotonic_ns() // 1_000_000, 0  # at the last load sample
+        self._timer_ms = time.monotonic_ns() // 1_000_000  # the time of the timer's last Tick
+        self._measured_ms, self._useful_ns = self._timer_ms, 0  # at the last load sample
         self._frozen_at_ms = 0
         self._behind_ms = 0  # the total time for which the clock was frozen
         self.ticked: Callable[[], None] = lambda: None  # called at each of the timer's Ticks
@@ -139,7 +139,7 @@ class Clocked:
             return self._machine.handle(event)
         now_ms = time.monotonic_ns() // 1_000_000 - self._behind_ms
         precision_ms = ROUTINE_TICK_MS if is_routine(event) else 1
-        if now_ms - self._now_ms < precision_ms or 0 < self._timer_ms < now_ms - STALL_MS:
+        if now_ms - self._now_ms < precision_ms or now_ms - self._timer_ms > STALL_MS:
             return self._machine.handle(event)
         self._now_ms = now_ms
         return [*self._machine.handle(Tick(now_ms)), *self._machine.handle(event)]
@@ -353,7 +353,8 @@ async def start_role(
         raise
     sdk_address, mqtt_address = own
     join = Join(incarnation, host, lane_port, sdk_address, os.getpid(), metrics_address, mqtt_address, *shared)
-    role = SliceMember(peer, join, machine, config, measures)
+    now = Tick(time.monotonic_ns() // 1_000_000, time_us=time.time_ns() // 1000)
+    role = SliceMember(peer, join, machine, config, measures, now=now)
     _extend_heartbeats(role, shell, point, config)
     shell.handler = role
     if may_idle(config):

@@ -47,7 +47,7 @@ def place_processes(config: Config, stored: StoredState | None, nodes: list[Node
     usable = sorted((one for one in nodes if one.answered and one.free), key=lambda one: (one.is_head, -one.free))
     if not usable:
         raise NoCapacity("Ray has no reachable node with free CPUs")
-    machine = Coordinator(config, stored, cold=True, can_share=True)
+    machine = Coordinator(config, stored, cold=True, can_share=True, now_ms=0)
     machine.handle(Nodes([usable[0]._replace(free=usable[0].free - 1), *usable[1:]]))  # less the coordinator's place
     processes = {one.process or one.peer: one.node for one in machine.start() if isinstance(one, Spawn)}
     placed, free = [usable[0].id, *processes.values()], sum(one.free for one in usable)

@@ -126,16 +126,6 @@ class ActiveCoordinator:
         stored, history = self._store.read()
         stored = await asyncio.to_thread(with_map_decision, stored, settings.directory)
         members = [] if stored.view is None else [*stored.view.members, *stored.leaving]
-        self._machine = Coordinator(
-            settings, stored, history, cold=not running_on, awaits_users=not running_on, awaited=awaited, can_share=True
-        )
-        self._machine.process = {
-            "pid": self.process.pid,
-            "host": self.process.host,
-            "incarnation": incarnation,
-            "release": RELEASE,
-        }
-        self._machine.resources = self._resources
         host, port = self.process.host, 0
         if running_on:
             port = await self._succession.choose_port(host)
@@ -150,8 +140,26 @@ class ActiveCoordinator:
 
         self._spares = SparePools(anywhere, incarnation, self._make_process, self._kill, is_calm, first)
         self._nodes = NodeWatch(lambda: list_nodes(settings.ray.cpus_per_role), self._spares)
-        if not self._own:
-            self._machine.handle(await self._nodes.first_report())
+        nodes = None if self._own else await self._nodes.first_report()
+        self._machine = Coordinator(
+            settings,
+            stored,
+            history,
+            cold=not running_on,
+            awaits_users=not running_on,
+            awaited=awaited,
+            can_share=True,
+            now_ms=time.monotonic_ns() // 1_000_000,
+        )
+        self._machine.process = {
+            "pid": self.process.pid,
+            "host": self.process.host,
+            "incarnation": incarnation,
+            "release": RELEASE,
+        }
+        self._machine.resources = self._resources
+        if nodes is not None:
+            self._machine.handle(nodes)
             if self._succession.silent_node is not None:
                 self._machine.machines.presume_silent(self._succession.silent_node)
         autoscaling = self._make_autoscaling()

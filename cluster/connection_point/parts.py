@@ -174,6 +174,7 @@ class Parts:
         )
         interest = self.interest = InterestTracker(
             config=config,
+            clock=clock,
             membership=membership,
             table=table,
             out=out,

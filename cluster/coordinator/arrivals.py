@@ -47,7 +47,7 @@ class ProcessArrivals:
                 node = shared.stored.placed.get(member.incarnation, "")
                 process = shared.stored.processes.get(member.incarnation, "")
                 shared.records[member.peer] = SliceRecord(
-                    member.incarnation, 0, node, connected=False, accepts_clients=serves, process=process
+                    member.incarnation, shared.now_ms, node, connected=False, accepts_clients=serves, process=process
                 )
 
     def start(self, *, cold: bool) -> None:

@@ -62,7 +62,7 @@ class Demand:
         Small batches hide that messages are expensive, as large ones are. The cluster would then shrink too far.
         """
         self._left_ms = 0.0  # of saturation, until it is LASTING
-        self._updated_ms = self._saturated_ms = 0  # the latest update, and the latest one that found saturation
+        self._updated_ms = self._saturated_ms = shared.now_ms  # the latest update, and the latest with saturation
         self._size = 0  # the number of connection points at the latest update
         self._drains_until_ms = 0  # until when a LOADED process prolongs DRAINING
         self._recurs_until_ms = 0  # until when new saturation is RECURRING
@@ -78,7 +78,7 @@ class Demand:
         if not self._has_news or shared.now_ms - self._updated_ms < UPDATE_MS:
             return
         self._has_news = False
-        elapsed_ms, self._updated_ms = shared.now_ms - (self._updated_ms or shared.now_ms), shared.now_ms
+        elapsed_ms, self._updated_ms = shared.now_ms - self._updated_ms, shared.now_ms
         processes: dict[object, dict[Peer, Work]] = {}
         for peer, work in self._works(shared.records, {}).items():
             processes.setdefault(shared.records[peer].process or peer, {})[peer] = work

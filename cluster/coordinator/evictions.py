@@ -67,7 +67,7 @@ class Evictions:
         self._machines = shared.machines
         self._steps = steps
         self._recoveries = recoveries
-        self._now_ms = 0
+        self._now_ms = shared.now_ms
         self._waits: dict[Path, _Wait] = {}
         self._passed_ms: dict[Path, int] = {}
         self._latest: dict[Path, PathChecked] = {}

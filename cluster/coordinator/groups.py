@@ -89,7 +89,7 @@ class GroupLeases:
         self._deleting: set[str] = set()
         self._known: set[str] = set()  # just after the start: the groups whose partitions are all accounted for
         self._memberships: Counter[str] = Counter()  # by client id
-        self._started_ms = self._checked_ms = 0
+        self._started_ms = self._checked_ms = shared.now_ms
 
     def handle(self, peer: Peer, message: FromMember | PartitionsStored) -> None:
         if isinstance(message, PartitionsStored):
@@ -122,7 +122,7 @@ class GroupLeases:
     def _sessions(self, group_id: str) -> list[str] | None:
         """Return the client ids of a group's stored partitions, or None if that is not known yet."""
         view, sessions = self._shared.view, self._shared.sessions
-        if view is None or not self._started_ms or not sessions.knows_all(view.connection_points):
+        if view is None or not sessions.knows_all(view.connection_points):
             return None
         return list(filter(sessions.stored_at, (f"{group_id}/{number}" for number in range(PARTITIONS_MAX))))
 
@@ -217,7 +217,6 @@ class GroupLeases:
 
     def tick(self) -> None:
         shared, now_ms = self._shared, self._shared.now_ms
-        self._started_ms = self._started_ms or now_ms
         if now_ms - self._checked_ms < CHECK_MS:
             return
         self._checked_ms = now_ms

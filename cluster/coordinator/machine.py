@@ -137,6 +137,7 @@ class Coordinator:
     Args:
         stored: The state that the previous incarnation persisted.
         history: The operations that previous incarnations persisted.
+        now_ms: The current time, on the clock of the Tick events.
         cold: Whether the whole cluster was stopped, so that no slice is running.
         awaits_users: Whether to refuse clients until an operator request supplies the user list.
         awaited: The receivers that the launcher runs (`start_gate.py`). None at a takeover.
@@ -149,12 +150,13 @@ class Coordinator:
         stored: StoredState | None = None,
         history: Sequence[Operation] = (),
         *,
+        now_ms: int,
         cold: bool = False,
         awaits_users: bool = False,
         awaited: Collection[str] | None = None,
         can_share: bool = False,
     ) -> None:
-        shared = self._shared = SharedState(config, stored or StoredState())
+        shared = self._shared = SharedState(config, stored or StoredState(), now_ms)
         self._stores_all_in = config.output.path if config.output.all else None
         if awaits_users:
             shared.stored.users = None

@@ -73,7 +73,7 @@ class Machine:
 class Machines:
     """The machines of the Ray cluster. Empty if Kittiwake has started a private Ray instance."""
 
-    def __init__(self, config: Config, stored: StoredState) -> None:
+    def __init__(self, config: Config, stored: StoredState, now_ms: int) -> None:
         self._stored = stored
         self._has_store = config.store.url is not None
         self.lost_ms = max(config.timing.machine_lost_ms, 0 if self._has_store else config.timing.role_lost_ms)
@@ -81,9 +81,9 @@ class Machines:
         """The machines by Ray node id. Several nodes can have the same address."""
         self._former: set[str] = set()  # silent nodes whose address another node now has
         self._occupied: set[str] = set()
-        self._now_ms = 0
-        self._renewed_ms = 0
-        self._isolated_ms = 0  # when the coordinator last seemed to be cut off
+        self._now_ms = now_ms
+        self._renewed_ms: int | None = None
+        self._isolated_until_ms = 0  # until when silence is excused, because the coordinator seemed to be cut off
         self.are_reported = False
         """Whether the shell reports nodes. If not, Ray places the processes."""
 
@@ -164,10 +164,9 @@ class Machines:
         for machine in self.known.values():
             machine.heard_ms = min(machine.heard_ms + stalled_ms, now_ms)
         if self._is_isolated():
-            self._isolated_ms = now_ms
-        was_cut_off = self._isolated_ms and now_ms - self._isolated_ms <= self.lost_ms
+            self._isolated_until_ms = now_ms + self.lost_ms
         for machine in self.known.values():
-            if now_ms - machine.heard_ms > self.lost_ms and not was_cut_off:
+            if now_ms - machine.heard_ms > self.lost_ms and now_ms > self._isolated_until_ms:
                 machine.is_silent = True
 
     def is_quiet(self, machine: Machine) -> bool:

@@ -19,7 +19,7 @@ class PipelineReports:
     def __init__(self, shared: SharedState, config: Config) -> None:
         self._shared = shared
         self._report = None if config.pipeline is None else PipelineReport()
-        self._heard_ms = 0
+        self._heard_ms = shared.now_ms
         is_supervised = config.pipeline is not None and config.pipeline.supervised
         self._silence = "it does not report" + ("" if is_supervised else "; `kittiwake pipeline run` runs it")
 
@@ -29,7 +29,6 @@ class PipelineReports:
 
     def latest(self) -> PipelineReport | None:
         """Return the latest report, or None if the cluster has no pipeline."""
-        self._heard_ms = self._heard_ms or self._shared.now_ms
         silent_ms = self._shared.now_ms - self._heard_ms
         if self._report is None or silent_ms <= SILENT_MS:
             return self._report

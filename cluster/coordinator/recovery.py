@@ -62,10 +62,6 @@ class Recovery:
     def __post_init__(self) -> None:
         self.started_ms = self.times.since_ms = self.now_ms
 
-    def begin(self, now_ms: int) -> None:
-        """Set the start time of a recovery that began before the first Tick, when the time was unknown."""
-        self.now_ms = self.started_ms = self.times.since_ms = now_ms
-
     def tick(self, now_ms: int, *, waits_for_storage: bool) -> None:
         """Advance the clock. `waits_for_storage` is whether any slice waits for the disk or the store."""
         if self.phase is RecoveryPhase.STARTING and now_ms > self._loading_until_ms and not waits_for_storage:

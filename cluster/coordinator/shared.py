@@ -25,14 +25,14 @@ class SharedState:
     that runs only after that, and `stored.view` is its form on disk.
     """
 
-    def __init__(self, config: Config, stored: StoredState) -> None:
+    def __init__(self, config: Config, stored: StoredState, now_ms: int) -> None:
         self.settings = config.transitions
         self.lost_ms = config.slice_lost_ms
         self.device_key = config.device_keys[-1]
         self.spares_subscribers = not config.rebalancing.disconnect_subscribers
         """Whether automatic steps keep a connection point whose subscribers would miss messages (`subscribers.py`)."""
         self.stored = stored
-        self.machines = Machines(config, stored)
+        self.machines = Machines(config, stored, now_ms)
         self.view = None if stored.view is None else view_of(stored.view)
         self.state = State.GATHERING if self.view is None else State.RESUMING
         self.records: dict[Peer, SliceRecord] = {}
@@ -43,8 +43,8 @@ class SharedState:
         self.passwords = VerifiedPasswords()
         self.users_failed = ""
         """The error from reading the users file, or ""."""
-        self.now_ms = 0
-        """The time of the last clock tick; 0 before the first."""
+        self.now_ms = now_ms
+        """The time of the last clock tick."""
         self.out: list[Instruction] = []
         """The instructions that the hosting actor will execute after the current event."""
 

@@ -58,7 +58,7 @@ class SinkReports:
             for name, one in config.sinks.items()
         }
         self._report = SinksReport("", rows)
-        self._reported_ms = 0
+        self._reported_ms = shared.now_ms
         self.phones_to_delete: list[str] = []  # the ids for the reply to the web server's next report
         self._children: dict[str, tuple[dict[str, Any], int]] = {}  # each one's latest row, and when it arrived
         self._retries: set[tuple[str, str]] = set()  # the (child, sink) that an operator has asked to retry now
@@ -97,7 +97,6 @@ class SinkReports:
         """Store a report if one is given, and return the latest. Raises msgspec.ValidationError."""
         now_ms = self._shared.now_ms
         orders = {} if report is None else self._record(msgspec.convert(report, SinksReport))
-        self._reported_ms = self._reported_ms or now_ms  # before the first report, silence counts from the first call
         sinks = self._sink_rows(silent_ms=now_ms - self._reported_ms) | self._push_rows()
         return orders | {"revision": self._report.revision, "pid": self._report.pid, "sinks": sinks}
 

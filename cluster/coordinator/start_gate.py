@@ -50,7 +50,7 @@ class StartGate:
             stored.awaited = receivers if receivers or config.conditions or stored.conditions else None
         self._awaits_sinks = SINKS in (stored.awaited or ())
         self.awaits_uplink = UPLINK in (stored.awaited or ())
-        self._begun_ms = 0
+        self._until_ms: int | None = None  # the end of the hold, once the receivers can connect
         self.missed: list[str] = []
         """The receivers that were not ready when the gate opened."""
         self.opened_ms = 0
@@ -65,9 +65,9 @@ class StartGate:
         shared = self._shared
         if shared.state is not State.SERVING or shared.recovery is not None or shared.stored.users is None:
             return  # the receivers cannot connect yet
-        self._begun_ms = self._begun_ms or shared.now_ms
+        self._until_ms = self._until_ms or shared.now_ms + HOLD_MS
         missing = self._missing()
-        if any(missing.values()) and shared.now_ms - self._begun_ms < HOLD_MS:
+        if any(missing.values()) and shared.now_ms < self._until_ms:
             return
         shared.stored.awaited, self.missed, self.opened_ms = None, list(missing), shared.now_ms
         shared.persist()

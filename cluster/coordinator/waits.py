@@ -45,7 +45,7 @@ class WaitWatch:
     def __init__(self, shared: SharedState, heartbeat_ms: int) -> None:
         self._shared = shared
         self._heartbeat_ms = max(heartbeat_ms, IDLE_HEARTBEAT_MS)
-        self._now_ms = self._ticked_ms = self.checked_ms = 0
+        self._now_ms, self._ticked_ms, self.checked_ms = 0, shared.now_ms, 0
         self._heard_ms: dict[tuple[Peer, int], int] = {}
         """By slice and incarnation. Unlike `SliceRecord.heard_ms`, it does not excuse the wait for a core."""
         self._notified_ms = 0  # the wait of which the rules were last notified, which a pause continues

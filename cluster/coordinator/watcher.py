@@ -67,18 +67,12 @@ class SliceWatcher:
     def tick(self, now_ms: int) -> None:
         """Advance the clock, and handle expired timeouts."""
         shared = self._shared
-        if not shared.now_ms:
-            # This is the first Tick, so earlier messages were stamped with time 0.
-            for record in shared.records.values():
-                record.heard_ms = now_ms
-            if shared.recovery is not None:
-                shared.recovery.begin(now_ms)
         stalled_ms = now_ms - shared.now_ms
         if stalled_ms > STALL_MS:
             # The coordinator stalled, so the slices' heartbeats may still be unread.
             for record in shared.records.values():
                 record.heard_ms = min(record.heard_ms + stalled_ms, now_ms)
-        shared.machines.tick(now_ms, stalled_ms if stalled_ms > STALL_MS or not shared.now_ms else 0)
+        shared.machines.tick(now_ms, stalled_ms if stalled_ms > STALL_MS else 0)
         former_ms, shared.now_ms = shared.now_ms, now_ms
         if now_ms // MEASURE_EVERY_MS != former_ms // MEASURE_EVERY_MS:
             self._discount_runnable_time()

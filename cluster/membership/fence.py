@@ -55,8 +55,8 @@ class Fence:
         self._parts = role.machine.parts
         self._lost_ms = config.timing.machine_lost_ms
         self._witnesses: list[tuple[str, int]] = []  # the host and port at which each machine is probed
-        self._now_ms = 0
-        self._confirmed_ms = self._store_ms = 0  # the latest confirmation from either source, and from the store
+        self._now_ms = self._confirmed_ms = self._store_ms = self._parts.clock.now_ms
+        """The time, the latest confirmation, and the store's latest. The process has just acquired its slot."""
         self._holding_since_ms: int | None = None  # None while the fence is open
         self._held: list[Instruction] = []
         self._is_closed = self._is_evicted = False
@@ -91,8 +91,6 @@ class Fence:
         return out
 
     def _tick(self, tick: Tick) -> list[Instruction]:
-        if not self._confirmed_ms:
-            self._confirmed_ms = self._store_ms = tick.now_ms  # the process has just acquired its slot
         self._now_ms = tick.now_ms
         # In an overloaded process, the call of `confirm` can wait for seconds behind other work.
         out = self.confirm(self.answered_ms, tick.now_ms, by_store=True)

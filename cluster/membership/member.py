@@ -102,11 +102,21 @@ class SliceMember:
     Args:
         join: The message to send to the coordinator on connecting.
         measures: The source of metric reports. None disables them.
+        now: The current time, which is the state machine's first event. Its saved data are loaded afterwards.
     """
 
     def __init__(
-        self, peer: Peer, join: Join, machine: StateMachine, config: Config, measures: Measures | None = None
+        self,
+        peer: Peer,
+        join: Join,
+        machine: StateMachine,
+        config: Config,
+        measures: Measures | None = None,
+        *,
+        now: Tick,
     ) -> None:
+        early = machine.handle(now._replace(is_first=True))
+        assert not early, f"{peer} acts before it has loaded its data: {early}"
         self.peer = peer
         self.machine = machine
         self._join = join

@@ -122,7 +122,11 @@ class ClientFree(NamedTuple):
 
 
 class Tick(NamedTuple):
-    """A timer event, about every 50 ms, with the time on a monotonic clock."""
+    """A timer event, about every 50 ms, with the time on a monotonic clock.
+
+    A process knows the time before its first event, because `SliceMember` and `Coordinator` cannot be created without
+    it. The clock's origin is arbitrary and differs between processes, so 0 means neither "never" nor "long ago".
+    """
 
     now_ms: int
     stalled_ms: int = 0
@@ -136,6 +140,7 @@ class Tick(NamedTuple):
     """The number of clients whose bytes wait for their turn, because the process is overloaded."""
     unread_us: int = 0  # the longest of these waits
     is_busy: bool = False  # whether a connection point's process has lately worked for more than half of the time
+    is_first: bool = False  # whether this tick starts the clock, so that no time has passed
 
 
 class RoundEnded(NamedTuple):

@@ -151,7 +151,8 @@ class StepDetector:
     """Compares the broker's wall clock with its monotonic clock, to find out when the wall clock is set."""
 
     def __init__(self) -> None:
-        self._shown_us = self._monotonic_ms = 0  # the arguments of the previous call
+        self._shown_us = 0  # with `_monotonic_ms`, the arguments of the previous call
+        self._monotonic_ms: int | None = None
         self._wall_us = 0  # the best estimate of the wall clock at that call
 
     def step_us(self, shown_us: int, monotonic_ms: int) -> int:
@@ -160,7 +161,7 @@ class StepDetector:
         Args:
             shown_us: The wall clock's last known value, plus the whole interval of each monotonic tick since.
         """
-        elapsed_us = 1000 * (monotonic_ms - self._monotonic_ms) if self._monotonic_ms else 0
+        elapsed_us = 0 if self._monotonic_ms is None else 1000 * (monotonic_ms - self._monotonic_ms)
         expected_us = self._wall_us = self._wall_us + elapsed_us
         if shown_us != self._shown_us + elapsed_us:
             # The wall clock was read at an unknown moment of the interval.

@@ -70,6 +70,7 @@ from cluster.messages import (
     Stored,
     SuspendClients,
     SyncOutputClock,
+    Tick,
 )
 from cluster.testing.matched_disk import MatchedDisk
 from cluster.testing.session_disk import SessionDisk
@@ -103,6 +104,8 @@ class Assembly:
 
     Args:
         nonce: The digits of the cluster's id. Without them, the cluster has no id.
+        now_ms: The monotonic clock, from which `tick` takes the time.
+        origin_ms: Returns the time at which a new process's own clock starts. By default, all processes use `now_ms`.
         can_share: Passed to the coordinator. The caller must then model the processes that `Spawn` names.
     """
 
@@ -113,8 +116,12 @@ class Assembly:
         wall_us: Callable[[], int] = lambda: 0,
         nonce: str = "",
         *,
+        now_ms: Callable[[], int] = lambda: 0,
+        origin_ms: Callable[[], int] | None = None,
         can_share: bool = False,
     ) -> None:
+        self._now_ms, self._origin_ms = now_ms, origin_ms
+        self._offsets_ms: dict[Peer, int] = {}  # of each process's clock from `now_ms`
         self._can_share = can_share
         self._config = config
         self._client_output = client_output
@@ -123,7 +130,7 @@ class Assembly:
         self.session_disks: dict[Peer, SessionDisk] = {}
         self.wall_us = wall_us
         """The wall clock for new connection points: a function that returns Unix microseconds, or 0 for no time."""
-        self.coordinator = Coordinator(config, can_share=can_share)
+        self.coordinator = Coordinator(config, now_ms=self.start_clock(COORDINATOR_PEER), can_share=can_share)
         self.roles: dict[Peer, SliceMember] = {}  # the running slices
         self.incarnations: dict[Peer, int] = {}
         self.lanes: dict[tuple[Peer, Peer], deque[Message]] = {}
@@ -145,6 +152,17 @@ class Assembly:
         self.instruct: Callable[[Peer, list[Instruction]], list[Instruction]] = lambda _, instructions: instructions
         """A test hook that filters the actions a state machine asks for. By default, all are performed."""
         self._perform_all(COORDINATOR_PEER, self.coordinator.start(nonce))
+
+    def start_clock(self, peer: Peer) -> int:
+        """Give a new process its monotonic clock, and return the time on it."""
+        self._offsets_ms[peer] = 0 if self._origin_ms is None else self._origin_ms() - self._now_ms()
+        return self.now_ms(peer)
+
+    def now_ms(self, peer: Peer) -> int:
+        return self._now_ms() + self._offsets_ms[peer]
+
+    def tick(self, peer: Peer) -> None:
+        self.feed(peer, Tick(self.now_ms(peer)))
 
     def feed(self, peer: Peer, event: Event) -> None:
         handler = self.coordinator if peer == COORDINATOR_PEER else self.roles.get(peer)
@@ -212,16 +230,15 @@ class Assembly:
         machine = make_machine(peer, incarnation, self._config)
         address = f"in-process:{peer.slot}" if peer.layer == CONNECTION_POINT else ""
         join = Join(incarnation, "in-process", 0, address, 0)
-        self.roles[peer] = SliceMember(peer, join, machine, self._config)
+        now = Tick(self.start_clock(peer), time_us=self.wall_us())
+        self.roles[peer] = SliceMember(peer, join, machine, self._config, now=now)
         self.incarnations[peer] = incarnation
         if peer.layer == CONNECTION_POINT:
             disk = self.session_disks.setdefault(peer, SessionDisk())
             disk.crash()  # discard the unsynced writes of an earlier incarnation
-            restored = JournalRestored(disk.read(), self.wall_us())
+            restored = JournalRestored(disk.read(), now.time_us)
             if any(restored.memory):
                 self.feed(peer, restored)
-            elif restored.now_us:
-                self.roles[peer].handle(restored)  # nothing to restore; this only sets the clock
         if peer.layer == EXIT_POINT and self._config.output.path is not None:
             self.matched_disk.slot(peer.slot).begin()
             self.feed(peer, OutputMarks(self.matched_disk.marks()))

@@ -40,7 +40,6 @@ from cluster.messages import (
     OperatorRequest,
     Peer,
     Status,
-    Tick,
 )
 from cluster.messages.documents import ClusterStatus
 from cluster.readings.devices import with_devices
@@ -96,7 +95,11 @@ class LocalCluster:
         self._loop = asyncio.get_running_loop()
         self._ports = Ports(self._accept)
         self._assembly = Assembly(
-            with_devices(self._config), self._client_output, lambda: time.time_ns() // 1000, token_hex(4)
+            with_devices(self._config),
+            self._client_output,
+            lambda: time.time_ns() // 1000,
+            token_hex(4),
+            now_ms=lambda: time.monotonic_ns() // 1_000_000,
         )
         self._assembly.stopper = self._stop
         if self._users is not None:
@@ -301,9 +304,8 @@ class LocalCluster:
                 assembly.drain(peer)
 
     def _tick(self) -> None:
-        now_ms = time.monotonic_ns() // 1_000_000
         for peer in (COORDINATOR_PEER, *self._assembly.roles):
-            self._assembly.feed(peer, Tick(now_ms))
+            self._assembly.tick(peer)
         self._schedule()
         self._ticker = self._loop.call_later(TICK_S, self._tick)
 

@@ -156,7 +156,7 @@ def test_a_load_policy_records_the_load_and_a_utilization_policy_the_busy_time()
 
 
 def test_no_process_is_expected_before_the_first_view():
-    machine = Coordinator(Config(), can_share=True)
+    machine = Coordinator(Config(), can_share=True, now_ms=0)
     machine.resources, machine._demand.of_process = lambda: (8, 64e9, 0.1), {Peer(CONNECTION_POINT, 0): 1.0}
     assert machine.workers_expected == 0
 

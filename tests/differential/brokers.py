@@ -108,7 +108,7 @@ class Kittiwake:
         self._now_us = 1_800_000_000_000_000
         self._numbers = itertools.count(1)
         self._clients, self._sockets = {}, {}
-        self._assembly = Assembly(Config(layers=LAYERS), self._output, self._time_us)
+        self._assembly = Assembly(Config(layers=LAYERS), self._output, self._time_us, now_ms=lambda: 1000)
         self.settle()
         for peer in (COORDINATOR_PEER, *self._assembly.roles):
             self._assembly.feed(peer, Tick(1000))

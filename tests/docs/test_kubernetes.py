@@ -161,7 +161,7 @@ def test_the_autoscaler_wants_exactly_the_workers_that_kuberay_always_keeps(conf
     """Otherwise an idle cluster would drain a worker that KubeRay does not remove, or request another one."""
     capacity = int(int(WORKERS["rayStartParams"]["num-cpus"]) / config.ray.cpus_per_role + 1e-6)
     assert capacity > config.layers.slices  # the cluster can start on the first worker that joins
-    coordinator = Coordinator(config)
+    coordinator = Coordinator(config, now_ms=0)
     coordinator.start()
     nodes = tuple(FleetNode(id=f"n{one}", name=f"n{one}", capacity=capacity) for one in range(WORKERS["minReplicas"]))
     fleet = Fleet(nodes, config.layers.slices + 2, coordinator.spares_on)

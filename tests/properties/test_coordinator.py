@@ -221,7 +221,7 @@ class World:
         self.started_ms = 0
         self.late_ms = 0  # delay of the last Tick
         self.documents = 0  # number of user list versions so far
-        self.machine = Coordinator(CONFIG)
+        self.machine = Coordinator(CONFIG, now_ms=self.now_ms)
         self.perform(self.machine.start())
 
     def feed(self, event: Event) -> Answer | None:
@@ -332,7 +332,7 @@ class World:
             return
         history = [decode_operation(self.entries[number]) for number in sorted(self.entries)]
         assert self.memory is not None
-        self.machine = Coordinator(CONFIG, decode_state(self.memory), history)
+        self.machine = Coordinator(CONFIG, decode_state(self.memory), history, now_ms=self.now_ms)
         for process in self.processes.values():
             process.inbox = deque(["join"])
             process.cut = False

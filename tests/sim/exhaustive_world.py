@@ -46,6 +46,7 @@ from cluster.messages import (
     Peer,
     Received,
     RoundEnded,
+    Tick,
     client_key,
     subscription_id,
 )
@@ -168,23 +169,23 @@ class Graph:
 
     # Machines ----------------------------------------------------------------------------------------------------
 
-    def _role(self, peer: Peer, join: Any, _: None, config: Config) -> Handle:
+    def _role(self, peer: Peer, join: Any, _: None, config: Config, *, now: Tick) -> Handle:
         key = peer, join.incarnation
 
         def make() -> SliceMember:
-            return SliceMember(peer, join, make_machine(peer, join.incarnation, config), config)
+            return SliceMember(peer, join, make_machine(peer, join.incarnation, config), config, now=now)
 
         return Handle(self.pool, self.pool.root(key, make))
 
     def _coordinator(self, config: Config, *disk: Any, **_) -> Handle:
         if not disk or disk[0] is None:
-            return Handle(self.pool, self.pool.root("coordinator", lambda: Coordinator(config)))
+            return Handle(self.pool, self.pool.root("coordinator", lambda: Coordinator(config, now_ms=0)))
         memory, history = encode_state(disk[0]), [encode_operation(one) for one in disk[1]]
 
         def make() -> Coordinator:
             again = assembly.CoordinatorDisk()
             again._memory, again._entries = memory, dict(enumerate(history))
-            return Coordinator(config, *again.read())
+            return Coordinator(config, *again.read(), now_ms=0)
 
         return Handle(self.pool, self.pool.root(("coordinator", memory, *history), make))
 

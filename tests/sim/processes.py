@@ -40,7 +40,7 @@ STEP_CRASHES = 0.015
 class SharingAssembly(CheckedAssembly):
     """An assembly whose supervisor obeys `Spawn.process`, and checks the coordinator's use of it."""
 
-    def __init__(self, *arguments) -> None:
+    def __init__(self, *arguments, **options) -> None:
         self.hosts: dict[Slice, str] = {}
         """The process of each slice that was ever started."""
         self._live: set[Slice] = set()  # running or starting
@@ -48,7 +48,7 @@ class SharingAssembly(CheckedAssembly):
         self._ended: set[str] = set()  # by the coordinator
         self._cpu_us: Counter[str] = Counter()
         self._workers_asked: dict[int, int | None] = {}  # by operation
-        super().__init__(*arguments, can_share=True)
+        super().__init__(*arguments, can_share=True, **options)
 
     def request(self, request):
         answer = super().request(request)
@@ -207,7 +207,9 @@ class ProcessWorld(World):
 
     def _assemble(self) -> None:
         config = self.plan.config
-        self.assembly = SharingAssembly(config, self._client_output, lambda: 1000 * self.now_ms)
+        self.assembly = SharingAssembly(
+            config, self._client_output, lambda: 1000 * self.now_ms, now_ms=lambda: self.now_ms
+        )
         self.scaling = ProcessScaling(self)
 
     def _configure(self, config: Config) -> Config:

@@ -94,7 +94,7 @@ def check_rest(world: World) -> None:
     held: dict[str, set[int]] = {}
     for peer in world.assembly.connection_points():
         store = world.connection_point(peer.slot).parts.retained.store
-        for place, kept in store.entries(None, world.now_ms):
+        for place, kept in store.entries(None, world.assembly.now_ms(peer)):
             require(kept.decided, f"{place} is undecided at {peer}")
             if kept.key:
                 held.setdefault(kept.key, set()).add(world.resolve(place[0], kept.payload).number)

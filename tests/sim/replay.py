@@ -49,7 +49,6 @@ from cluster.messages import (
     ReadPast,
     Received,
     SealOutput,
-    Tick,
 )
 from cluster.testing.assembly import Assembly
 from cluster.wire.codec import decode_message, encode_message
@@ -220,7 +219,7 @@ class World:
         self.now_ms, self.connections, self.wires, self.slow_work, self.slow_lanes = 1000, 0, {}, [], set()
         self.records = defaultdict(list)
         self.hit, self.reads = None, 0
-        self.assembly = Assembly(config, self._output, self._time_us)
+        self.assembly = Assembly(config, self._output, self._time_us, now_ms=lambda: self.now_ms)
         self.assembly.stopper, self.assembly.instruct = self._stop, self._instruct
         self.publishers = [Publisher(self, name) for name in "pqrs"]
         self.early = Subscriber(self, "early", FILTER, durable=True)
@@ -295,7 +294,7 @@ class World:
     def tick(self):
         self.now_ms += 50
         for peer in (COORDINATOR_PEER, *self.assembly.roles):
-            self.assembly.feed(peer, Tick(self.now_ms))
+            self.assembly.tick(peer)
 
     def _deliver(self, sender, receiver):
         message = decode_message(encode_message(self.assembly.take(sender, receiver)))

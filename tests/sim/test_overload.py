@@ -74,7 +74,9 @@ class Broker:
         self.now_us = self._ticked_us = 1_000_000
         self.clients, self.slowed, self.unread_us = [], set(), 0
         self._commit_us, self._stored_us, self._last_turn_us = commit_us, 0, 0
-        self._assembly = Assembly(CONFIG, lambda _, number, data: self.clients[number - 1].receive(data))
+        self._assembly = Assembly(
+            CONFIG, lambda _, number, data: self.clients[number - 1].receive(data), now_ms=lambda: self.now_us // 1000
+        )
         while not self._assembly.serving:
             self.run(0.01)
         (self._point,) = self._assembly.serving

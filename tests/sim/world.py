@@ -48,7 +48,6 @@ from cluster.messages import (
     Peer,
     Received,
     Recover,
-    Tick,
 )
 from cluster.wire import columns
 from cluster.wire.codec import decode_message, encode_message
@@ -185,7 +184,9 @@ class World:
         return config
 
     def _assemble(self) -> None:
-        self.assembly = CheckedAssembly(self.plan.config, self._client_output, lambda: 1000 * self.now_ms)
+        self.assembly = CheckedAssembly(
+            self.plan.config, self._client_output, lambda: 1000 * self.now_ms, now_ms=lambda: self.now_ms
+        )
         self.scaling = Scaling(self)
 
     def note(self, text: str) -> int:
@@ -449,7 +450,7 @@ class World:
         self.note("tick")
         for peer in (COORDINATOR_PEER, *self.assembly.roles):
             before = peer in self.assembly.touched
-            self.assembly.feed(peer, Tick(self.now_ms))
+            self.assembly.tick(peer)
             if not before and peer == COORDINATOR_PEER:
                 self.assembly.touched.discard(peer)
         self.programs.tick()

@@ -193,7 +193,9 @@ class Player:
             else:
                 kind = word.lstrip("0123456789")
                 counts[LAYERS[kind]] = int(word.removesuffix(kind))
-        self.assembly = Assembly(Config(layers=Layers(**counts), flow=Flow(**flow)), self._client_output)
+        self.assembly = Assembly(
+            Config(layers=Layers(**counts), flow=Flow(**flow)), self._client_output, now_ms=lambda: self.now_ms
+        )
         self._tick()
 
     def _do_connect(self, words: list[str], command: str) -> None:

@@ -274,13 +274,6 @@ class Connections:
 
     # Time ---------------------------------------------------------------------------------------------------------
 
-    def begin(self, now_ms: int) -> None:
-        """Set the timestamps of the connections that were accepted before the first Tick had set the clock."""
-        for connection in self._table.connections.values():
-            connection.since_ms = connection.heard_ms = now_ms
-            connection.partial_ms = None if connection.partial_ms is None else now_ms
-            connection.full_ms = None if connection.full_ms is None else now_ms
-
     def stalled(self, stalled_ms: int) -> None:
         """Extend the clients' deadlines by the time for which this process did not run, and so could not serve them."""
         for endpoint in self.sockets.values():

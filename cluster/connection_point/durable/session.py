@@ -107,7 +107,7 @@ class DurableSession(SessionQueue):
         self.context_retained: set[int] = NO_SET
         """The subscriptions that get retained messages again whenever the client changes its filter variables."""
         self.detached_ms: int | None = None
-        """When the last connection ended; None while connected, and until the first Tick after a restart."""
+        """When the last connection ended; None while connected, and after a restart until `Deadlines` checks it."""
         self.journal = journal
         self._is_outdated = True
         """Whether the stored state needs more than the deletion of its acknowledged notifications."""
@@ -407,11 +407,10 @@ class DurableSession(SessionQueue):
             self.expires_s = expires_s
             self.save()
 
-    def detach(self, now_ms: int | None, *, is_expected: bool = False) -> None:
+    def detach(self, now_ms: int, *, is_expected: bool = False) -> None:
         """End the connection. The notifications in flight will be sent again, flagged as redelivered.
 
-        If `now_ms` is None, the expiry period starts at the next check by `Deadlines.expired`. `is_expected` is true
-        if a reader will connect soon.
+        `is_expected` is true if a reader will connect soon.
         """
         if not self.is_connected:
             return

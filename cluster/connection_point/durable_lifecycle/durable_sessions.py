@@ -221,8 +221,7 @@ class DurableSessions:
             confirm = self._mqtt_sessions.confirmation(session, durable.mqtt)
             self._publication_intake.outcomes.when_acknowledged(session, confirm)
         self._publication_intake.end(session)
-        now_ms = self._clock.now_ms or None  # the time is unknown before the first tick
-        durable.detach(now_ms, is_expected=self.readers.will_return(session, code))
+        durable.detach(self._clock.now_ms, is_expected=self.readers.will_return(session, code))
         self.readers.watch(session)
         self.deadlines.watch(durable)
         self._mqtt_sessions.publish_will_if_due(durable)

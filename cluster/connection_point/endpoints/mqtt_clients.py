@@ -161,7 +161,6 @@ class MqttClients:
 
     def tick(self, now_ms: int, elapsed_ms: int) -> None:
         """Run the timers of the next batch of MQTT endpoints."""
-        self.system_topics.started_ms = self.system_topics.started_ms or now_ms
         self.next_tick.now_ms = now_ms
         self.next_tick = TickTime()
         for endpoint in self._sweep.batch(elapsed_ms):
@@ -440,7 +439,7 @@ class MqttEndpoint(SocketEndpoint):
 
     def stalled(self, stalled_ms: int) -> None:
         self._protocol.stalled(stalled_ms)
-        self._home_heard_ms += self._home_heard_ms and stalled_ms  # 0 means not set, and stays 0
+        self._home_heard_ms += stalled_ms
 
     def tick(self, now_ms: int) -> bool:
         """Check the timeouts and the window, and send the `$SYS` metrics that are due.
@@ -456,10 +455,8 @@ class MqttEndpoint(SocketEndpoint):
             permission = owner.gate.permission(login.permission.user, login.guest, login.client_name)
             if values is not None and permission is not None:
                 protocol.send_metrics(values, permission.admits)
-        if self._home is not None:
-            self._home_heard_ms = self._home_heard_ms or now_ms  # the clock is 0 before the first Tick
-            if now_ms - self._home_heard_ms > owner.connections.silence_ms:
-                self.lose_home(HOME_LOST)
+        if self._home is not None and now_ms - self._home_heard_ms > owner.connections.silence_ms:
+            self.lose_home(HOME_LOST)
         session, is_watched = self.connection.session, link.wants_metrics
         if session is not None and session.subscriptions.held:  # most devices only publish
             has_backlog = session.queue.queued > 0 and not session.queue.has_credit()

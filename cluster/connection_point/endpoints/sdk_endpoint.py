@@ -190,12 +190,11 @@ class ForwardingSdkEndpoint(SdkEndpoint):
             self._close_socket()
 
     def stalled(self, stalled_ms: int) -> None:
-        self._home_heard_ms += self._home_heard_ms and stalled_ms  # 0 means not set, and stays 0
+        self._home_heard_ms += stalled_ms
 
     def _tick(self) -> None:
         """Disconnect the client if its home is silent. Otherwise ping it, unless it got data in this interval."""
         now_ms, ping_ms = self._clock.now_ms, self._connections.ping_ms
-        self._home_heard_ms = self._home_heard_ms or now_ms  # the clock is 0 before the first Tick
         if now_ms - self._home_heard_ms > self._connections.silence_ms:
             self.lose_home(HOME_LOST)
         elif self._pings is not None and now_ms // ping_ms != self._written_ms // ping_ms:

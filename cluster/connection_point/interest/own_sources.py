@@ -54,7 +54,7 @@ ANNOUNCED_AT_ONCE = 100
 
 @dataclass(slots=True, eq=False)
 class OwnSource:
-    """One announcement of a source. Times are on the tracker's clock."""
+    """One announcement of a source."""
 
     session: Session
     frame: Advertise  # the announcement as the client sent it,

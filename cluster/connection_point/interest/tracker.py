@@ -37,6 +37,7 @@ class InterestTracker:
     def __init__(
         self,
         config: Config,
+        clock: Clock,
         membership: Membership,
         table: ClientTable,
         out: Output,
@@ -44,8 +45,7 @@ class InterestTracker:
         listing: SourceDirectory,
     ) -> None:
         self._table, self._private = table, config.folding.private
-        clock = self._clock = Clock(1)
-        """Counts from the first Tick, so that a deadline that was set before it does not pass at once."""
+        self._clock = clock
         self._membership = membership
         self._out = out
         self._peers = Peers(membership, channel)
@@ -153,8 +153,7 @@ class InterestTracker:
         return self.known.has_backlog or self._awake.has_waits
 
     def tick(self, elapsed_ms: int) -> None:
-        is_new_second = self._clock.now_ms % 1000 + elapsed_ms >= 1000
-        self._clock.now_ms += elapsed_ms
+        is_new_second = self._clock.now_ms % 1000 < elapsed_ms
         if is_new_second:
             self._own.apply_roles()
         self._own.tick()

@@ -105,7 +105,7 @@ class Login:
         self._will_watch = will_watch
         self._clocks = clocks
         self._mqtt = config.mqtt
-        self._reminded_ms = 0  # when `prolong_holds` last reported
+        self._remind_ms = 0  # when `prolong_holds` may report again
         self._takeovers = takeovers
         self._clock = clock
         self._flow = config.flow
@@ -275,7 +275,7 @@ class Login:
 
     def _may_move_in_place(self, older: Session) -> bool:
         """Return whether a moving client may open its new session beside the old one, and keep all subscriptions."""
-        is_overdue = self._clock.now_ms - (older.asked_to_move_ms or 0) >= MOVE_AWAY_MS
+        is_overdue = older.asked_to_move_ms is None or self._clock.now_ms - older.asked_to_move_ms >= MOVE_AWAY_MS
         return is_overdue and older.subscriptions.held.fits_twice(older.permission.limits.filter_bytes)
 
     def _open_outdated(self, connection: Connection, hello: frames.Hello, *, has_successor: bool) -> None:
@@ -436,8 +436,8 @@ class Login:
     def prolong_holds(self) -> None:
         """Report the logins that wait for their sessions three times per `will_hold_s`, so that the wills stay held."""
         has_waiting = self._lookups or any(self._retry_ms.values())
-        if has_waiting and self._clock.now_ms - self._reminded_ms > 1000 * self._mqtt.will_hold_s // 3 > 0:
-            self._reminded_ms = self._clock.now_ms
+        if has_waiting and self._mqtt.will_hold_s and self._clock.now_ms > self._remind_ms:
+            self._remind_ms = self._clock.now_ms + 1000 * self._mqtt.will_hold_s // 3
             for connection in self._table.connections.values():
                 if connection.is_mqtt and connection.pending_hello is not None:
                     self._board.broadcast(LoginNotice("waiting", 0, connection.client_id))

@@ -100,7 +100,7 @@ class ConnectionRelease:
         """Suspend a connection, and return whether it is quiet. One that cannot become quiet is disconnected."""
         self.suspend(connection)
         assert connection.session is not None, "a move before the login"
-        if self._clock.now_ms - (connection.suspended_ms or self._clock.now_ms) > STEP_MS:
+        if connection.suspended_ms is not None and self._clock.now_ms - connection.suspended_ms > STEP_MS:
             self.disconnect(connection)
         elif connection.endpoint.is_ending:  # its last packets decide about the will
             connection.endpoint.send(Suspend(False))

@@ -542,7 +542,6 @@ class Replays:
             if not _is_home(session):
                 continue
             self._report_gaps(session, replay)
-            replay.opened_ms = replay.opened_ms or self._clock.now_ms  # it is 0 if restored before the first tick
             if replay.failure is not None:
                 self._rule_runner.end(session, replay.number, replay.failure)  # it may have ended in another process
             elif not self._is_running(session, replay):

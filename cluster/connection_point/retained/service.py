@@ -407,8 +407,6 @@ class RetainedService:
 
     def tick(self, now_ms: int) -> None:
         """Remove expired retained messages, and retry paused replacements and refused handovers."""
-        if not self.now_ms:  # the first tick
-            self.store.start_clock(now_ms)
         self.now_ms = self.searches.now_ms = self.handover.now_ms = now_ms
         self.counters["valid_expired"] += self.store.expire(now_ms)
         self.in_flight.tick(now_ms)

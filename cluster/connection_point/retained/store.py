@@ -272,12 +272,6 @@ class RetainedStore:
             else:
                 self._remove_note(entry_id)
 
-    def start_clock(self, now_ms: int) -> None:
-        """Shift all expiry times by `now_ms` at the first timer tick. Until then they were counted from 0."""
-        self._expiring = SortedList((expires_ms + now_ms, entry_id) for expires_ms, entry_id in self._expiring)
-        for expires_ms, entry_id in self._expiring:
-            self._entries[entry_id].expires_ms = expires_ms
-
     def _put(self, entry_id: EntryId, entry: RetainedEntry) -> None:
         self._entries[entry_id] = entry
         self.index.add(entry_id, attributes_of(entry.payload))

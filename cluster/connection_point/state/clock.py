@@ -10,7 +10,7 @@ class Clock:
     """The time of the latest event. Only code that receives an event sets it."""
 
     now_ms: int = 0
-    """Monotonic time of the last timer event (Tick); 0 before the first."""
+    """Monotonic time of the last timer event (Tick). It is valid from the first event on, but not in constructors."""
     time_us: int = 0
     """Approximate wall-clock time in microseconds since 1970. Client reads and Ticks set it."""
     round_us: int = 0

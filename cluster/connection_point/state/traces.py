@@ -63,8 +63,6 @@ class Traces:
 
     def tick(self) -> None:
         """End the traces that are no longer polled."""
-        for trace in self._running.values():
-            trace.polled_ms = trace.polled_ms or self._clock.now_ms  # the clock is 0 before the first Tick
         for key in [key for key, one in self._running.items() if self._clock.now_ms - one.polled_ms > LEASE_MS]:
             ended = self._running.pop(key)
             for connection in self._connections.values():

@@ -159,7 +159,7 @@ class Network:
         """Callbacks with a slice and each of its instructions, and those to call once before the next delivery."""
         self.fails_to_pass, self._diverted = lambda: False, {}
         self._skews_s = defaultdict(float)
-        self.assembly = kind(config, self._output, self.time_us)
+        self.assembly = kind(config, self._output, self.time_us, now_ms=lambda: int(self.loop.time() * 1000))
         self.assembly.matched_disk.wall_us = lambda slot: self.time_us(Peer(EXIT_POINT, slot))
         self.assembly.instruct, self.assembly.stopper = self._instruct, self._stop
         self._tick()
@@ -227,7 +227,7 @@ class Network:
         def resume():
             if self.suspended.get(peer) is events:  # otherwise it has crashed
                 del self.suspended[peer]
-                for event in (m.Tick(int(self.loop.time() * 1000), int(1000 * seconds) * (seconds > 1)), *events):
+                for event in (m.Tick(self.assembly.now_ms(peer), int(1000 * seconds) * (seconds > 1)), *events):
                     self.feed(peer, event)
                 for socket in self.sockets.values():
                     socket.wake()
@@ -367,5 +367,5 @@ class Network:
 
     def _tick(self):
         for peer in (COORDINATOR_PEER, *self.assembly.roles):
-            self.feed(peer, m.Tick(int(self.loop.time() * 1000)))
+            self.feed(peer, m.Tick(self.assembly.now_ms(peer)))
         self.loop.call_later(TICK_S, self._tick)

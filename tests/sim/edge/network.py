@@ -14,7 +14,7 @@ from actors.storage.commit_records import CommitRecord
 from actors.storage.database import transaction
 from actors.uplink.outbox_file import LAYOUT, OutboxFile
 from cluster.config import config_from
-from cluster.messages import COORDINATOR_PEER, ClientBytes, ClientClosed, ClientConnected, Tick
+from cluster.messages import COORDINATOR_PEER, ClientBytes, ClientClosed, ClientConnected
 from cluster.testing.assembly import Assembly
 from cluster.uplink.dating import Now
 from cluster.uplink.machine import Uplink
@@ -42,7 +42,7 @@ class Broker:
         self.lines = {}
         self._numbers = count(1)
         config = config_from({"timing": {"client_heartbeat_ms": 1000}, **sections})
-        self.assembly = Assembly(config, self._output, self.wall_us, nonce)
+        self.assembly = Assembly(config, self._output, self.wall_us, nonce, now_ms=lambda: clock.ms)
         self.step()
 
     def wall_us(self):
@@ -81,7 +81,7 @@ class Broker:
         """Let time pass, and run the cluster until it is idle."""
         assembly = self.assembly
         for peer in (COORDINATOR_PEER, *assembly.roles):
-            assembly.feed(peer, Tick(self.clock.ms))
+            assembly.tick(peer)
         while assembly.lanes or assembly.touched or assembly.unsynced():
             while assembly.lanes:
                 assembly.deliver(*next(iter(assembly.lanes)))

@@ -24,7 +24,6 @@ from cluster.messages import (
     ClientConnected,
     Died,
     OperatorRequest,
-    Tick,
 )
 from cluster.testing.assembly import Assembly
 from cluster.uplink.dating import Now
@@ -57,7 +56,9 @@ FILTERS = {
 class SimulatedCluster(Assembly):
     def __init__(self, world, number):
         self.wires = {}
-        super().__init__(CONFIG, self._to_client, lambda: world.now.wall_us, f"{number:08x}")
+        super().__init__(
+            CONFIG, self._to_client, lambda: world.now.wall_us, f"{number:08x}", now_ms=lambda: world.now_ms
+        )
 
     @property
     def id(self):
@@ -216,7 +217,7 @@ class City:
     def step(self):
         world, cluster, chance = self.world, self.cluster, self.world.chance
         for peer in (COORDINATOR_PEER, *cluster.roles):
-            cluster.feed(peer, Tick(world.now_ms))
+            cluster.tick(peer)
         for wire in self.wires:
             wire.receive()
         if self.station.credit:

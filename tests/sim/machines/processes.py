@@ -100,7 +100,13 @@ class Slice(Process):
         super().__init__(site, peer, incarnation, machine)
         address = f"slot:{peer.slot}" if peer.layer == m.CONNECTION_POINT else ""
         join = m.Join(incarnation, machine.name, 0, address, 0)
-        self.handler = SliceMember(peer, join, make_machine(peer, incarnation, site.config), site.config)
+        self.handler = SliceMember(
+            peer,
+            join,
+            make_machine(peer, incarnation, site.config),
+            site.config,
+            now=m.Tick(site.now_ms, time_us=site.time_us()),
+        )
         self.fence, self.is_ready = None, False
         self._stored_ms = self._uploaded_ms = site.now_ms  # when it last did not wait for each
         self._waits, self.unheard = (False, False, False), None
@@ -200,7 +206,7 @@ class Leader(Process):
     def __init__(self, site, machine, predecessor):
         was_released = site.store.lease.released
         super().__init__(site, m.COORDINATOR_PEER, site.store.take_lease(), machine)
-        self.handler = Coordinator(site.config, *site.store.coordinator.read())
+        self.handler = Coordinator(site.config, *site.store.coordinator.read(), now_ms=site.now_ms)
         self._ticked_ms = self._renewed_ms = self._written_ms = self._clock_ms = self._checked_ms = site.now_ms
         self.feed(site.nodes_seen_from(machine))
         if predecessor is not None and not was_released:

@@ -6,6 +6,7 @@ import asyncio
 import os
 import secrets
 import tempfile
+import time
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -50,7 +51,7 @@ class Sockets:
 
     def __init__(self, config: Config, directory: Path) -> None:
         self.config = config
-        self.coordinator = Coordinator(config)
+        self.coordinator = Coordinator(config, now_ms=time.monotonic_ns() // 1_000_000)
         self.store = CoordinatorStore(directory / "coordinator.db")
         self.shells: dict[Peer, Shell] = {}
         self.roles: dict[Peer, SliceMember] = {}

@@ -129,6 +129,7 @@ class Edge:
         if slot:
             members.append(Member("connection_point", slot, 1, "host", 1))
         view = first_view(members)
+        self.feed(Tick(self.now_ms, is_first=True))
         self.feed(Received(COORDINATOR_PEER, view.install()))
         self.instructions = self.feed(Received(COORDINATOR_PEER, Serve(1)))
         self.feed(Tick(self.now_ms))

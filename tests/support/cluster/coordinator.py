@@ -78,7 +78,7 @@ class Control:
         can_share: bool = False,
     ) -> None:
         self.config, self.can_share = config, can_share
-        self.machine = Coordinator(config, memory, history or [], can_share=can_share)
+        self.machine = Coordinator(config, memory, history or [], now_ms=START_MS, can_share=can_share)
         self.running: dict[Peer, int] = {}
         self.pending: list[Send | Spawn] = []
         self.silent: set[Peer] = set()
@@ -259,7 +259,7 @@ class Control:
         again = Control.__new__(Control)
         again.config, again.can_share, again.gauges = self.config, self.can_share, self.gauges
         again.machine = Coordinator(
-            self.config, decode_state(self._memory), history, cold=cold, can_share=self.can_share
+            self.config, decode_state(self._memory), history, now_ms=self.now_ms, cold=cold, can_share=self.can_share
         )
         again.running = {} if cold else dict(self.running)
         again.pending = []

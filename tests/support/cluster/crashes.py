@@ -38,7 +38,10 @@ def restart_coordinator_of(assembly: Assembly, *, cold: bool = False) -> None:
     for peer in list(assembly.roles):
         assembly.feed(peer, LaneDown(COORDINATOR_PEER))
     machine = assembly_module.Coordinator  # some tests replace it there
-    assembly.coordinator = machine(assembly._config, *assembly.disk.read(), cold=cold, can_share=assembly._can_share)
+    now_ms = assembly.start_clock(COORDINATOR_PEER)
+    assembly.coordinator = machine(
+        assembly._config, *assembly.disk.read(), now_ms=now_ms, cold=cold, can_share=assembly._can_share
+    )
     assembly._perform_all(COORDINATOR_PEER, assembly.coordinator.start())
     for peer in () if cold else list(assembly.roles):
         assembly.feed(COORDINATOR_PEER, LaneUp(peer))

@@ -20,7 +20,7 @@ class Fleet:
         self.closed = set()
         self.now_ms = 1000
         config = Config(flow=flow or Flow(), client_limits=limits or ClientLimits(), mqtt=mqtt or MqttSettings())
-        self.assembly = Assembly(config, self._write)
+        self.assembly = Assembly(config, self._write, now_ms=lambda: self.now_ms)
         self.settle()
         (self.peer,) = self.assembly.connection_points()
         self.wait(50)

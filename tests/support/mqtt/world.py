@@ -103,7 +103,7 @@ class MqttWorld:
             mqtt=mqtt or MqttSettings(),
             **sections,
         )
-        self.assembly = Assembly(config, self._output, self._time_us)
+        self.assembly = Assembly(config, self._output, self._time_us, now_ms=lambda: self.now_ms)
 
     def _time_us(self):
         return 1_800_000_000_000_000 + 1000 * self.now_ms

@@ -35,7 +35,7 @@ class Workers:
         self.devices = Devices(self.count * each, 16, is_persistent=True)
         self.lane_messages, self.now_ms, self.replies, self.batches = 0, 1000, [], []
         self.kinds = Counter()  # the messages between workers, by type
-        self.assembly = Assembly(config, self._write, self.now_us)
+        self.assembly = Assembly(config, self._write, self.now_us, now_ms=lambda: self.now_ms)
         self.assembly.instruct = self._record
         self.settle()
         users = encode(users_from(msgspec.json.encode(USERS), "users", config.directory))

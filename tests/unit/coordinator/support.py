@@ -47,7 +47,7 @@ def join(peer: Peer) -> Join:
 
 
 def started() -> Coordinator:
-    machine = Coordinator(CONFIG)
+    machine = Coordinator(CONFIG, now_ms=0)
     machine.start()
     return machine
 
@@ -84,7 +84,7 @@ class Recorder:
 
 def role_in(before: View, peer: Peer) -> SliceMember:
     """Return a role that serves a view with all its lanes up."""
-    role = SliceMember(peer, Join(1, "host", 1, "", 9), Recorder(), CONFIG)
+    role = SliceMember(peer, Join(1, "host", 1, "", 9), Recorder(), CONFIG, now=Tick(0))
     role.handle(LaneUp(COORDINATOR_PEER))
     for one in role.handle(Received(COORDINATOR_PEER, before.install())):
         if isinstance(one, Connect):

@@ -93,7 +93,7 @@ def test_slots_are_those_of_the_configuration() -> None:
 
 
 def test_it_has_a_process_started_for_each_slot_and_remembers_their_incarnations() -> None:
-    out = Coordinator(CONFIG).start()
+    out = Coordinator(CONFIG, now_ms=0).start()
     assert [one for one in out if isinstance(one, Spawn)] == [Spawn(*one) for one in INCARNATIONS.items()]
     (persist,) = [one for one in out if isinstance(one, Persist)]
     sizes = {"connection_points": 2, "access_points": 1, "matchers": 2, "exit_points": 1, "matcher_copies": 1}
@@ -284,7 +284,7 @@ def test_answers_that_nothing_waits_for_change_nothing() -> None:
 def test_a_role_joins_connects_installs_and_reports() -> None:
     machine = Recorder()
     own = join(Peer(ACCESS_POINT, 0))
-    role = SliceMember(Peer(ACCESS_POINT, 0), own, machine, CONFIG)
+    role = SliceMember(Peer(ACCESS_POINT, 0), own, machine, CONFIG, now=Tick(0))
     assert role.handle(Tick(0)) == [], "nothing to report before it has joined"
     assert role.handle(LaneUp(COORDINATOR_PEER)) == [Send(COORDINATOR_PEER, own)]
     assert role.handle(LaneUp(COORDINATOR_PEER)) == [Send(COORDINATOR_PEER, own)], "it may be another life of it"
@@ -317,7 +317,7 @@ def _install(machine: Coordinator) -> list[Any]:
     ],
 )
 def test_each_layer_dials_the_next(layer: str, dials: list[str]) -> None:
-    role = SliceMember(Peer(layer, 0), join(Peer(layer, 0)), Recorder(), CONFIG)
+    role = SliceMember(Peer(layer, 0), join(Peer(layer, 0)), Recorder(), CONFIG, now=Tick(0))
     role.handle(LaneUp(COORDINATOR_PEER))
     install = next(one.message for one in _install(started()))
     out = role.handle(Received(COORDINATOR_PEER, install))

@@ -226,7 +226,7 @@ def test_a_successor_replaces_the_slices_on_its_predecessors_machine_after_a_sho
     site = Site()
     lost = site.on("b")
     site.cut.add("b")
-    site.machine = Coordinator(site.config, decode_state(site._memory))
+    site.machine = Coordinator(site.config, decode_state(site._memory), now_ms=site.now_ms)
     site.report()
     site.machine.machines.presume_silent("b")
     Control.start(site)

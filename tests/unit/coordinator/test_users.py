@@ -36,7 +36,7 @@ def hand(control: Control, document: bytes) -> Any:
 def starting() -> Control:
     """Return a cluster with two connection points that has not received its users yet."""
     control = Control(layers(connection_points=2))
-    control.machine = Coordinator(control.config, awaits_users=True)
+    control.machine = Coordinator(control.config, awaits_users=True, now_ms=control.now_ms)
     control.running, control.pending, control.said = {}, [], []
     control._sort(control.machine.start())
     return control

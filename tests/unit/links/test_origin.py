@@ -19,9 +19,9 @@ MADRID = Origin("madrid-3f9a61c2", "station-28", 2**63 + 5, 17, 1_700_000_000.25
 
 
 def test_the_id_is_drawn_once_and_survives_a_new_name():
-    saved = [one for one in Coordinator(Config(name="madrid")).start("3f9a") if isinstance(one, Persist)]
+    saved = [one for one in Coordinator(Config(name="madrid"), now_ms=0).start("3f9a") if isinstance(one, Persist)]
     stored = decode_state(saved[0].memory)
-    renamed = Coordinator(Config(name="capital"), stored, cold=True)
+    renamed = Coordinator(Config(name="capital"), stored, cold=True, now_ms=0)
     renamed.start("77aa")
     assert renamed.status()["id"] == "madrid-3f9a"
 

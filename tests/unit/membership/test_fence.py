@@ -31,6 +31,7 @@ class Point:
     def __init__(self, machines=MACHINES):
         config = Config(client_port=ClientPort(shared=True))
         machine = ConnectionPoint(0, 1, config)
+        machine.handle(Tick(1000, is_first=True))
         machine.parts.availability.serve()
 
         def handle(event):

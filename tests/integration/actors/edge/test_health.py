@@ -104,8 +104,8 @@ async def test_publishers_do_not_wait_for_ever_for_a_sink_process(tmp_path, monk
 def test_a_successor_of_the_coordinator_continues_the_wait(tmp_path):
     config = edge_config(tmp_path, sinks={"chat": {"filter": "exists n", "webhook": {"url": "http://127.0.0.1:9/"}}})
     stored = StoredState()
-    Coordinator(config, stored, cold=True, awaited=[start_gate.SINKS, start_gate.UPLINK])
-    successor = Coordinator(config, decode_state(msgspec.msgpack.encode(stored)))
+    Coordinator(config, stored, cold=True, awaited=[start_gate.SINKS, start_gate.UPLINK], now_ms=0)
+    successor = Coordinator(config, decode_state(msgspec.msgpack.encode(stored)), now_ms=0)
     assert "publishers wait for the uplink, sink chat to subscribe" in [one.text for one in successor.faults()]
 
 

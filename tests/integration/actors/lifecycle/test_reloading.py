@@ -152,8 +152,8 @@ async def test_limits_reach_running_and_new_processes_until_the_next_start(path)
         points = [shell.handler.machine for shell in broker.supervisor.connection_points]
         assert [one.parts.sessions.outbox(1).message_limit for one in points] == [9000, 9000]
     with contextlib.closing(CoordinatorStore(store_path(broker.config.directory))) as store:
-        assert Coordinator(broker.config, *store.read()).reloads.config.durable.sessions == 1
-        assert Coordinator(broker.config, *store.read(), cold=True).reloads.config.durable.sessions == 0
+        assert Coordinator(broker.config, *store.read(), now_ms=0).reloads.config.durable.sessions == 1
+        assert Coordinator(broker.config, *store.read(), cold=True, now_ms=0).reloads.config.durable.sessions == 0
 
 
 @conversation

@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -25,7 +26,7 @@ async def test_slices_find_a_coordinator_that_moved_through_the_shared_directory
     async with sockets() as cluster:
         before = dict(cluster.incarnations)
         await cluster.shells[COORDINATOR_PEER].stop()
-        machine = Coordinator(cluster.config, *cluster.store.read())
+        machine = Coordinator(cluster.config, *cluster.store.read(), now_ms=time.monotonic_ns() // 1_000_000)
         cluster.shells[COORDINATOR_PEER], address = await start_coordinator(
             machine,
             SECRET,

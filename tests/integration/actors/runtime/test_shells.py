@@ -19,6 +19,7 @@ from actors.storage.database import StoreError
 from cluster.client import Client, connect
 from cluster.config import ClientPort, Flow, Layers, TlsFiles
 from cluster.errors import KittiwakeError
+from cluster.membership.member import make_machine
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
@@ -115,16 +116,20 @@ async def test_cut_lanes_lose_and_duplicate_nothing() -> None:
 
 
 @conversation
-async def test_who_comes_before_the_first_tick_is_not_taken_for_silent() -> None:
-    async with sockets() as cluster, connect(cluster.doors[0], client_id="early") as early:
-        subscription = await early.subscribe("exists n")
-        machine: Any = cluster.roles[Peer(CONNECTION_POINT, 0)].machine
-        while not (machine.parts.clock.now_ms and cluster.coordinator._shared.now_ms):
-            await asyncio.sleep(0.01)
-        assert cluster.coordinator.status()["lost"] == 0
-        await early.publish({"n": 1})
-        assert (await anext(subscription)).attributes == {"n": 1}
-        assert early.reconnections == 0
+async def test_each_slice_knows_the_time_before_any_other_event(monkeypatch) -> None:
+    first = {}
+
+    def recording(peer, *arguments):
+        machine = make_machine(peer, *arguments)
+        handle = machine.handle
+        machine.handle = lambda event: (first.setdefault(peer, event), handle(event))[1]
+        return machine
+
+    monkeypatch.setattr("actors.runtime.start.make_machine", recording)
+    began_ms = time.monotonic_ns() // 1_000_000
+    async with sockets() as cluster:
+        assert first.keys() == cluster.roles.keys()
+        assert all(type(event) is Tick and event.now_ms >= began_ms and event.time_us for event in first.values())
 
 
 @conversation

@@ -66,7 +66,7 @@ def test_what_cannot_be_divided_is_refused(tmp_path, settings, reason):
 
 
 def test_the_status_adds_up_the_processes_and_shows_the_worst(tmp_path):
-    reports = Coordinator(edge_config(tmp_path), None).sinks
+    reports = Coordinator(edge_config(tmp_path), None, now_ms=0).sinks
 
     def report(child="", **row):
         row = {"state": "running", "has_queue": True, "delivered": 2, "children": [] if child else ["c"]} | row

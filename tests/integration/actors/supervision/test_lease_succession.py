@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 from typing import Any
 
 import pytest
@@ -76,7 +77,7 @@ class Process:
 
         self.store, self.term = await self.succession.open_store(fresh=False)
         stored, history = self.store.read()
-        self.machine = Coordinator(self.cluster.config, stored, history)
+        self.machine = Coordinator(self.cluster.config, stored, history, now_ms=time.monotonic_ns() // 1_000_000)
         _, address = await start_coordinator(
             self.machine, SECRET, host=LOOPBACK, incarnation=self.term, supervisor=supervisor, failed=self.exits.append
         )

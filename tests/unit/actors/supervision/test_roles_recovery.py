@@ -43,6 +43,7 @@ from cluster.messages import (
     Send,
     SubscriptionChange,
     Switch,
+    Tick,
     client_key,
     subscription_id,
 )
@@ -408,7 +409,7 @@ def test_a_role_ends_its_lane_to_a_matcher_that_a_failover_has_dropped() -> None
 def test_a_new_incarnation_gets_its_first_view_by_recover() -> None:
     before = view(matchers=(0, 1))
     peer = Peer(ACCESS_POINT, 0)
-    fresh = SliceMember(peer, role_in(before, peer)._join, AccessPoint(0, 9, Config()), Config())
+    fresh = SliceMember(peer, role_in(before, peer)._join, AccessPoint(0, 9, Config()), Config(), now=Tick(0))
     fresh.handle(LaneUp(COORDINATOR_PEER))
     out = told(fresh, again(before, peer), peer)
     assert [one.member.peer for one in out] == [M0, M1]

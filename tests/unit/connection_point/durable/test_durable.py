@@ -11,9 +11,7 @@ from cluster.connection_point.durable import moving
 from cluster.messages import (
     COORDINATOR_PEER,
     DurableEnded,
-    Event,
     FindHome,
-    Instruction,
     MoveClients,
     Received,
     Stored,
@@ -26,16 +24,9 @@ from tests.support.cluster.durable import greet, live_here
 from tests.unit.connection_point.retained.retained_disk_support import OTHER, Bench
 
 
-class Unticked(Bench):
-    """A connection point that has not had its first tick."""
-
-    def feed(self, event: Event) -> list[Instruction]:
-        return [] if event == Tick(START_MS) else super().feed(event)
-
-
-def served(bench: Bench | None = None) -> tuple[Bench, int]:
+def served() -> tuple[Bench, int]:
     """Return a connection point, and the connection of a durable session that was sent the positions 1 to 3."""
-    bench = bench or Bench()
+    bench = Bench()
     connection = greet(bench)
     live_here(bench, connection)
     bench.sync()
@@ -193,13 +184,11 @@ def test_a_frozen_session_takes_no_login_and_other_sessions_do() -> None:
     assert bench.machine.gauges()["durable_sessions"] == 1
 
 
-def test_who_leaves_before_the_first_tick_is_expected_back_for_the_whole_time() -> None:
-    bench, connection = served(Unticked())
+def test_a_session_expires_when_its_client_has_been_away_for_the_whole_time() -> None:
+    bench, connection = served()
     bench.close(connection)
     expires_ms = 1000 * Config().durable.expires_s
-    up_ms = 5 * expires_ms  # the state machine's uptime must not affect session expiry
-    for now_ms in (up_ms, up_ms + expires_ms):
-        bench.feed(Tick(now_ms))
-        assert bench.machine.gauges()["durable_sessions"] == 1
-    bench.feed(Tick(up_ms + expires_ms + 1000))
+    bench.feed(Tick(START_MS + expires_ms))
+    assert bench.machine.gauges()["durable_sessions"] == 1
+    bench.feed(Tick(START_MS + expires_ms + 1000))
     assert bench.machine.gauges()["durable_sessions"] == 0

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from cluster.config import Config
 from cluster.connection_point.machine import ConnectionPoint
 from cluster.language import decode_normal, normal_matches
-from cluster.messages import COORDINATOR_PEER, JournalRestored, Received, Serve, Store, Stored, Users
+from cluster.messages import COORDINATOR_PEER, JournalRestored, Received, Serve, Store, Stored, Tick, Users
 from cluster.testing.session_disk import SessionDisk
 from cluster.users.document import Role, User, UsersDocument, encode
 from cluster.wire import frames
@@ -57,6 +57,7 @@ def restarted_with(text):
     point.say(client, frames.Subscribe(1, 1, text, "block"))
     assert normal_matches(decode_normal(point.work()[-1].normal_form), {"a": 3})
     point.machine = ConnectionPoint(0, 2, Config())
+    point.feed(Tick(point.now_ms, time_us=NOW_US + 60_000_000, is_first=True))
     point.feed(JournalRestored(point.disk.read(), NOW_US + 60_000_000))
     point.permit(1, "all")
     return point

@@ -32,7 +32,7 @@ class Handover:
         self.victim, self.steps_left = victim, -1
         self.now_ms = self.connections = 1
         self.lines = {}
-        self.assembly = Assembly(TWO, self.receive, lambda: 1000 * self.now_ms)
+        self.assembly = Assembly(TWO, self.receive, lambda: 1000 * self.now_ms, now_ms=lambda: self.now_ms)
         self.publisher = ClientProtocol("p", 1, 1000)
         self.subscriber = ClientProtocol("lab", 2, 1000, durable=Durable(max_deliver=100))
         self.inbox = Inbox()

@@ -36,7 +36,7 @@ class Forwarded:
         config = Config(layers=Layers(connection_points=2), client_port=ClientPort(shared=True), timing=timing)
         self.silent = None
         self.written, self.relays, self.now_ms, self.is_relaying = b"", 0, 1000, True
-        self.assembly = Assembly(config, self._write)
+        self.assembly = Assembly(config, self._write, now_ms=lambda: self.now_ms)
         self._settle()
         self.wait(TICK_MS)
         for peer in (HOME, FORWARDER):
