@@ -112,7 +112,7 @@ class Parts:
         recent = self.recent = Recent()
         client_names = self.client_names = ClientNames(config.output.path is not None)
         clocks = self.clock_sync = ClockSync(
-            clock, membership, out, lambda: self.barrier.former, has_output=config.output.path is not None
+            clock, membership, out, lambda: self.matcher_barrier.former, has_output=config.output.path is not None
         )
         self.source_directory = SourceDirectory(
             f"{slot}.{incarnation}.{hashlib.sha256(b'sources' + key).hexdigest()[:8]}"
@@ -204,8 +204,10 @@ class Parts:
             report_deferred=publication_intake.report_deferred,
             gone=gone,
         )
-        flush = self.view_barrier = Barrier(membership, out)
-        handovers = self.handovers = Handovers(incarnation, clock, membership, channel, journal, flush, watermarks)
+        view_barrier = self.view_barrier = Barrier(membership, out)
+        handovers = self.handovers = Handovers(
+            incarnation, clock, membership, channel, journal, view_barrier, watermarks
+        )
         divisions = self.divisions = Divisions(
             threshold=config.folding.divide_keys,
             clock=clock,
@@ -226,7 +228,7 @@ class Parts:
             out=out,
             changes=changes,
             retained=retained,
-            barrier=flush,
+            barrier=view_barrier,
             handovers=handovers,
         )
         sessions = self.sessions = SessionFactory(
@@ -328,7 +330,7 @@ class Parts:
             divisions=divisions,
             departure=departure,
             release=release,
-            barrier=flush,
+            barrier=view_barrier,
             handovers=handovers,
             memory_receiver=self.memory_receiver,
             lifetimes=rule_runner.lifetimes,
@@ -417,7 +419,7 @@ class Parts:
         # Subscriptions and notification delivery.
         self.filter_work = FilterWork(clock, table, counters)
         parsing = self.filter_parsing = FilterParsing(out, receive_permissions.limits)
-        self.barrier: MatcherBarrier = MatcherBarrier(membership, changes, sessions)
+        self.matcher_barrier: MatcherBarrier = MatcherBarrier(membership, changes, sessions)
         contexts = self.contexts = ContextSwitching(
             clock=clock,
             membership=membership,
@@ -426,7 +428,7 @@ class Parts:
             counters=counters,
             limits=receive_permissions.limits,
             changes=changes,
-            barrier=self.barrier,
+            barrier=self.matcher_barrier,
             retained=retained,
             filter_work=self.filter_work,
             filter_parsing=parsing,
@@ -470,8 +472,8 @@ class Parts:
             filter_parsing=self.filter_parsing,
             permissions=receive_permissions,
         )
-        self.groups = GroupRelay(clock, table, out, self.resident_sessions, self.durable_sessions, flush.after)
-        self.sink_barriers = SinkBarriers(self.journal, out, flush.after)
+        self.groups = GroupRelay(clock, table, out, self.resident_sessions, self.durable_sessions, view_barrier.after)
+        self.sink_barriers = SinkBarriers(self.journal, out, view_barrier.after)
         self.filter_checker = FilterChecker(clock, table, out)
         self.initial_delivery = InitialDelivery(
             config=config,

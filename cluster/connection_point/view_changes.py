@@ -62,7 +62,7 @@ class ViewChanges:
         if self._membership.next is not None and self._membership.next.epoch == epoch:
             view = self._membership.next
             self._membership.view, self._membership.next = view, None
-            self._parts.barrier.former = former
+            self._parts.matcher_barrier.former = former
         if reroutes(former, view, ACCESS_POINT):
             self._parts.forwarder.send_all()
             for slot in sorted({*former.access_points, *view.access_points}):
@@ -107,7 +107,7 @@ class ViewChanges:
         parts.watermarks.recover()
         parts.forwarder.discard()
         parts.changes.abandon_replay()
-        parts.barrier.former = None
+        parts.matcher_barrier.former = None
         parts.view_barrier.recover()
         parts.handovers.recover()
         parts.publication_intake.outcomes.abandon_orphans()

@@ -7,6 +7,7 @@ The stored cut is the session itself, with its queue, rule state and marks, and 
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import Enum, auto
 
 import msgspec
 
@@ -29,12 +30,18 @@ def is_client_busy(session: Session, connection: Connection | None) -> bool:
     )
 
 
+class Occasion(Enum):
+    OPTIONAL = auto()  # the move evens out the load, so it expires, and disconnects no application's SDK client
+    DEPARTURE = auto()  # this connection point leaves
+    RESUMED = auto()  # the session was cut before a restart
+
+
 class DurableCargo(Cargo):
     """A durable session.
 
     Args:
-        redirect: In a departure, the address for an SDK client, or "". None in a move that is optional.
         delete: Deletes the session once it has moved.
+        address: Where a disconnected SDK client should log in, or "" if it must choose.
     """
 
     is_durable = True
@@ -43,17 +50,18 @@ class DurableCargo(Cargo):
         self,
         session: Session,
         receiver: int,
-        redirect: str | None,
+        occasion: Occasion,
         release: ConnectionRelease,
         delete: Callable[[Session], None],
+        address: str = "",
     ) -> None:
         super().__init__(session)
         self._durable = session.as_durable
         self._receiver = receiver
-        self._redirect = redirect
+        self._occasion, self._address = occasion, address
         self._release = release
         self._delete = delete
-        self.expires = redirect is None
+        self.expires = occasion is Occasion.OPTIONAL
         connection = release.connection_of(session)
         self._was_unnoticed = self.expires and connection is not None and release.can_follow(connection, receiver)
         self._brings_socket = False
@@ -65,7 +73,7 @@ class DurableCargo(Cargo):
     @property
     def needs_barrier(self) -> bool:
         # Only a subscriber has notifications in flight. A departure reports its progress by asking for barriers.
-        if self._durable.subscriptions or self._redirect is not None:
+        if self._durable.subscriptions or self._occasion is not Occasion.OPTIONAL:
             return True
         # The barrier also flushes what an ended connection has sent.
         return self._release.could_overtake(self.client_id)
@@ -85,21 +93,21 @@ class DurableCargo(Cargo):
             is_noticed = self._was_unnoticed and not self._release.can_follow(connection, self._receiver)
             return is_noticed or is_client_busy(session, connection)
         # An SDK client is disconnected for a departure, but not merely to even out the load.
-        return self._redirect is None and not (session.is_condition or consumer_of(session.client_id))
+        return self._occasion is Occasion.OPTIONAL and not (session.is_condition or consumer_of(session.client_id))
 
     def cut(self) -> None:
         if (connection := self._release.connection_of(self.session)) is not None and connection.is_mqtt:
             self._release.suspend(connection)
         moving.freeze(self._durable)
 
-    def may_send(self) -> bool:
+    def release_client(self) -> bool:
         release, connection = self._release, self._release.connection_of(self.session)
         self._brings_socket = False
         if connection is None:
             pass
         elif not connection.is_mqtt:
-            code = "redirect" if self._redirect or self.session.is_condition else "unavailable"
-            release.dismiss(connection, Bye(code, SESSION_MOVES, self._redirect or ""))
+            code = "redirect" if self._address or self.session.is_condition else "unavailable"
+            release.dismiss(connection, Bye(code, SESSION_MOVES, self._address))
         elif is_subscribing(connection):  # the change was on its way, and would wait for the end of the move
             release.disconnect(connection)
         elif not release.make_quiet(connection):
@@ -109,8 +117,11 @@ class DurableCargo(Cargo):
             self._brings_socket = True
         else:
             release.disconnect(connection)
+        return True
+
+    def may_send(self) -> bool:
         has_will = self._durable.mqtt is not None and self._durable.mqtt.will is not None
-        return self._brings_socket or not has_will or release.is_synced(self)  # the will goes to another log
+        return self._brings_socket or not has_will or self._release.is_synced(self)  # the will goes to another log
 
     def export(self) -> DurableCut:
         durable, (state, deliveries, entries) = self._durable, moving.export(self._durable)

@@ -99,8 +99,11 @@ class Cargo(ABC):
     def cut(self) -> None:  # noqa: B027
         """Write a durable cut, with everything that a restart needs, to the journal's current batch."""
 
+    def release_client(self) -> bool:
+        """Pass on or disconnect a durable cargo's client, and return whether that is done. Idempotent."""
+        return True
+
     def may_send(self) -> bool:
-        """Release a durable cargo's client, and return whether that is done."""
         return True
 
     @abstractmethod
@@ -277,7 +280,8 @@ class Handovers:
             if is_allowed and handover.number in self.pending and handover.cargo.may_cut():
                 self._cut(handover)
         for handover in list(self._in[Step.CUT]) if self._cuts_left > 0 else ():
-            if self._cuts_left > 0 and handover.number in self.pending and handover.cargo.may_send():
+            cargo = handover.cargo
+            if self._cuts_left > 0 and handover.number in self.pending and cargo.release_client() and cargo.may_send():
                 self._send(handover)
 
     def _keep_marks(self, cargoes: Sequence[Cargo]) -> bool:
