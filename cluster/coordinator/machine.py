@@ -179,7 +179,7 @@ class Coordinator:
         budgets = scaling.budgets
         self._partition_homes = PartitionHomes(shared, operations, budgets) if config.rebalancing.automatic else None
         conditions = self._conditions = ConditionKeeper(shared, config, roster, operations)
-        users = self._users = UserDistribution(shared, roster, conditions)
+        users = self._users = UserDistribution(shared, roster, conditions, steps)
         repairs = self._repairs = Repairs(shared, operations, scaling)
         recoveries = self._recoveries = Recoveries(shared, config, roster, queries, leavers, steps, scaling, repairs)
         arrivals = self._arrivals = ProcessArrivals(shared, config, roster, steps, recoveries)

@@ -49,6 +49,8 @@ class Steps:
         shared = self._shared
         if shared.state is not State.SERVING or shared.view is None or shared.is_changing_view:
             return
+        if shared.stored.users is None:
+            return  # a connection point must serve before it leaves, or it could not publish its wills
         wanted = {Peer(layer, slot) for layer, some in shared.stored.wanted.items() for slot in some}
         present = {member.peer for member in shared.view.members}
         self._newcomers.dismiss_unwanted(wanted, present)

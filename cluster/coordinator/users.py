@@ -3,8 +3,8 @@
 The list comes from `kittiwake up`, `kittiwake user` or the store. It is persisted before it is distributed, so it
 survives a coordinator failover, and a joining connection point receives the latest version before its first client.
 
-A starting cluster refuses clients until it receives the list, because the persisted list may be older than the users
-file.
+A starting cluster refuses clients and does not scale until it receives the list, because the persisted list may be
+older than the users file.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from cluster.coordinator.mutes import revoke_mutes
 from cluster.coordinator.records import State
 from cluster.coordinator.roster import Roster
 from cluster.coordinator.shared import SharedState
+from cluster.coordinator.steps import Steps
 from cluster.coordinator.target import TargetError
 from cluster.messages import CONNECTION_POINT, PasswordsVerified, Peer, Send, Users, UsersInForce
 
@@ -36,10 +37,11 @@ class UsersRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class UserDistribution:
     """Accepts new versions of the user list, and tracks their distribution."""
 
-    def __init__(self, shared: SharedState, roster: Roster, conditions: ConditionKeeper) -> None:
+    def __init__(self, shared: SharedState, roster: Roster, conditions: ConditionKeeper, steps: Steps) -> None:
         self._shared = shared
         self._roster = roster
         self._conditions = conditions
+        self._steps = steps
         self._revision = 0
         self._warnings: list[str] = []
         """What the latest change of the users has done to conditions and mutes."""
@@ -115,9 +117,8 @@ class UserDistribution:
         shared.persist()
         if former is None:  # the first list, for which a starting cluster has kept its clients out
             if shared.state is State.SERVING and shared.recovery is None:
-                points = shared.current_view.connection_points
-                staying = [slot for slot in points if not shared.records[Peer(CONNECTION_POINT, slot)].moving]
-                self._roster.open_to_clients(staying)
+                self._roster.open_to_clients(shared.current_view.connection_points)
+                self._steps.advance()
             return
         for peer in shared.serving_connection_points():
             self._roster.send_users(peer)

@@ -249,7 +249,7 @@ class Control:
         assert self.machine._shared.view is not None, "no view"
         return list(self.machine._shared.view.slots(layer))
 
-    def restart(self, *, cold: bool = False) -> Control:
+    def restart(self, *, cold: bool = False, awaits_users: bool = False) -> Control:
         """Crash the coordinator and return a harness for its next incarnation. The roles must then rejoin.
 
         With `cold`, the roles crash too.
@@ -259,7 +259,13 @@ class Control:
         again = Control.__new__(Control)
         again.config, again.can_share, again.gauges = self.config, self.can_share, self.gauges
         again.machine = Coordinator(
-            self.config, decode_state(self._memory), history, now_ms=self.now_ms, cold=cold, can_share=self.can_share
+            self.config,
+            decode_state(self._memory),
+            history,
+            now_ms=self.now_ms,
+            cold=cold,
+            awaits_users=awaits_users,
+            can_share=self.can_share,
         )
         again.running = {} if cold else dict(self.running)
         again.pending = []

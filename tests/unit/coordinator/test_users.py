@@ -5,10 +5,13 @@ from __future__ import annotations
 import base64
 from typing import Any
 
+import pytest
+
 from cluster.coordinator.machine import Coordinator
 from cluster.messages import (
     CONNECTION_POINT,
     LaneUp,
+    MoveClients,
     PasswordsVerified,
     Peer,
     Persist,
@@ -168,3 +171,20 @@ def test_what_is_no_request_is_refused() -> None:
     control = Control(layers()).serve()
     assert "unknown field" in control.refused("users", documents="")
     assert "base64" in control.refused("users", document="?")
+
+
+@pytest.mark.parametrize("asker", ["configuration", "operator"])
+def test_a_connection_point_serves_before_it_is_asked_to_leave(asker) -> None:
+    control = Control(layers(connection_points=2)).serve()
+    if asker == "configuration":
+        control.config = layers(connection_points=1)
+    control = control.restart(cold=True, awaits_users=True)
+    control.settle()
+    if asker == "operator":
+        control.ask("scale", connection_points=1)
+        control.settle()
+    hand(control, b"")
+    control.settle()
+    sent = [type(one.message) for one in control.said if isinstance(one, Send) and one.peer == SECOND]
+    assert [one for one in sent if one in (Serve, MoveClients)] == [Serve, MoveClients]
+    assert control.operation()["state"] == "done"
