@@ -209,7 +209,10 @@ class DurableSessions:
         if durable.progress.is_open and session.subscriptions.in_force:
             session.greeting = None
             self._mqtt_sessions.greet(session, durable)
-            self._sessions.welcome(session, *greeting)
+            resumed, listed = greeting
+            # The first CONNACK creates `mqtt`. A device that never got it must learn that it has to subscribe.
+            is_unused = self._table.is_mqtt(session) and durable.mqtt is None and not durable.subscriptions
+            self._sessions.welcome(session, resumed and not is_unused, listed)
             self._table.touched[durable.number] = session
 
     def detach(self, session: Session, durable: DurableSession, code: str) -> None:

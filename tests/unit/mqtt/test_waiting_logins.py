@@ -19,7 +19,7 @@ from cluster.messages import (
     Peer,
     Received,
 )
-from cluster.mqtt.packets import ConnackPacket, PublishPacket
+from cluster.mqtt.packets import ConnackPacket, PublishPacket, Will
 from tests.support.mqtt.site import PERSISTENT, Firmware, Site
 
 STAYER, HOME = Peer(CONNECTION_POINT, 0), Peer(CONNECTION_POINT, 1)
@@ -236,3 +236,24 @@ def test_a_login_whose_forwarder_leaves_gets_no_disconnect_before_connack():
     site.wait(1)
     assert (device.socket, device.came) == (None, [])
     assert any("before CONNACK: the client moves" in line for line in site.log)
+
+
+@pytest.mark.parametrize("version", [4, 5])
+@pytest.mark.parametrize("fields", [{}, {"will": Will("lamp/state", b"offline")}], ids=["without will", "with will"])
+def test_a_session_is_present_only_after_its_first_connack(version, fields):
+    site = Site()
+    fields = fields | (PERSISTENT if version == 5 else {"clean_start": False}) | {"version": version}
+    first = Firmware(site, site.login("lamp", **fields))
+    peer = first.socket[0]
+    disk = site.assembly.session_disks[peer]
+    site.assembly.sync = lambda *_: disk.sync()  # the process never learns that the session is stored
+    while not disk.read().sessions:
+        site.step()
+    del site.assembly.sync
+    site.restart(is_clean=False)
+    assert first.came == []
+    for is_present in (False, True):
+        device = site.device("lamp", **fields)
+        site.wait(1)
+        assert answers(device) == [(0, is_present)]
+        site.restart(is_clean=False)
