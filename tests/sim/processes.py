@@ -31,6 +31,7 @@ from tests.sim.client import require
 from tests.sim.references import CheckedAssembly
 from tests.sim.scaling import Scaling
 from tests.sim.world import TICK_MS, Lane, World
+from tests.support.cluster.clocks import origins
 
 Slice = tuple[Peer, int]
 STEP_CRASHES = 0.015
@@ -208,7 +209,11 @@ class ProcessWorld(World):
     def _assemble(self) -> None:
         config = self.plan.config
         self.assembly = SharingAssembly(
-            config, self._client_output, lambda: 1000 * self.now_ms, now_ms=lambda: self.now_ms
+            config,
+            self._client_output,
+            lambda: 1000 * self.now_ms,
+            now_ms=lambda: self.now_ms,
+            origin_ms=origins(self.rng),
         )
         self.scaling = ProcessScaling(self)
 

@@ -53,6 +53,7 @@ from cluster.messages import (
 from cluster.testing.assembly import Assembly
 from cluster.wire.codec import decode_message, encode_message
 from tests.support.clients.inboxes import consume
+from tests.support.cluster.clocks import origins
 from tests.support.cluster.crashes import crash_peer
 
 START_US = 1_750_000_000_000_000
@@ -219,7 +220,9 @@ class World:
         self.now_ms, self.connections, self.wires, self.slow_work, self.slow_lanes = 1000, 0, {}, [], set()
         self.records = defaultdict(list)
         self.hit, self.reads = None, 0
-        self.assembly = Assembly(config, self._output, self._time_us, now_ms=lambda: self.now_ms)
+        self.assembly = Assembly(
+            config, self._output, self._time_us, now_ms=lambda: self.now_ms, origin_ms=origins(rng)
+        )
         self.assembly.stopper, self.assembly.instruct = self._stop, self._instruct
         self.publishers = [Publisher(self, name) for name in "pqrs"]
         self.early = Subscriber(self, "early", FILTER, durable=True)

@@ -72,6 +72,7 @@ from tests.sim.programs import Programs
 from tests.sim.references import CheckedAssembly
 from tests.sim.scaling import Scaling
 from tests.sim.trace import Trace
+from tests.support.cluster.clocks import origins
 from tests.support.cluster.invariants import check_retained_store
 
 TICK_MS = 50
@@ -185,7 +186,11 @@ class World:
 
     def _assemble(self) -> None:
         self.assembly = CheckedAssembly(
-            self.plan.config, self._client_output, lambda: 1000 * self.now_ms, now_ms=lambda: self.now_ms
+            self.plan.config,
+            self._client_output,
+            lambda: 1000 * self.now_ms,
+            now_ms=lambda: self.now_ms,
+            origin_ms=origins(self.rng),
         )
         self.scaling = Scaling(self)
 

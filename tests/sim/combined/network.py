@@ -12,6 +12,7 @@ from cluster import messages as m
 from cluster.client import Client
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, DISK_FULL, EXIT_POINT, Peer
 from tests.sim.references import CheckedAssembly
+from tests.support.cluster.clocks import origins
 from tests.support.cluster.crashes import crash_peer
 from tests.support.conversation import SimulatedLoop
 from tests.support.users.tokens import NOW_S
@@ -159,7 +160,9 @@ class Network:
         """Callbacks with a slice and each of its instructions, and those to call once before the next delivery."""
         self.fails_to_pass, self._diverted = lambda: False, {}
         self._skews_s = defaultdict(float)
-        self.assembly = kind(config, self._output, self.time_us, now_ms=lambda: int(self.loop.time() * 1000))
+        self.assembly = kind(
+            config, self._output, self.time_us, now_ms=lambda: int(self.loop.time() * 1000), origin_ms=origins(rng)
+        )
         self.assembly.matched_disk.wall_us = lambda slot: self.time_us(Peer(EXIT_POINT, slot))
         self.assembly.instruct, self.assembly.stopper = self._instruct, self._stop
         self._tick()

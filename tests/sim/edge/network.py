@@ -19,6 +19,7 @@ from cluster.testing.assembly import Assembly
 from cluster.uplink.dating import Now
 from cluster.uplink.machine import Uplink
 from cluster.uplink.store import DiskError
+from tests.support.cluster.clocks import origins
 from tests.support.cluster.crashes import crash_peer
 
 START_US = 1_800_000_000_000_000
@@ -37,12 +38,14 @@ class Clock:
 class Broker:
     """A cluster's state machines. `skew_us` is the error of its machine's clock."""
 
-    def __init__(self, clock, nonce="", skew_us=0, **sections):
+    def __init__(self, clock, nonce="", skew_us=0, origin_ms=None, **sections):
         self.clock, self.skew_us = clock, skew_us
         self.lines = {}
         self._numbers = count(1)
         config = config_from({"timing": {"client_heartbeat_ms": 1000}, **sections})
-        self.assembly = Assembly(config, self._output, self.wall_us, nonce, now_ms=lambda: clock.ms)
+        self.assembly = Assembly(
+            config, self._output, self.wall_us, nonce, now_ms=lambda: clock.ms, origin_ms=origin_ms
+        )
         self.step()
 
     def wall_us(self):
@@ -186,7 +189,7 @@ class UplinkProcess:
         self.is_cut = False
         self.on_write = lambda line, data: None
         """Sees everything that is written to the line upstream."""
-        self.boots, self.booted_ms = 1, -20_000
+        self.boots, self.booted_ms = 1, home.clock.ms - origins(rng)()
         self.lines = {}
         self.machine = None
         self.restart()

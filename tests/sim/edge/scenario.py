@@ -27,6 +27,7 @@ from cluster.wire.compression import Decompressor
 from cluster.wire.content import payload_attributes
 from tests.sim.edge.clients import Publisher, Subscriber
 from tests.sim.edge.network import STEP_MS, Broker, Clock, Killed, UplinkProcess
+from tests.support.cluster.clocks import origins
 
 STEPS, HEALING_STEPS = 200, 600
 INTERVAL_S = 2
@@ -53,7 +54,9 @@ class Site:
     def __init__(self, seed):
         self.rng = rng = random.Random(seed)
         self.clock = Clock()
-        self.home, self.city = Broker(self.clock, skew_us=rng.choice(SKEWS_US)), Broker(self.clock)
+        origin_ms = origins(rng)
+        self.home = Broker(self.clock, skew_us=rng.choice(SKEWS_US), origin_ms=origin_ms)
+        self.city = Broker(self.clock, origin_ms=origin_ms)
         self.never = {"door"}
         self.coarsens_time = rng.random() < 0.3
         self.restores = rng.random() < 0.2

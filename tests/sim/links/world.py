@@ -36,6 +36,7 @@ from cluster.uplink.source import SubscribingSource
 from cluster.wire.retention import REMOVED, WITHDRAWALS_FILTER
 from tests.sim.client import Violation
 from tests.sim.edge.network import MemoryStore
+from tests.support.cluster.clocks import origins
 from tests.support.cluster.crashes import crash_peer
 
 STEP_MS = 100
@@ -57,7 +58,12 @@ class SimulatedCluster(Assembly):
     def __init__(self, world, number):
         self.wires = {}
         super().__init__(
-            CONFIG, self._to_client, lambda: world.now.wall_us, f"{number:08x}", now_ms=lambda: world.now_ms
+            CONFIG,
+            self._to_client,
+            lambda: world.now.wall_us,
+            f"{number:08x}",
+            now_ms=lambda: world.now_ms,
+            origin_ms=world.origin_ms,
         )
 
     @property
@@ -251,13 +257,15 @@ class World:
     def __init__(self, seed):
         self.chance = random.Random(seed)
         self.now_ms, self.numbers = 1000, count(1)
+        self.origin_ms = origins(self.chance)
+        self._booted_ms = self.now_ms - self.origin_ms()  # of the machine that runs the links
         self.has_faults, self.counts = False, Counter()
         self.cities = [City(self, number) for number in range(3)]
         self.links = [SimulatedLink(self, *pair) for pair in permutations(self.cities, 2)]
 
     @property
     def now(self):
-        return Now(1000 * self.now_ms, EPOCH_US + 1000 * self.now_ms)
+        return Now(1000 * (self.now_ms - self._booted_ms), EPOCH_US + 1000 * self.now_ms)
 
     def happens(self, fault, probability):
         does = self.has_faults and self.chance.random() < probability

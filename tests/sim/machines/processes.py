@@ -37,6 +37,7 @@ class Process:
     def __init__(self, site, peer, incarnation, machine):
         self.site, self.peer, self.incarnation, self.machine = site, peer, incarnation, machine
         self.is_alive, self.is_touched, self.is_flushing = True, False, False
+        self._offset_ms = site.origin_ms() - site.now_ms  # of this process's clock from the site's
         self.links, self.gone, self.writes = {}, {}, deque()
         self.muted = set()  # the incarnations whose messages are discarded, while their Disconnect waits for a write
 
@@ -105,7 +106,7 @@ class Slice(Process):
             join,
             make_machine(peer, incarnation, site.config),
             site.config,
-            now=m.Tick(site.now_ms, time_us=site.time_us()),
+            now=m.Tick(site.now_ms + self._offset_ms, time_us=site.time_us()),
         )
         self.fence, self.is_ready = None, False
         self._stored_ms = self._uploaded_ms = site.now_ms  # when it last did not wait for each
@@ -187,15 +188,16 @@ class Slice(Process):
     def tick(self, now_ms):
         site = self.site
         self._report_waits(now_ms)
-        self.feed(m.Tick(now_ms))
+        own_ms = now_ms + self._offset_ms
+        self.feed(m.Tick(own_ms))
         if self.fence is None:  # also once the process has ended
             return
         if not site.reaches_store(self.machine):
             addresses = self.fence.to_probe()
             if addresses and all(not port and site.probe(self.machine, address) for address, port in addresses):
-                self.perform(self.fence.confirm(now_ms, now_ms, by_store=False))
+                self.perform(self.fence.confirm(own_ms, own_ms, by_store=False))
         elif site.store.owns(self.peer, self.incarnation):
-            self.perform(self.fence.confirm(now_ms, now_ms, by_store=True))
+            self.perform(self.fence.confirm(own_ms, own_ms, by_store=True))
         else:
             site.end(self, "the store names a later owner")
 
@@ -206,8 +208,9 @@ class Leader(Process):
     def __init__(self, site, machine, predecessor):
         was_released = site.store.lease.released
         super().__init__(site, m.COORDINATOR_PEER, site.store.take_lease(), machine)
-        self.handler = Coordinator(site.config, *site.store.coordinator.read(), now_ms=site.now_ms)
-        self._ticked_ms = self._renewed_ms = self._written_ms = self._clock_ms = self._checked_ms = site.now_ms
+        self._clock_ms = site.now_ms + self._offset_ms
+        self.handler = Coordinator(site.config, *site.store.coordinator.read(), now_ms=self._clock_ms)
+        self._ticked_ms = self._renewed_ms = self._written_ms = self._checked_ms = site.now_ms
         self.feed(site.nodes_seen_from(machine))
         if predecessor is not None and not was_released:
             self.handler.machines.presume_silent(predecessor.machine.id)

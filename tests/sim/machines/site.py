@@ -16,6 +16,7 @@ from cluster.messages import CONNECTION_POINT, EXIT_POINT
 from tests.sim.combined.network import Socket
 from tests.sim.machines.processes import Leader, Link, Slice
 from tests.sim.machines.store import Store
+from tests.support.cluster.clocks import origins
 
 TICK_S = 0.2
 BALANCER_S = 1.5
@@ -29,6 +30,7 @@ RESTART_MS, LOADING_MS = 2_000, 5_000
 @dataclass(eq=False)
 class Machine:
     name: str
+    standby_offset_ms: int  # of the standby's clock from the site's
     boots: int = 1
     is_running: bool = True
     is_cut_off: bool = False
@@ -69,8 +71,9 @@ class Site:
         self.net, self.free = Network(), 40
         self.kills, self.killed_ms = 0, 0  # the occasions on which a coordinator has declared slices dead, and the last
         self.config, self.rng, self.note = config, rng, note
+        self.origin_ms = origins(rng)
         self.loop, self.store = asyncio.get_running_loop(), Store()
-        self.machines = {name: Machine(name) for name in "abc"}
+        self.machines = {name: Machine(name, self.origin_ms()) for name in "abc"}
         self.running, self.slices, self.spawned, self.doomed = [], {}, set(), set()
         self.sockets, self._connections = {}, 0
         self._dials, self._starts, self._loading_ms, self._is_due = {}, [], {}, False
@@ -334,7 +337,7 @@ class Site:
         for machine in self.machines.values():
             if not self.reaches_store(machine) or machine not in self.standbys():
                 machine.standby.failed()
-            elif machine.standby.read(self.store.lease, self.now_ms):
+            elif machine.standby.read(self.store.lease, self.now_ms + machine.standby_offset_ms):
                 self._lead(machine)
         for process in self.rng.sample(self.running, len(self.running)):
             is_slice = isinstance(process, Slice)
