@@ -196,8 +196,8 @@ class MqttSettings(Settings, frozen=True):
     keep_alive_s_max: Maximum keep-alive. MQTT 5 clients that request a longer one, or none, are assigned this value.
     null allows any.
     sys_interval_s: Interval between updates of the statistics under `$SYS/broker/`.
-    will_hold_s: How long the will of a device waits if the broker has disconnected the device to move it, or for a
-    restart. The will is dropped if the device returns in that time. With 0, a clean stop publishes all wills.
+    will_hold_s: How long the will of a device waits if the broker has disconnected the device to move it, or by a
+    crash or restart. The will is dropped if the device returns in time. With 0, a stop publishes all wills.
     topic_aliases: The number of topic aliases offered to each MQTT 5 publisher. Paho Java 1.2.5 uses them wrongly after
     a reconnect, and then cannot publish any more.
     in_flight_messages: Maximum unacknowledged QoS 1 and 2 messages sent to one subscriber. An MQTT 5 client's Receive

@@ -169,7 +169,7 @@ class ClientRequests:
                 self._out.write(session, reply)
             case frames.EmitState():
                 connection.allowance -= parts.rule_runner.emit_state(session, frame)
-            case frames.SetWill() | frames.PublishAgain():
+            case frames.BeginSession() | frames.PublishAgain():
                 parts.mqtt_sessions.handle(connection, session, frame)
             case frames.EndTurn(request, cost_us):
                 if not connection.is_mqtt:
@@ -201,25 +201,27 @@ class ClientRequests:
                     if group_of(session.client_id) and session.durable.settlement.reports_handed:
                         session.durable.progress.recall_unread()
                 if expires_s == frames.LAST_GOODBYE:
-                    parts.finished_publishers.disconnected(session, has_will=False)
+                    parts.finished_publishers.disconnected(session)
                 # This must precede `remove`, which would treat the client as one that may not know that it is
                 # disconnected.
                 parts.interest.disconnected(session, is_lost=False)
                 parts.connections.remove(connection)
                 # An MQTT session that is moving expires instead, so that its will is neither lost nor early.
                 durable = session.durable
-                is_moving = durable is not None and (durable.residence.is_cut or durable.will_hold_s)
+                is_moving = durable is not None and (durable.residence.is_cut or durable.awaits_return)
                 if end_session and durable is not None and connection.is_mqtt and is_moving:
                     durable.keep_for(1)  # expires in one second
                 elif end_session and durable is not None:
                     parts.durable_sessions.end(session, "ended")
                 connection.endpoint.close()
-            case frames.Suspended() | frames.HoldWill() if not connection.is_mqtt:
+            case frames.Suspended() | frames.HoldWill() | frames.DropWill() if not connection.is_mqtt:
                 raise Refusal("malformed", f"{type(frame).__name__} is for MQTT")
             case frames.Suspended():
                 connection.is_suspended = connection.suspended_ms is not None
             case frames.HoldWill():
-                parts.held_wills.hold(connection)
+                parts.wills.hold(connection)
+            case frames.DropWill():
+                parts.wills.drop(session)
             case frames.MoveOver(is_whole):
                 parts.memory_receiver.move_over(session, is_whole=is_whole)
             case frames.Moved(successor):

@@ -17,23 +17,24 @@ PublicationId = tuple[str, int, int]
 """(publisher, instance, sequence)."""
 
 
-class DueWill(msgspec.Struct, array_like=True, tag=1):
-    """A will that is being published. Its session may have ended, or may have a new will."""
+class WillNote(msgspec.Struct, array_like=True, tag=1):
+    """A will that no persistent session stores (`mqtt/will.py`)."""
 
     will: DetachedPublication
-    session_key: int  # 0 for the held will of a clean session
+    session_key: int
+    """Selects the access point. It is 0 in the notes of earlier releases that have their connection's instance."""
     guest: GuestLogin | None
     identity: str | None
     """The `Permission.identity` of the session's user; None if the session has never had a user."""
     is_held: bool = False
-    """Whether the will still waits for its client to return after a restart (`mqtt/held_wills.py`)."""
+    """Whether a restart holds the will. Otherwise it is due."""
 
     @property
     def login_us(self) -> int:
         """The time of the will's login."""
         # Clearing the bit would not do, because login times reach it in 2041.
-        is_clean = self.is_held and not self.session_key
-        return login_time_of(self.will.instance if is_clean else self.will.instance ^ WILL_BIT)
+        is_earlier = self.is_held and not self.session_key
+        return login_time_of(self.will.instance if is_earlier else self.will.instance ^ WILL_BIT)
 
 
 class OlderValues(msgspec.Struct, array_like=True, tag=2):
@@ -42,11 +43,11 @@ class OlderValues(msgspec.Struct, array_like=True, tag=2):
     sequences: list[int]
 
 
-Note = TypeVar("Note", DueWill, OlderValues)
-_decode = msgspec.msgpack.Decoder(DueWill | OlderValues).decode
+Note = TypeVar("Note", WillNote, OlderValues)
+_decode = msgspec.msgpack.Decoder(WillNote | OlderValues).decode
 
 
-def save_note(about: PublicationId, note: DueWill | OlderValues) -> SaveRetained:
+def save_note(about: PublicationId, note: WillNote | OlderValues) -> SaveRetained:
     return SaveRetained(*remove_note(about), time_us=0, until_us=0, settled=False, payload=msgspec.msgpack.encode(note))
 
 

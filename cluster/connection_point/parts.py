@@ -45,11 +45,11 @@ from cluster.connection_point.migration.session_receiver import SessionReceiver
 from cluster.connection_point.migration.shedding import Shedding
 from cluster.connection_point.mqtt.births import Births
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
-from cluster.connection_point.mqtt.held_wills import HeldWills
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
 from cluster.connection_point.mqtt.payload_rules import payload_reader
-from cluster.connection_point.mqtt.stored_wills import StoredWills
-from cluster.connection_point.mqtt.wills import Wills, WillWatch
+from cluster.connection_point.mqtt.will_holds import WillHolds
+from cluster.connection_point.mqtt.will_watch import WillWatch
+from cluster.connection_point.mqtt.wills import Wills
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
@@ -256,23 +256,30 @@ class Parts:
         retained.report = self.detached_publishers.report
         order = self.login_order = LoginOrder(membership, table)
         board = self.notice_board = NoticeBoard(incarnation, membership, channel)
-        self.wills = Wills(board, self.detached_publishers, counters, connections.refusal_log)
-        stored_wills = StoredWills(journal)
-        self.will_watch = WillWatch(clock, membership, order, board, stored_wills, counters, RefusalLog(clock, out))
+        self.will_watch = WillWatch(clock, membership, order, board, counters, RefusalLog(clock, out))
         channel.on_restart.append(self.will_watch.remove_all)
-        mqtt_sessions = self.mqtt_sessions = MqttSessions(
+        wills = self.wills = Wills(
             clock=clock,
-            table=table,
             out=out,
             gate=gate,
+            journal=journal,
+            order=order,
+            board=board,
+            watch=self.will_watch,
+            holds=WillHolds(clock, config.mqtt.will_hold_s),
+            publishers=self.detached_publishers,
+            finished=finished,
+            counters=counters,
+            log=connections.refusal_log,
+        )
+        mqtt_sessions = self.mqtt_sessions = MqttSessions(
+            table=table,
+            out=out,
             journal=journal,
             publishers=self.detached_publishers,
             finished=finished,
             clocks=clocks,
             order=order,
-            wills=self.wills,
-            watch=self.will_watch,
-            stored_wills=stored_wills,
         )
         run_tokens = self.run_tokens = RunTokens(table, out, journal)
         self.deletions = Deletions(counters, connections.loss_log)
@@ -291,6 +298,7 @@ class Parts:
             resident_sessions=resident_sessions,
             sessions=sessions,
             mqtt_sessions=mqtt_sessions,
+            wills=wills,
             publication_intake=publication_intake,
             changes=changes,
             client_departure=departure,
@@ -310,9 +318,6 @@ class Parts:
             changes=changes,
             durable_sessions=durable_sessions,
             rule_runner=rule_runner,
-        )
-        wills = self.held_wills = HeldWills(
-            config, clock, out, gate, order, board, self.wills, finished, journal, mqtt_sessions
         )
         release = self.release = ConnectionRelease(
             clock, membership, table, counters, connections, publication_intake, wills, clocks
@@ -354,6 +359,7 @@ class Parts:
             retained=retained,
             rule_resumption=resumption,
             replays=replays,
+            wills=wills,
         )
         authentication = self.authentication = Authentication(
             clock=clock,
@@ -384,13 +390,12 @@ class Parts:
             takeovers=self.takeovers,
             resident_sessions=resident_sessions,
             durable_sessions=durable_sessions,
-            held_wills=wills,
+            wills=wills,
             client_departure=departure,
             handovers=handovers,
         )
         board.handle = self.older_logins.handle
         self.login = Login(
-            stored_wills=mqtt_sessions.stored_wills,
             clock=clock,
             membership=membership,
             table=table,
@@ -408,7 +413,7 @@ class Parts:
             order=order,
             older_logins=self.older_logins,
             board=board,
-            will_watch=self.will_watch,
+            wills=wills,
             clocks=clocks,
         )
         self.login.referrals.announcers = interest.known.by_client

@@ -219,7 +219,7 @@ class PeerMessages:
                 parts.older_logins.taken(message)
             case LatestLogin(login_us):
                 parts.login_order.observe(login_us)
-                if parts.mqtt_sessions.stored_wills.digests:  # after a crash, this login must not pass for a return
+                if parts.will_watch.connected:  # after a crash, this login must not pass for a return
                     parts.rule_runner.store.save_next_heartbeat()
             case TakeoverBarrier():
                 parts.takeovers.received(message)
@@ -279,7 +279,7 @@ class PeerMessages:
                 parts.client_moves.tick()
             case AdmitPublishers():
                 parts.publication_intake.credit.is_cluster_starting = False
-                parts.mqtt_sessions.serve()
+                parts.wills.serve(self._table.sessions.values())
             case Serve():
                 parts.publication_intake.credit.is_cluster_starting = message.holds_publishers
                 self._membership.cluster, parts.replays.stored = message.cluster, message.stored
@@ -290,7 +290,7 @@ class PeerMessages:
                 parts.durable_sessions.register()
                 parts.receive_permissions.apply_to_restored()
                 if not message.holds_publishers:
-                    parts.mqtt_sessions.serve()
+                    parts.wills.serve(self._table.sessions.values())
                 parts.retained.handover.stay()
                 parts.interest.serve()
                 parts.availability.serve()
@@ -304,10 +304,10 @@ class PeerMessages:
                 if not is_leaving:
                     self.is_closing = True
                     parts.run_tokens.stop_holding()
-                    parts.held_wills.stop(self._table.connections.values())
+                    parts.wills.stop(self._table.connections.values())
                 for connection in list(self._table.connections.values()):
                     if is_leaving and connection.is_mqtt:
-                        parts.held_wills.hold(connection)
+                        parts.wills.hold(connection)
                     parts.connections.refuse(connection, Bye("shutdown", "the cluster stops"))
                 parts.connections.loss_log.flush()
 
@@ -320,7 +320,7 @@ class PeerMessages:
     def report_closed(self) -> None:
         """Let the cluster stop, once the wills and QoS 2 messages in flight are acknowledged, or cannot be."""
         parts = self._parts
-        is_busy = parts.publication_intake.outcomes.awaited or parts.wills.is_busy
+        is_busy = parts.publication_intake.outcomes.awaited or parts.wills.is_publishing
         if not is_busy or self._membership.recovering or parts.journal.waits_for:
             self.is_closing = False
             self._out.append(Send(COORDINATOR_PEER, ClientsClosed()))
@@ -391,7 +391,7 @@ class PeerMessages:
             case PrepareMove() | TransferSession() | CancelMove():
                 self._receive_handover(sender, content)
             case CancelSocket(client_id, ending):
-                parts.session_receiver.cancel_socket(client_id, ending, parts.held_wills.hold_s)
+                parts.session_receiver.cancel_socket(client_id, ending)
             case _:
                 parts.retained.received(sender, content, leaving=parts.client_departure.is_closed)
         parts.client_departure.schedule_check()

@@ -25,7 +25,6 @@ from cluster.mqtt.packets import (
     Packet,
     Properties,
     PublishPacket,
-    Will,
 )
 from cluster.mqtt.payloads import PayloadReader
 from cluster.mqtt.publishing import MqttPublishing
@@ -36,17 +35,17 @@ from cluster.mqtt.topic_aliases import TopicAliases
 from cluster.wire.frames import (
     RECONNECT_CODES,
     VERSION,
+    BeginSession,
     Bye,
-    ClientFrame,
+    DropWill,
     Goodbye,
     Held,
     Hello,
     KeptIdentifiers,
     Pong,
-    SetWill,
     Welcome,
 )
-from cluster.wire.mqtt_state import DetachedPublication, instance_of
+from cluster.wire.mqtt_state import LoginWill, instance_of
 
 DELIVERIES: Final = 1 << 30
 """The delivery attempts allowed per notification in a persistent session: effectively unlimited, as in MQTT."""
@@ -82,7 +81,8 @@ class MqttLogin:
     __slots__ = (
         "_asked_expiry_s", "_assigned_id", "_exchanges", "_expiry_s", "_has_users", "_identifiers", "_instance",
         "_link", "_number", "_payloads", "_publishing", "_settings", "_stale_topic", "_subscribing",
-        "_subscriptions_awaited", "_unparsed", "_welcome", "connect", "hello", "is_in", "is_outdated", "is_persistent",
+        "_subscriptions_awaited", "_unparsed", "_welcome", "connect", "has_said_goodbye", "hello", "is_in",
+        "is_outdated", "is_persistent",
     )  # fmt: skip
 
     def __init__(
@@ -117,6 +117,8 @@ class MqttLogin:
         """The broker has accepted the login, and CONNACK is written."""
         self.is_outdated = False
         """The client has a newer login, or has left. It is sent nothing, and only its publications are handled."""
+        self.has_said_goodbye = False
+        """The client's DISCONNECT has discarded its will."""
         self._stale_topic = ""  # the topic of the will of an outdated login, on which its successor has the last word
         self._welcome: Welcome | None = None
         """The broker's reply, until CONNACK is sent."""
@@ -195,9 +197,9 @@ class MqttLogin:
         if expires_s is not None:
             self._expiry_s = min(expires_s, self._settings.expiry_s_max)
         if packet.reason == Reason.SUCCESS:  # every other reason keeps the will [3.14.4-3]
-            self._publishing.drop_will()
-            if self.is_persistent:
-                self._link.to_broker.append(SetWill(None))
+            self.has_said_goodbye = True
+            if self.is_persistent:  # its session may be at another connection point
+                self._link.to_broker.append(DropWill())
         self._link.is_over = True
 
     def outdate(self, *, has_successor: bool) -> None:
@@ -258,7 +260,8 @@ class MqttLogin:
         assert self._instance is not None, "Welcome before Hello"
         self.is_in = True
         # Keep neither the password nor what is no longer needed in memory while the connection lasts.
-        will, self.hello = self.connect.will, None
+        self.hello = None
+        self._publishing.drop_will()
         self.connect = msgspec.structs.replace(self.connect, password=None, will=None, properties=NO_PROPERTIES)
         present = frame.resumed and self._continues_session
         if not present:
@@ -282,7 +285,7 @@ class MqttLogin:
             self._link.log("connection refused", "CONNACK exceeds the client's Maximum Packet Size")
             self._link.is_over = True
         elif self.is_persistent:
-            self._attach_session(self._instance, will, present=present)
+            self._attach_session(self._instance, present=present)
 
     def _limit_keep_alive(self, connect: ConnectPacket) -> int | None:
         """Cap an MQTT 5 client's keep-alive at the configured maximum. Return the new value, or None if unchanged."""
@@ -292,20 +295,15 @@ class MqttLogin:
         self.connect = msgspec.structs.replace(connect, keep_alive=longest_s)
         return longest_s
 
-    def _attach_session(self, instance: int, will: Will | None, *, present: bool) -> None:
-        """Restore a persistent session's packet identifiers, and store the will in the session."""
+    def _attach_session(self, instance: int, *, present: bool) -> None:
+        """Restore a persistent session's packet identifiers."""
         kept = self._identifiers if present else _NO_IDENTIFIERS
         self._identifiers = _NO_IDENTIFIERS
         self._subscribing.is_persistent = self._exchanges.is_persistent = True
         self._exchanges.resume(kept.sent, kept.gone)
         self._publishing.receipts = Receipts(self._link, instance, kept.received)
-        delay_s = 0 if will is None else min(will.properties.will_delay_interval or 0, self._expiry_s)
-        # Put the will first, since other requests may be blocked.
-        stored = SetWill(
-            self.detached_will(), delay_s, begins_anew=not present, ends_with_connection=not self._expiry_s
-        )
-        self._publishing.drop_will()
-        self._link.to_broker.insert(0, stored)
+        # First, since other requests may be blocked.
+        self._link.to_broker.insert(0, BeginSession(begins_anew=not present, ends_with_connection=not self._expiry_s))
 
     def bye(self, frame: Bye) -> None:
         """Refuse or disconnect the client, because the broker has closed its connection."""
@@ -318,15 +316,13 @@ class MqttLogin:
             self._link.write(ConnackPacket(False, _REFUSALS[frame.code], self._link.explained(frame.reason)))
         self._link.is_over = True
 
-    def will_digest(self, user: str) -> bytes:
-        return self._publishing.will_digest(user)
-
-    def detached_will(self) -> DetachedPublication | None:
-        return None if self._instance is None else self._publishing.detached_will(self._instance)
-
-    def will_frames(self) -> list[ClientFrame]:
-        """Return the frames that publish the client's will; none before CONNACK or after a clean DISCONNECT."""
-        return [] if self._instance is None or not self.is_in else self._publishing.take_will(self._instance)
+    @property
+    def will(self) -> LoginWill:
+        """The will, for the connection point that takes this login. CONNACK deletes it here."""
+        assert self.connect is not None and self._instance is not None, "a will before CONNECT"  # noqa: PT018
+        will = self.connect.will
+        delay_s = 0 if will is None else min(will.properties.will_delay_interval or 0, self._expiry_s)
+        return LoginWill(self._publishing.detached_will(self._instance), delay_s, self.connect.clean_start)
 
     def goodbye(self) -> Goodbye:
         """Return the frame that ends the connection and either keeps or ends the session."""

@@ -494,7 +494,7 @@ class MqttPublishing:
     # The will -----------------------------------------------------------------------------------------------------
 
     def keep_will(self, will: Will | None) -> None:
-        """Store the client's will, unless it is refused. Raises ViolationError if the will is too large."""
+        """Keep the client's will until CONNACK, unless it is refused. Raises ViolationError if it is too large."""
         if will is None:
             return
         if is_reserved(will.topic):
@@ -518,9 +518,6 @@ class MqttPublishing:
             except NotPermittedError as error:
                 self._log("will refused", packet.topic, str(error))
 
-    def will_digest(self, user: str) -> bytes:
-        return b"" if self._will is None else digest_of_will(user, self._link.client_id, self._will[1])
-
     def drop_will(self) -> None:
         self._will = None
 
@@ -531,13 +528,6 @@ class MqttPublishing:
         packet, data = self._will
         # Use a separate instance. A later sequence would make a retransmitted QoS 2 message look like a duplicate.
         return DetachedPublication(instance ^ WILL_BIT, 1, data, *_retention(packet))
-
-    def take_will(self, instance: int) -> list[ClientFrame]:
-        """Remove the will, and return the frame that publishes it as this connection's last publication."""
-        if self._will is None:
-            return []
-        (packet, data), self._will = self._will, None
-        return [PublishAgain(0, DetachedPublication(instance, self._next_sequence, data, *_retention(packet)))]
 
 
 def publication_of(

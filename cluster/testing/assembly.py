@@ -239,6 +239,8 @@ class Assembly:
             restored = JournalRestored(disk.read(), now.time_us)
             if any(restored.memory):
                 self.feed(peer, restored)
+            else:
+                self.roles[peer].handle(restored)  # nothing to restore, but some parts write only from then on
         if peer.layer == EXIT_POINT and self._config.output.path is not None:
             self.matched_disk.slot(peer.slot).begin()
             self.feed(peer, OutputMarks(self.matched_disk.marks()))

@@ -1114,21 +1114,16 @@ class KeepIdentifiers(Frame, frozen=True, array_like=True, tag=30, gc=False):
     received: dict[int, ReceivedMessage | None] = {}
 
 
-class SetWill(Frame, frozen=True, array_like=True, tag=31, gc=False):
-    """Replace the session's will. With `begins_anew`, first publish the old will and free all packet identifiers."""
+class BeginSession(Frame, frozen=True, array_like=True, tag=31, gc=False):
+    """A persistent session's CONNACK is written. `begins_anew` frees all packet identifiers."""
 
-    will: DetachedPublication | None
-    delay_s: int = 0
     begins_anew: bool = False
     ends_with_connection: bool = False
     """Whether the session expiry interval is 0, so that no later connection may resume the session."""
 
 
 class PublishAgain(Frame, frozen=True, array_like=True, tag=32, gc=False):
-    """Retransmit a publication from an earlier connection. The reply is Done once it is acknowledged, or Refused.
-
-    `request` is 0 for the will of a clean session, which gets no reply.
-    """
+    """Retransmit a publication from an earlier connection. The reply is Done once it is acknowledged, or Refused."""
 
     request: int
     publication: DetachedPublication
@@ -1169,6 +1164,10 @@ class HoldWill(Frame, frozen=True, array_like=True, tag=36, gc=False):
     """The connection point that forwards an MQTT client disconnects it, and expects it to return."""
 
 
+class DropWill(Frame, frozen=True, array_like=True, tag=37, gc=False):
+    """The client of a persistent session has sent a DISCONNECT that discards its will."""
+
+
 class KeptIdentifiers(Frame, frozen=True, array_like=True, tag=95, gc=False):
     """A resumed MQTT session's packet identifiers in use. `gone` lists sent notifications that no longer exist."""
 
@@ -1200,11 +1199,12 @@ ClientFrame = (
     | Unpublish
     | SetAside
     | KeepIdentifiers
-    | SetWill
+    | BeginSession
     | PublishAgain
     | EndTurn
     | Suspended
     | HoldWill
+    | DropWill
     | CheckFit
     | ListSources
     | Define

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import msgspec
 
 RESERVED_IDS_MAX = 4096
@@ -12,7 +14,7 @@ as the delivery completes. It is therefore also the limit of `mqtt.in_flight_mes
 """
 
 WILL_BIT = 1 << 63
-"""A persistent session's will has the instance of its connection, with this bit inverted."""
+"""A will has the instance of its connection, with this bit inverted."""
 
 
 def instance_of(login_us: int, connection: int) -> int:
@@ -66,6 +68,14 @@ class DetachedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False
     """For a retransmission, the `Run.home` of the original."""
 
 
+class LoginWill(NamedTuple):
+    """What a CONNECT says about the device's wills."""
+
+    publication: DetachedPublication | None = None
+    delay_s: int = 0
+    is_clean_start: bool = False  # which ends the delay of the session's older will
+
+
 class GuestLogin(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The role that a token or the user directory granted to one login."""
 
@@ -92,6 +102,11 @@ class MqttState(msgspec.Struct, array_like=True):
     closed: dict[int, str] = {}
     """The filters of closed subscriptions that still have unacknowledged messages, by subscription number."""
     instance: int | None = None
-    """The instance of the session's latest MQTT connection."""
+    """The instance of the session's latest MQTT connection; None until the first CONNACK."""
     will_hold_s: int = 0
-    """If a move or a stop has ended that connection: how long the will and the session's expiry wait at least."""
+    """If the broker has ended that connection: how long the will and the session's expiry wait at least."""
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether a login has completed. Older versions stored no instance."""
+        return self.instance is not None or bool(self.sent or self.received)

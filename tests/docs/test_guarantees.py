@@ -86,8 +86,6 @@ SHOWN_BY = {
         ("unit/uplink/test_lost_state", "a_rebuilt_outbox_takes_the_retained_values_again_and_keeps_what_was_queued"),
         ("integration/links/test_field", "a_message_that_a_bridge_brings_back_does_not_leave_again"),
         (CASES, "a_message_that_is_resent_after_its_pubrel_is_a_new_one"),
-        (CASES, "a_crash_just_after_the_will_of_a_clean_session_publishes_it_anew"),
-        (CASES, "a_crash_just_after_a_will_repeats_it_to_a_clean_session_that_returns"),
     ],
     "A retransmission comes after the broker has forgotten the original": [
         (CASES, "a_publisher_that_is_no_longer_tracked_is_delivered_twice"),
@@ -98,6 +96,7 @@ SHOWN_BY = {
     ],
     "A crash interrupts a message that is not yet acknowledged to its publisher": [
         (CASES, "a_subscription_that_is_opened_before_the_retransmission_misses_it"),
+        (CASES, "a_crash_just_after_a_will_repeats_it_to_a_clean_session_that_returns"),
         (CASES, "the_next_clean_session_gets_an_unacknowledged_message_again"),
         (CASES, "a_shared_subscription_gets_an_unacknowledged_message_twice"),
         (CASES, "a_crash_undoes_a_retained_value_that_was_seen_but_not_acknowledged"),

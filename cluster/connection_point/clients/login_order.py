@@ -24,6 +24,7 @@ GENERATION_MS: Final = 300_000
 GENERATION_MAX: Final = 120_000
 """A completed login is remembered for at least GENERATION_MS, or until this many entries have followed."""
 _ELSEWHERE: Final = "\0"  # a prefix that no client id has
+_SETTLED: Final = "\1"  # another
 
 Device = str | bytes
 """What identifies a returning device: its client id, or its `digest_of_will`."""
@@ -79,6 +80,13 @@ class LoginOrder:
     def record_elsewhere(self, client_id: str, login_us: int) -> None:
         """Remember another connection point's login, because an older one may still wait in the kernel here."""
         self.record(_ELSEWHERE + client_id, login_us)
+
+    def record_settled(self, client_id: str, login_us: int) -> None:
+        """Remember that a login's will was published or dropped, because a move may have left a copy elsewhere."""
+        self.record(_SETTLED + client_id, login_us)
+
+    def is_settled(self, client_id: str, login_us: int) -> bool:
+        return self._remembered(_SETTLED + client_id) == login_us != 0
 
     def has_returned(self, device: Device, since_us: int) -> bool:
         """Return whether the device has completed a login here that is newer than `since_us`."""

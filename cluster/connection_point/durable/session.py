@@ -419,7 +419,7 @@ class DurableSession(SessionQueue):
         self.settlement.narrow_all(self.redelivered_for)
         self.settlement.trim()
         # The stored window only flags queued notifications after a crash, and is corrected when one is queued.
-        if self.queue.entries or self.mqtt is None or self.will_hold_s or self.journal.has_deferred(self):
+        if self.queue.entries or self.mqtt is None or self.awaits_return or self.journal.has_deferred(self):
             self.save()
 
     def take(self, guard: Guard | None = None) -> list[NotifyBatch]:
@@ -455,8 +455,13 @@ class DurableSession(SessionQueue):
         return were_sent
 
     @property
-    def will_hold_s(self) -> int:
+    def hold_s(self) -> int:
         return 0 if self.mqtt is None else self.mqtt.will_hold_s
+
+    @property
+    def awaits_return(self) -> bool:
+        """Whether the broker has ended the MQTT client's connection, so that the session and its will are held."""
+        return self.hold_s > 0
 
     # Persistence ------------------------------------------------------------------------------------------------------
 

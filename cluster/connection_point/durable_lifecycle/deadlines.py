@@ -81,7 +81,7 @@ class Deadlines:
                 out.append(session)
             elif session.detached_ms is None:
                 session.detached_ms = now_ms
-            elif now_ms - session.detached_ms > 1000 * max(session.expires_s, session.will_hold_s):
+            elif now_ms - session.detached_ms > 1000 * max(session.expires_s, session.hold_s):
                 out.append(session)
         return out
 

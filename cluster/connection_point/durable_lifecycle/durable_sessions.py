@@ -23,6 +23,7 @@ from cluster.connection_point.journal import Recovered
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.handover import Handovers
 from cluster.connection_point.mqtt.mqtt_sessions import MqttSessions
+from cluster.connection_point.mqtt.wills import Wills
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.queue.silent_publishers import PointWatermarks
@@ -71,6 +72,7 @@ class DurableSessions:
         resident_sessions: ResidentSessions,
         sessions: SessionFactory,
         mqtt_sessions: MqttSessions,
+        wills: Wills,
         publication_intake: PublicationIntake,
         changes: PendingChanges,
         client_departure: ClientDeparture,
@@ -99,6 +101,7 @@ class DurableSessions:
         self.deadlines = Deadlines(table, resident_sessions, watermarks)
         self._sessions = sessions
         self._mqtt_sessions = mqtt_sessions
+        self._wills = wills
         self._publication_intake = publication_intake
         self._changes = changes
         self._client_departure = client_departure
@@ -171,12 +174,7 @@ class DurableSessions:
             session.make_durable(durable)
         else:
             session = self._table.sessions[durable.number]
-            if durable.mqtt is None or not durable.will_hold_s:
-                self._mqtt_sessions.publish_will_if_due(durable)  # after a restart, the client can beat `publish_wills`
-            else:
-                self._mqtt_sessions.count_return(durable.will_hold_s)
-                if durable.mqtt.instance == hello.instance:  # its connection has moved; a new one ends the hold later
-                    durable.mqtt.will_hold_s = 0
+            self._wills.resume(session, hello.instance)
             if hello.session != durable.name:  # the client does not know this session's subscriptions
                 listed = [
                     (number, one.filter, one.policy.text) for number, one in sorted(durable.subscriptions.items())
@@ -210,8 +208,9 @@ class DurableSessions:
             session.greeting = None
             self._mqtt_sessions.greet(session, durable)
             resumed, listed = greeting
-            # The first CONNACK creates `mqtt`. A device that never got it must learn that it has to subscribe.
-            is_unused = self._table.is_mqtt(session) and durable.mqtt is None and not durable.subscriptions
+            # A device that never got its first CONNACK must learn that it has to subscribe.
+            has_begun = durable.subscriptions or (durable.mqtt is not None and durable.mqtt.has_begun)
+            is_unused = self._table.is_mqtt(session) and not has_begun
             self._sessions.welcome(session, resumed and not is_unused, listed)
             self._table.touched[durable.number] = session
 
@@ -227,7 +226,7 @@ class DurableSessions:
         durable.detach(self._clock.now_ms, is_expected=self.readers.will_return(session, code))
         self.readers.watch(session)
         self.deadlines.watch(durable)
-        self._mqtt_sessions.publish_will_if_due(durable)
+        self._wills.publish_if_due(session)
         self._table.touched[durable.number] = session
 
     def end(self, session: Session, cause: Deletion) -> None:
@@ -245,7 +244,7 @@ class DurableSessions:
         self._end(session, DurableEnded(session.client_id))
 
     def _end(self, session: Session, ended: DurableEnded) -> None:
-        self._mqtt_sessions.publish_will(session)
+        self._wills.session_ended(session, by_login=False)
         self.discard(session)
         self._out.append(Send(COORDINATOR_PEER, ended))
         self._handovers.cancel(session.residence)
@@ -346,8 +345,8 @@ class DurableSessions:
         """Publish the MQTT will messages that are due. During a recovery they stay on disk."""
         if not self._membership.recovering:
             for durable in self.deadlines:
-                if not (durable.will_hold_s and self._client_departure.is_closed):  # its client cannot log in here
-                    self._mqtt_sessions.publish_will_if_due(durable)
+                if not (durable.awaits_return and self._client_departure.is_closed):  # its client cannot log in here
+                    self._wills.publish_if_due(self._table.sessions[durable.number])
 
     @property
     def has_delayed(self) -> bool:

@@ -25,7 +25,7 @@ from cluster.connection_point.state.arrival import Arrival
 from cluster.connection_point.state.endpoint import ClientEndpoint
 from cluster.connection_point.state.records import Connection, Refusal
 from cluster.messages.handover import AboutHandover, CancelMove, CancelSocket, Ending, MqttOffer, Word
-from cluster.wire.frames import Done, Refused, ServerFrame, SetWill
+from cluster.wire.frames import Done, Refused, ServerFrame
 
 BUFFERED_BYTES = 256 << 20
 """The notifications that all stand-ins together may buffer. Beyond that, moves are cancelled."""
@@ -95,9 +95,9 @@ class ConnectionArrivals:
     def cancelled(self, donor: int, message: CancelMove) -> None:
         self._close((donor, message.handover))
 
-    def _close(self, key: tuple[int, int], word: Word = "refused") -> None:
+    def _close(self, key: tuple[int, int]) -> None:
         if key in self.stand_ins:
-            self._answer(key, word)
+            self._answer(key, "refused")
             connection, _ = self.stand_ins.pop(key)
             if connection.session is not None:
                 self._parts.connections.remove(connection)
@@ -147,7 +147,7 @@ class ConnectionArrivals:
         elif endpoint.mqtt.login.is_in:
             ending: Ending = "lost" if endpoint.is_ending else "by the broker"
             endpoint.mqtt.skip_to_disconnect()
-            if SetWill(None) in endpoint.mqtt.link.to_broker:
+            if endpoint.mqtt.login.has_said_goodbye:
                 ending = "goodbye"
             self._parts.channel.send(arrival.slot, CancelSocket(arrival.login.hello.client_id, ending))
 
@@ -202,9 +202,13 @@ class ConnectionArrivals:
         session.connection, session.greeting = connection.number, None
         parts.connections.remove(former)
         parts.connections.traces.attach(connection)
-        self._close(key, "taken")
+        del self.stand_ins[key]
+        taken = partial(parts.channel.send, state.donor, AboutHandover(state.handover, session.client_id, "taken"))
+        if state.will is None:
+            taken()
+        else:
+            parts.wills.arrive(connection, session, state.will, taken)
         parts.sessions.welcome(session, False, [])
-        parts.mqtt_sessions.stored_wills.add(connection, endpoint.mqtt.login.will_digest(connection.permission.user))
         for chunk in filter(len, state.unsent):
             session.outbox.push(chunk)
         if session.guard is not None:  # the permission has changed during the move

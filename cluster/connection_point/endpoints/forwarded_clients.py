@@ -34,6 +34,7 @@ from cluster.mqtt.connection import MqttConnection
 from cluster.view import View
 from cluster.wire.codec import encode_frame
 from cluster.wire.frames import ClientFrame, Ping, Relocate, ServerFrame
+from cluster.wire.mqtt_state import LoginWill
 
 WINDOW_BYTES = 512 << 10
 """Maximum bytes of one SDK client that its home has not acknowledged, apart from the last read of the socket."""
@@ -202,8 +203,13 @@ class ForwardedEndpoint(ClientEndpoint):
         # A barrier is a message that the forwarder echoes. The echo proves that all earlier frames have arrived.
         self.barriers = 0  # those not yet echoed
         self._barrier_ms = -1  # the `time_ms` of the latest barrier; -1 before the first
+        self._will = LoginWill()
         self._is_starting = False
         """Whether only the Hello has been forwarded. Packets sent before CONNACK come with the next frames."""
+
+    @property
+    def will(self) -> LoginWill:
+        return self._will
 
     @property
     def has_unsubmitted(self) -> bool:
@@ -215,7 +221,7 @@ class ForwardedEndpoint(ClientEndpoint):
             self._owner.channel.send(self._forwarder, ToClient(self._remote_number, b"", is_barrier=True))
 
     def submit(self, message: FromClient, turns: Turns) -> None:
-        self._is_starting = message.identity is not None
+        self._is_starting, self._will = message.identity is not None, message.will or self._will
         turns.submit(self.connection, _decode_client_frames(message.data))
 
     def send(self, frame: ServerFrame) -> None:
@@ -276,13 +282,22 @@ class HomeChannel:
         """Whether the process that had the session when forwarding began is no longer a cluster member."""
         return self._incarnation != self._owner.incarnation(self.slot)
 
-    def send(self, frames: Sequence[ClientFrame | bytes], *, opens: bool = False, ended: bool = False) -> int:
+    def send(
+        self,
+        frames: Sequence[ClientFrame | bytes],
+        *,
+        opens: bool = False,
+        ended: bool = False,
+        will: LoginWill | None = None,
+    ) -> int:
         """Forward an MQTT client's frames or an SDK client's encoded frames, and return the size of the message."""
         connection, data = self._connection, _encode(frames)
         identity = (connection.address, connection.certificate_name, connection.listener) if opens else None
         login_us = connection.login_us if opens else 0
         is_sdk, is_busy = not connection.is_mqtt, self._owner.clock.is_busy
-        message = FromClient(connection.number, data, ended, identity, is_sdk, login_us=login_us, is_busy=is_busy)
+        message = FromClient(
+            connection.number, data, ended, identity, is_sdk, login_us=login_us, is_busy=is_busy, will=will
+        )
         self._owner.channel.send(self.slot, message)
         return len(data)
 

@@ -10,7 +10,7 @@ Likewise, a persistent session's QoS 1 notifications are sent and settled in bat
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
@@ -53,6 +53,7 @@ from cluster.mqtt.plain_reading import MANY_PUBACKS, PUBACK_BYTES, PUBACK_HEAD
 from cluster.mqtt.reader import KnownTopics
 from cluster.users.gate import Gate
 from cluster.wire.frames import Bye, ClientFrame, Dropped, HoldWill, Move, Relocate, ServerFrame, Welcome
+from cluster.wire.mqtt_state import LoginWill
 
 
 class MovedConnection(NamedTuple):
@@ -313,7 +314,7 @@ class MqttEndpoint(SocketEndpoint):
             return
         self._home = HomeChannel(owner.forwarded, self, home)
         self._home_heard_ms = owner.clock.now_ms
-        self._home.send([hello], opens=True)
+        self._home.send([hello], opens=True, will=self.will)
         self.set_paused(False)
 
     def catch_up(self, time_ms: int) -> None:
@@ -332,10 +333,13 @@ class MqttEndpoint(SocketEndpoint):
         self._is_paused = paused
         self._owner.pending[self._number] = self
 
-    def connection_ended(self) -> Sequence[ClientFrame]:
+    def connection_ended(self) -> None:
         if self._is_disconnected and self.connection.home is None:  # otherwise its packets have yet to be forwarded
             self._owner.clients.pop(self._number, None)
-        return () if self.connection.session is None else self._protocol.login.will_frames()
+
+    @property
+    def will(self) -> LoginWill:
+        return self._protocol.login.will
 
     @property
     def mqtt(self) -> MqttConnection:
@@ -390,9 +394,8 @@ class MqttEndpoint(SocketEndpoint):
             return
         if self._link.is_over and not self._sent_goodbye:
             self._sent_goodbye = True
-            frames += [*protocol.login.will_frames(), protocol.login.goodbye()]
+            frames.append(protocol.login.goodbye())
         elif self._is_disconnected and not protocol.waits_to_publish:
-            frames += protocol.login.will_frames()
             is_drained = True
         if self._home is not None:
             if frames or is_drained:

@@ -27,8 +27,7 @@ from cluster.connection_point.login.older_logins import OlderLogins
 from cluster.connection_point.login.referrals import Referrals
 from cluster.connection_point.login.takeovers import Takeovers
 from cluster.connection_point.migration.client_departure import ClientDeparture
-from cluster.connection_point.mqtt.stored_wills import StoredWills
-from cluster.connection_point.mqtt.wills import WillWatch
+from cluster.connection_point.mqtt.wills import Wills
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters, decrement
 from cluster.connection_point.state.membership import Membership
@@ -94,15 +93,13 @@ class Login:
         order: LoginOrder,
         older_logins: OlderLogins,
         board: NoticeBoard,
-        will_watch: WillWatch,
+        wills: Wills,
         clocks: ClockSync,
-        stored_wills: StoredWills,
     ) -> None:
-        self._stored_wills = stored_wills
         self._order = order
         self._older_logins = older_logins
         self._board = board
-        self._will_watch = will_watch
+        self._wills = wills
         self._clocks = clocks
         self._mqtt = config.mqtt
         self._remind_ms = 0  # when `prolong_holds` may report again
@@ -266,9 +263,10 @@ class Login:
         session.awaits_takeover = connection.is_mqtt
         if connection.is_mqtt:
             session.greeting = session.greeting or (False, [])  # marks Welcome as pending: not resumed, nothing listed
+            self._wills.connect(connection, session)
             announce = partial(self._older_logins.announce, hello.client_id, connection.login_us, is_clean=is_clean)
-            # Older wills are dropped from `_finish` on, so it waits until a persistent session is stored too.
-            finish, journal = partial(self._finish, connection), self._resident_sessions.journal
+            # Older wills are dropped from `_finish` on, so it waits until the session and the new will are stored.
+            finish, journal = partial(self._store_will, connection), self._resident_sessions.journal
             if hello.durable:
                 finish = partial(journal.when, journal.present, finish)
             self._takeovers.after_wills(connection.number, hello.client_id, finish, announce)
@@ -296,7 +294,8 @@ class Login:
         session.residence.socket_settled()
         session.instance, session.login_us = hello.instance, connection.login_us
         self._order.observe(session.login_us)
-        if connection.is_mqtt and session.durable and (stored := session.durable.mqtt) and stored.will is None:
+        stored = session.durable.mqtt if connection.is_mqtt and session.durable else None
+        if stored is not None and stored.has_begun and stored.will is None:
             stored.instance = hello.instance  # now, because it would cost a second write after CONNACK
         if session.durable is not None:
             policy = connection.permission.persistent_policy or self._persistent_policy
@@ -346,6 +345,10 @@ class Login:
         if hello.durable:
             self._release_unused_home(hello.client_id)
 
+    def _store_will(self, connection: Connection) -> None:
+        if connection.session is not None:
+            self._wills.store(connection.session, partial(self._finish, connection))
+
     def _finish(self, connection: Connection) -> None:
         """Complete an MQTT login that has waited for the client's older connections."""
         is_slow = max(self._clock.time_us, self._order.floor_us) - connection.login_us > SLOW_LOGIN_US
@@ -356,19 +359,17 @@ class Login:
 
     def _welcome(self, connection: Connection) -> None:
         """Send CONNACK, unless the client has left, or an older will is being published."""
-        session, mqtt = connection.session, connection.endpoint.mqtt
+        session = connection.session
         if session is None or connection.endpoint.is_abandoned:
             return
-        digest = b"" if mqtt is None else mqtt.login.will_digest(connection.permission.user)
         retry = partial(self._clocks.after, connection.number, partial(self._finish, connection))
-        if self._will_watch.delays(session.client_id, session.login_us, digest, retry):
+        if self._wills.delays(session, retry):
             return
         session.awaits_takeover = False
+        self._wills.accept(session)
         if session.durable is None:
             session.greeting = None
             self._sessions.welcome(session, resumed=False, listed=[])
-            self._will_watch.logged_in(session.client_id, session.login_us, digest)
-            self._stored_wills.add(connection, digest)
         else:
             self._durable_sessions.greet(session)
 

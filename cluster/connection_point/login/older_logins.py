@@ -17,8 +17,8 @@ from cluster.connection_point.durable_lifecycle.durable_sessions import DurableS
 from cluster.connection_point.login.takeovers import Takeovers
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.handover import Handovers
-from cluster.connection_point.mqtt.held_wills import HeldWills
-from cluster.connection_point.mqtt.wills import WillWatch
+from cluster.connection_point.mqtt.will_watch import WillWatch
+from cluster.connection_point.mqtt.wills import Wills
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Session
 from cluster.connection_point.state.resident_sessions import ResidentSessions
@@ -46,7 +46,7 @@ class OlderLogins:
         takeovers: Takeovers,
         resident_sessions: ResidentSessions,
         durable_sessions: DurableSessions,
-        held_wills: HeldWills,
+        wills: Wills,
         client_departure: ClientDeparture,
         handovers: Handovers,
     ) -> None:
@@ -59,7 +59,7 @@ class OlderLogins:
         self._takeovers = takeovers
         self._resident_sessions = resident_sessions
         self._durable_sessions = durable_sessions
-        self._held_wills = held_wills
+        self._wills = wills
         self._client_departure = client_departure
         self._handovers = handovers
 
@@ -105,7 +105,7 @@ class OlderLogins:
             ended = Send(COORDINATOR_PEER, ClientBegan(client_id, login_us))
             self._handovers.when_ended(durable.residence, partial(self._out.append, ended))
         else:
-            self._held_wills.adopt(session)
+            self._wills.session_ended(session, by_login=True)
             self._durable_sessions.end(session, "ended")
 
     def announce(self, client_id: str, login_us: int, *, is_clean: bool) -> None:
@@ -123,9 +123,7 @@ class OlderLogins:
         for notice in notices:
             self._order.observe(notice.login_us)
             match notice.word:
-                case "held" | "due" if self._watch.has_returned(notice):
-                    self._board.answer(slot, notice.number, has_returned=True)
-                case "held" if slot != self._board.slot and self._has_moved_here(notice):
+                case "held" | "due" if self._watch.has_returned(notice) or self._wills.claims(slot, notice):
                     self._board.answer(slot, notice.number, has_returned=True)
                 case "held":
                     self._watch.check_match((slot, notice.number))
@@ -137,15 +135,8 @@ class OlderLogins:
                     self._apply(slot, notice)
                 case "withdrawn":
                     self._watch.remove((slot, notice.number))
-                case "waiting":
-                    durable = self._resident_sessions.find(notice.client_id)
-                    if durable is not None and durable.will_hold_s:
-                        durable.detached_ms = None  # restarts the hold
-
-    def _has_moved_here(self, notice: LoginNotice) -> bool:
-        """Return whether a will's own connection is here. Its donor has crashed before it deleted the stored will."""
-        session = self._table.by_client_id.get(notice.client_id)
-        return session is not None and session.login_us == notice.login_us and not session.residence.is_arriving
+                case "waiting" if (durable := self._resident_sessions.find(notice.client_id)) is not None:
+                    self._wills.prolong(self._table.sessions[durable.number])
 
     def _apply(self, slot: int, notice: LoginNotice) -> None:
         """Apply the login that a notice names before answering, so that an older `online` cannot replace its will."""

@@ -13,7 +13,7 @@ The old connection may itself have packets that wait: in its socket, behind its 
 taken over only when these are handled.
 
 Each of these waits ends after WAIT_MS, so a crashed process delays a login but cannot prevent it. A will that comes too
-late is dropped (`mqtt/wills.py`). With a matched output, CONNACK then waits for a sync of the exit points' clocks
+late is dropped (`mqtt/will_watch.py`). With a matched output, CONNACK then waits for a sync of the exit points' clocks
 (`clients/clock_sync.py`).
 """
 

@@ -141,7 +141,7 @@ class ClientDeparture:
         """Ask more clients to move, and report to the coordinator when none remain."""
         self.needs_check = False
         self.tick()
-        is_busy = self._table.sessions or self._table.due_wills or self._handovers.pending or self.has_duties()
+        is_busy = self._table.sessions or self._handovers.pending or self.has_duties()
         # `leave` is False while retained messages are still being handed over, or a disk write is pending.
         if self.is_closed and not is_busy and self._changes.settled and self._retained.handover.leave():
             self.before_leaving()

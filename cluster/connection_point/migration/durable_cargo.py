@@ -12,7 +12,7 @@ from enum import Enum, auto
 import msgspec
 
 from cluster.connection_point.durable import moving
-from cluster.connection_point.migration.handover import STEP_MS, Cargo
+from cluster.connection_point.migration.handover import Cargo
 from cluster.connection_point.migration.release import ConnectionRelease, is_subscribing
 from cluster.connection_point.past.replays import moved_positions
 from cluster.connection_point.queue.deduplication import marks_to_send
@@ -66,9 +66,6 @@ class DurableCargo(Cargo):
         self._was_unnoticed = self.expires and connection is not None and release.can_follow(connection, receiver)
         self._brings_socket = False
         self.sync_ticket: int | None = None  # see `ConnectionRelease.is_synced`
-        if self.residence.is_cut and self._durable.mqtt is not None and self._durable.mqtt.will is not None:
-            # After a restart, the device may be connected at the receiver, and the crash may have lost its hold.
-            self._durable.mqtt.will_hold_s = max(self._durable.mqtt.will_hold_s, STEP_MS // 1000)
 
     @property
     def needs_barrier(self) -> bool:
@@ -125,7 +122,7 @@ class DurableCargo(Cargo):
 
     def export(self) -> DurableCut:
         durable, (state, deliveries, entries) = self._durable, moving.export(self._durable)
-        is_away = durable.detached_ms is not None and not durable.will_hold_s
+        is_away = durable.detached_ms is not None and not durable.awaits_return
         return DurableCut(
             state=state,
             deliveries=deliveries,

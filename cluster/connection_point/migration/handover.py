@@ -24,6 +24,7 @@ repeats the offer under a new number, ignores `held` for the old number, and sen
 the cut already, it just replies `taken` (`session_receiver.py`).
 
 A cargo without a disk is sent as soon as it is cut. It ends with the process that has it, as it would without a move.
+Its will does have a disk, and stays with the donor until `taken` (`mqtt/will.py`).
 """
 
 from __future__ import annotations
@@ -109,6 +110,9 @@ class Cargo(ABC):
     @abstractmethod
     def export(self) -> Cut | None:
         """Return the cut for the receiver, or None if it travels in another way. A durable one is exported again."""
+
+    def taken(self) -> None:  # noqa: B027
+        """Handle the reply `taken`, before `end`. A cargo without a disk can also have moved without one."""
 
     def end(self, *, has_moved: bool) -> None:  # noqa: B027
         """Delete what has moved, or continue to serve what stays."""
@@ -250,6 +254,7 @@ class Handovers:
             case Step.SENT | Step.REOFFERED, "busy" | "unknown":
                 self._offer_again(handover, self._clock.now_ms + RETRY_MS * (reply.word == "busy"))
             case _, "taken":
+                handover.cargo.taken()
                 self._end(handover, has_moved=True)
             case Step.SENT, "refused" if not handover.cargo.is_durable:  # a durable copy stays, even if it is refused
                 self._end(handover, has_moved=True)

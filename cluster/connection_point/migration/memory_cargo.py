@@ -16,6 +16,7 @@ import msgspec
 from cluster.connection_point.migration.handover import STEP_MS, Cargo
 from cluster.connection_point.migration.moved_login import MovedLogin
 from cluster.connection_point.migration.release import ConnectionRelease, backlog_of
+from cluster.connection_point.mqtt.will import Will
 from cluster.connection_point.queue.chunk import Chunk
 from cluster.connection_point.queue.deduplication import marks_to_send
 from cluster.connection_point.rules.lifetimes import Lifetimes
@@ -24,6 +25,7 @@ from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.replay import NEVER_US
 from cluster.messages.handover import Mark, MemoryCut, MqttOffer, SdkOffer
 from cluster.wire.frames import DRAINED, Subscribe
+from cluster.wire.mqtt_state import DetachedPublication
 
 
 class OfferedSession(msgspec.Struct, array_like=True):
@@ -40,6 +42,7 @@ class CleanSession(msgspec.Struct, array_like=True):
     handover: int
     unsent: list[Chunk]
     cut: MemoryCut
+    will: DetachedPublication | None
 
 
 def is_live(session: Session) -> bool:
@@ -80,6 +83,7 @@ class MqttCargo(_CleanCargo):
         super().__init__(connection, session, release)
         self._lifetimes = lifetimes
         self._offered: list[int] = []  # the latest change of each subscription
+        self._will: Will | None = None  # the donor's copy, once the socket has left
 
     @property
     def needs_barrier(self) -> bool:
@@ -114,8 +118,18 @@ class MqttCargo(_CleanCargo):
         ]
         unsent = session.outbox.waiting()
         unsent = unsent if session.guard is None else list(map(session.guard.admitted, unsent))
-        state = CleanSession(self._release.slot, residence.handover, unsent, _cut_of(session, replayed))
-        self._release.relocate(self._connection, residence.peer, msgspec.msgpack.encode(state))
+        will = self._release.wills.publication_of(session)
+        state = CleanSession(self._release.slot, residence.handover, unsent, _cut_of(session, replayed), will)
+        self._will = self._release.relocate(self._connection, residence.peer, msgspec.msgpack.encode(state))
+
+    def taken(self) -> None:
+        if self._will is not None:
+            self._release.wills.left(self._will, is_taken=True)
+
+    def end(self, *, has_moved: bool) -> None:
+        super().end(has_moved=has_moved)
+        if self._will is not None:
+            self._release.wills.left(self._will, is_taken=False)
 
 
 class DrainedClient(_CleanCargo):

@@ -18,7 +18,8 @@ from cluster.connection_point.clients.clock_sync import ClockSync
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.loss_log import DROPPED
 from cluster.connection_point.migration.handover import STEP_MS
-from cluster.connection_point.mqtt.held_wills import HeldWills
+from cluster.connection_point.mqtt.will import Will
+from cluster.connection_point.mqtt.wills import Wills
 from cluster.connection_point.publishing.publication_intake import PublicationIntake
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.counters import Counters, count_drops
@@ -57,7 +58,7 @@ class ConnectionRelease:
         counters: Counters,
         connections: Connections,
         intake: PublicationIntake,
-        wills: HeldWills,
+        wills: Wills,
         clocks: ClockSync,
     ) -> None:
         self._clock = clock
@@ -67,7 +68,7 @@ class ConnectionRelease:
         self._counters = counters
         self._connections = connections
         self._intake = intake
-        self._wills = wills
+        self.wills = wills
         self._clocks = clocks
         self.could_overtake: Callable[[str], bool] = lambda _: False
         """`Takeovers.could_overtake`, which is built later."""
@@ -114,23 +115,23 @@ class ConnectionRelease:
             mover.sync_ticket = self._clocks.request()
         return self._clocks.has(mover.sync_ticket)
 
-    def relocate(self, connection: Connection, slot: int, state: bytes = b"") -> None:
-        """Let a quiet connection continue at another connection point."""
+    def relocate(self, connection: Connection, slot: int, state: bytes = b"") -> Will | None:
+        """Let a quiet connection continue at another connection point. Return the result of `Wills.leave`."""
         session = connection.session
         assert session is not None, "a move before the login"
-        if session.durable is not None:  # the session may arrive before the socket
-            self._wills.hold(connection, STEP_MS // 1000)
-        else:
+        will = self.wills.leave(connection, session, STEP_MS // 1000)
+        if session.durable is None:
             self._counters["clients_moved"] += 1
         self._intake.report_acknowledged(session)
         connection.is_relocating = True
         self._connections.remove(connection, "moved", f"continues at connection point {slot}")
         connection.endpoint.send(Relocate(slot, state))
+        return will
 
     def disconnect(self, connection: Connection) -> None:
         """Make an MQTT client reconnect, and hold its will meanwhile."""
         self._counters["clients_disconnected_to_move"] += 1
-        self._wills.hold(connection)
+        self.wills.hold(connection)
         protocol, session = connection.endpoint.mqtt, connection.session
         if session is not None and (unsent := backlog_of(connection)):
             count_drops(self._counters, {DROP_OLDEST: unsent})  # the policy of every MQTT subscription

@@ -32,6 +32,7 @@ from cluster.connection_point.durable.entries import StoredNotification
 from cluster.connection_point.durable_lifecycle.durable_sessions import DurableSessions
 from cluster.connection_point.migration.client_departure import ClientDeparture
 from cluster.connection_point.migration.handover import STEP_MS
+from cluster.connection_point.mqtt.wills import Wills
 from cluster.connection_point.past.replays import Replays
 from cluster.connection_point.queue.interface import HeldSubscription
 from cluster.connection_point.queue.marks import SessionMarks
@@ -105,7 +106,9 @@ class SessionReceiver:
         retained: RetainedService,
         rule_resumption: RuleResumption,
         replays: Replays,
+        wills: Wills,
     ) -> None:
+        self._wills = wills
         self._replays = replays
         self._rule_resumption = rule_resumption
         self._clock = clock
@@ -144,16 +147,11 @@ class SessionReceiver:
         if copy is not None and (copy.donor, copy.handover) == (donor, message.handover):
             self._discard(copy)
 
-    def cancel_socket(self, client_id: str, ending: Ending, will_hold_s: int) -> None:
-        """Stop waiting for a socket that could not be passed, and treat its will as after any such ending."""
-        if (durable := self._resident_sessions.find_any(client_id)) is None:
-            return
-        if (state := durable.mqtt) is not None:
-            state.will_hold_s = min(state.will_hold_s, will_hold_s)
-            if ending != "by the broker" and durable.residence.awaits_socket:  # else the will may be a newer one
-                state.will, state.will_hold_s = None if ending == "goodbye" else state.will, 0
-                durable.save()
-        durable.residence.socket_settled()
+    def cancel_socket(self, client_id: str, ending: Ending) -> None:
+        """Stop waiting for a socket that could not be passed."""
+        if (durable := self._resident_sessions.find_any(client_id)) is not None:
+            self._wills.socket_failed(self._table.sessions[durable.number], ending)
+            durable.residence.socket_settled()
 
     def _answer(self, slot: int, handover: int, client_id: str, word: Word) -> None:
         self._channel.send(slot, AboutHandover(handover, client_id, word))
@@ -250,6 +248,7 @@ class SessionReceiver:
         )
         if cut.away_ms is not None and self._clock.now_ms:
             durable.detached_ms = self._clock.now_ms - cut.away_ms  # its offline time continues
+        self._wills.take_over(session)
         self._replays.take_over(session, cut.replays)
         if session.rule_subscriptions:
             self._rule_resumption.take_over(session, cut.rule_states, SessionMarks(cut.marks))

@@ -1,14 +1,7 @@
-"""Stores the extra state of a persistent MQTT session: its packet identifiers and its will.
+"""Stores the packet identifiers of a persistent MQTT session.
 
-Both belong to the durable session, so they survive a crash and move with it. `cluster/mqtt/exchanges.py` and
-`receipts.py` use the identifiers. A *receipt* records an incoming QoS 2 message, so that it is published only once.
-
-The will is published once the client has been offline for the will delay, or when the session ends earlier [3.1.2-8].
-The delay restarts after a crash. A *hold* delays the will of a client that the broker itself has disconnected
-(`held_wills.py`).
-
-A will that is due moves from the session to a note (`notes.py`) in one write, and the note is deleted when the will is
-acknowledged. After a crash the will is published again under the same id, so that subscribers get it once.
+They belong to the durable session, so they survive a crash and move with it. `cluster/mqtt/exchanges.py` and
+`receipts.py` use them. A *receipt* records an incoming QoS 2 message, so that it is published only once.
 """
 
 from __future__ import annotations
@@ -24,27 +17,14 @@ from cluster.connection_point.clients.login_order import LoginOrder
 from cluster.connection_point.durable.session import DurableSession
 from cluster.connection_point.journal import Journal
 from cluster.connection_point.mqtt.detached_publishers import DetachedPublishers
-from cluster.connection_point.mqtt.stored_wills import StoredWills
-from cluster.connection_point.mqtt.wills import Wills, WillWatch
-from cluster.connection_point.notes import DueWill, PublicationId, remove_note, save_note
 from cluster.connection_point.publishing.finished_publishers import FinishedPublishers, has_receipt
-from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.output import Output
 from cluster.connection_point.state.records import Connection, Refusal, Session
 from cluster.connection_point.state.table import ClientTable
 from cluster.errors import NotPermittedError
 from cluster.helpers import fast_paths
-from cluster.messages.sessions import LoginNotice
-from cluster.users.gate import Gate
-from cluster.users.names import owner_of
-from cluster.users.permission import Permission
-from cluster.wire.frames import Done, KeepIdentifiers, KeptIdentifiers, PublishAgain, Refused, SetWill
+from cluster.wire.frames import BeginSession, Done, KeepIdentifiers, KeptIdentifiers, PublishAgain, Refused
 from cluster.wire.mqtt_state import MqttState, ReceivedMessage, login_time_of
-
-TICK_MS = 50
-"""Added to every will delay, because the clock may be one tick behind and a will must never be published early."""
-RETURNING_MAX_MS = 600_000
-"""For how long after a start returning devices can prolong the hold of the other devices' wills."""
 
 Stored = TypeVar("Stored")
 
@@ -62,51 +42,21 @@ class MqttSessions:
 
     def __init__(
         self,
-        clock: Clock,
         table: ClientTable,
         out: Output,
-        gate: Gate,
         journal: Journal,
         publishers: DetachedPublishers,
         finished: FinishedPublishers,
         clocks: ClockSync,
         order: LoginOrder,
-        wills: Wills,
-        watch: WillWatch,
-        stored_wills: StoredWills,
     ) -> None:
-        self.stored_wills = stored_wills
         self._order = order
-        self._wills = wills
-        self._watch = watch
-        self._clock = clock
         self._table = table
         self._out = out
-        self._gate = gate
         self._journal = journal
         self._publishers = publishers
         self._finished = finished
         self._clocks = clocks
-        self.is_serving = False
-        """Whether the cluster has admitted publishers. Wills wait for that."""
-        self.has_restored_holds = False  # whether any will has been held since before the start
-        self._serving_ms = self._returning_until_ms = 0  # when serving began, and until when the holds are prolonged
-
-    @property
-    def is_fleet_returning(self) -> bool:
-        """Whether held wills wait beyond their time, because their devices may be queued behind other logins."""
-        return self._clock.now_ms < min(self._returning_until_ms, self._serving_ms + RETURNING_MAX_MS)
-
-    def count_return(self, hold_s: int) -> None:
-        """Record the login of a device whose will was held for `hold_s`.
-
-        After a start, the other wills wait until no device has returned for a third of the hold. With a hold of 30 s,
-        a return at second 28 prolongs it to second 38. A return after the holds have ended does not revive them.
-        """
-        now_ms = self._clock.now_ms
-        self._serving_ms = self._serving_ms or now_ms  # the time is unknown before the first tick
-        if self.has_restored_holds and now_ms < max(self._serving_ms + 1000 * hold_s, self._returning_until_ms):
-            self._returning_until_ms = max(self._returning_until_ms, now_ms + 1000 * hold_s // 3)
 
     def restored(self, durable: DurableSession) -> None:
         """Report that a restart has ended a session's MQTT connection."""
@@ -116,17 +66,6 @@ class MqttSessions:
         self._order.observe(login_time_of(state.instance))
         if not has_receipt(state, state.instance):
             self._finished.interrupted.append((durable.client_id, state.instance))
-
-    def serve(self) -> None:
-        """Start publishing wills, now that their permissions can be checked and their receivers are ready."""
-        if not self.is_serving:
-            self.is_serving, self._serving_ms = True, self._clock.now_ms
-            for session in self._table.sessions.values():
-                if session.durable is not None and session.durable.will_hold_s:
-                    session.durable.detached_ms = None  # a slow start must not use up the hold
-                    self.has_restored_holds = True
-            for will_id, due in list(self._table.due_wills.items()):
-                self.publish_noted(will_id, due)
 
     def greet(self, session: Session, durable: DurableSession) -> None:
         """Send the packet identifiers in use to an MQTT client's new connection."""
@@ -144,22 +83,18 @@ class MqttSessions:
         frame = KeptIdentifiers(state.sent, state.received, gone, has_expired, state.closed, durable.losses.has_gap)
         self._out.write(session, frame)
 
-    def handle(self, connection: Connection, session: Session, frame: KeepIdentifiers | SetWill | PublishAgain) -> None:
+    def handle(
+        self, connection: Connection, session: Session, frame: KeepIdentifiers | BeginSession | PublishAgain
+    ) -> None:
         """Handle a frame that only MQTT connections may send. Raises Refusal."""
-        if isinstance(frame, PublishAgain) and not frame.request and connection.is_mqtt:  # a will has no request
-            # Detach the will from its connection, so that it is resent if a slice fails before the acknowledgement.
-            notice = self._wills.describe(session.client_id, session.login_us)
-            delete_stored = self.stored_wills.take(connection)
-            self._wills.publish(notice, session.key, session.permission, frame.publication, delete_stored)
-            return
         durable = session.durable
         if durable is None or not connection.is_mqtt:
             raise Refusal("malformed", f"{type(frame).__name__} is for kept sessions of MQTT")
         if isinstance(frame, PublishAgain):
             self._publish_again(connection, session, frame)
             return
-        if isinstance(frame, SetWill):
-            self._set_will(connection, session, frame)
+        if isinstance(frame, BeginSession):
+            self._begin(session, frame)
             return
         state = durable.mqtt = durable.mqtt or MqttState()
         # Nothing waits for the identifiers of outgoing QoS 1 messages, or for freed ones.
@@ -175,22 +110,15 @@ class MqttSessions:
             if session.lag is not None:  # this wait is not the subscriber's
                 self._table.touched[durable.number] = session
 
-    def _set_will(self, connection: Connection, session: Session, frame: SetWill) -> None:
-        """Replace a session's will, at CONNACK or DISCONNECT. A login that is abandoned earlier leaves the old will."""
+    def _begin(self, session: Session, frame: BeginSession) -> None:
         durable = session.as_durable
-        if frame.begins_anew:
-            if not durable.will_hold_s:
-                self.publish_will(session, is_first_publication=True)
-            durable.mqtt = None
         state = durable.mqtt = durable.mqtt or MqttState()
         # Otherwise the login has saved all this.
-        if state.will or frame.will or state.will_hold_s or state.instance != session.instance:
+        if state.instance != session.instance or (frame.begins_anew and (state.sent or state.received or state.closed)):
             durable.save()
-        session.ends_with_connection = frame.ends_with_connection
-        state.instance = session.instance
-        state.will, state.will_delay_s, state.will_hold_s = frame.will, frame.delay_s, 0
-        state.guest = None if frame.will is None else connection.guest
-        self._watch.logged_in(session.client_id, session.login_us)
+        if frame.begins_anew:
+            state.sent, state.received, state.closed = {}, {}, {}
+        state.instance, session.ends_with_connection = session.instance, frame.ends_with_connection
 
     def settle(self, durable: DurableSession, positions: dict[int, int]) -> None:
         """Apply PUBACKs, as their Settle and KeepIdentifiers frames do. `positions` is by packet identifier."""
@@ -254,77 +182,6 @@ class MqttSessions:
     def _done(self, connection: Connection, request: int) -> None:
         if connection.session is not None:
             self._out.write(connection.session, Done(request))
-
-    def publish_will_if_due(self, durable: DurableSession) -> None:
-        """Publish a session's will if its client has been offline for the will delay."""
-        state = durable.mqtt
-        if state is None or state.will is None or durable.is_connected or not self.is_serving:
-            return
-        if state.will_hold_s and self.is_fleet_returning:
-            return
-        away_ms = 0 if durable.detached_ms is None else self._clock.now_ms - durable.detached_ms
-        delay_s = max(state.will_delay_s, state.will_hold_s)
-        if not delay_s or away_ms > 1000 * delay_s + TICK_MS:
-            self.publish_will(self._table.sessions[durable.number])
-
-    def take_will(self, session: Session) -> DueWill | None:
-        """Remove and return a session's will, unless the session has moved away."""
-        durable = session.durable
-        if durable is None or (state := durable.mqtt) is None or state.will is None or durable.residence.is_cut:
-            return None
-        will, state.will = state.will, None
-        durable.save()
-        identity = durable.identity if durable.is_owned else None
-        return DueWill(will, session.key, state.guest, identity)
-
-    def publish_will(self, session: Session, *, is_first_publication: bool = False) -> None:
-        """Publish a session's will, if any.
-
-        Args:
-            is_first_publication: A new connection has just replaced the session. The will then goes ahead of that
-                connection's publications on their route, so it must not wait for the other connection points.
-        """
-        if (due := self.take_will(session)) is None:
-            return
-        will_id = session.client_id, due.will.instance, due.will.sequence
-        self._journal.write(save_note(will_id, due))
-        if is_first_publication and self.is_serving and (permission := self._permission(session.client_id, due)):
-            self._publishers.publish(session.client_id, session.key, permission, due.will, self._begin(will_id, due))
-        else:
-            self.publish_noted(will_id, due)
-
-    def publish_noted(self, will_id: PublicationId, due: DueWill, notice: LoginNotice | None = None) -> None:
-        """Publish a will that is stored as a note, as soon as the cluster serves. A held one has a `notice` already."""
-        client_id, _, _ = will_id
-        if not self.is_serving:
-            self._table.due_wills[will_id] = due
-            return
-        notice = notice or self._wills.describe(client_id, due.login_us)
-        self._wills.publish(
-            notice, due.session_key, self._permission(client_id, due), due.will, self._begin(will_id, due)
-        )
-
-    def _permission(self, client_id: str, due: DueWill) -> Permission | None:
-        is_removed = due.identity is not None and self._gate.has_removed(owner_of(client_id), due.identity)
-        return None if is_removed else self._gate.owner_permission(client_id, due.guest)
-
-    def _begin(self, will_id: PublicationId, due: DueWill) -> Callable[[], None]:
-        """Count a noted will as pending, and return the action that deletes its note."""
-        self._table.due_wills[will_id] = due
-        # The client's next login waits for the note's deletion, within the limit of `login/takeovers.py`, so that a
-        # crash does not repeat the will after the client's "online".
-        self._publishers.begin_pending(will_id[0])
-        return partial(self._delete_note, will_id)
-
-    def _delete_note(self, will_id: PublicationId) -> None:
-        self._journal.write(remove_note(will_id))
-        self._journal.then(partial(self._note_deleted, will_id))
-
-    def _note_deleted(self, will_id: PublicationId) -> None:
-        self._table.due_wills.pop(will_id, None)
-        client_id, instance, _ = will_id
-        self._publishers.end_pending(client_id)
-        self._finished.add((client_id, instance))
 
 
 def _update(stored: dict[int, Stored], changes: Mapping[int, Stored | None]) -> None:

@@ -9,7 +9,9 @@ An instance is *finished* when nothing can retransmit its publications:
 * Its MQTT connection has ended, or an SDK client has left with LAST_GOODBYE. It does so if it has had one connection,
   and the program has neither chosen nor read its instance, which it could then resume at any time.
 * Its session stores no QoS 2 receipt of it, with which a later connection would repeat a publication.
-* All of its publications, including a will, are acknowledged, or were abandoned in a recovery.
+* All of its publications are acknowledged, or were abandoned in a recovery.
+
+A will is an instance of its own, which is finished once the will is acknowledged and deleted from disk.
 
 The connection point that had the session then sends PublishersFinished to all exit points, and the first exit point
 passes it on to all connection points. A connection point ignores it while its durable sessions are migrating away.
@@ -65,9 +67,9 @@ class FinishedPublishers:
         self.interrupted: list[Key] = []
         """Instances that a restart has ended. Their delay begins once the recovery is over."""
 
-    def disconnected(self, session: Session, *, has_will: bool) -> None:
+    def disconnected(self, session: Session) -> None:
         """Register the instance of a session's connection, which has ended and was the instance's last."""
-        if session.publications.next_sequence is None and not has_will:
+        if session.publications.next_sequence is None:
             return
         stored = None if session.durable is None else session.durable.mqtt
         if stored is None or not has_receipt(stored, session.instance):

@@ -12,11 +12,12 @@ An endpoint passes its client's frames to `Turns.submit`. The connection point r
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from cluster.messages import Instruction, PassClient
 from cluster.mqtt.connection import MqttConnection
-from cluster.wire.frames import ClientFrame, ServerFrame
+from cluster.wire.frames import ServerFrame
+from cluster.wire.mqtt_state import LoginWill
 
 
 class ClientEndpoint(ABC):
@@ -66,9 +67,13 @@ class ClientEndpoint(ABC):
     def set_paused(self, paused: bool) -> None:  # noqa: B027
         """Stop or resume reading from the client. Clients without a socket are limited by their credit instead."""
 
-    def connection_ended(self) -> Sequence[ClientFrame]:
-        """Handle the end of the connection, and return the frames that publish the client's MQTT will, if any."""
-        return ()
+    def connection_ended(self) -> None:  # noqa: B027
+        """Handle the end of the connection."""
+
+    @property
+    def will(self) -> LoginWill:
+        """The will in the CONNECT of an MQTT login that is pending."""
+        return LoginWill()
 
     @property
     def mqtt(self) -> MqttConnection | None:

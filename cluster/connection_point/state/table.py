@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from cluster.connection_point.notes import DueWill, PublicationId
 from cluster.connection_point.state.records import Connection, Session
 from cluster.connection_point.state.shared_rules import SharedRules
 
@@ -26,8 +25,6 @@ class ClientTable:
     """The numbers of the sessions whose subscriptions or queues have changed since the last tick."""
     stalled: dict[int, Session] = field(default_factory=dict)
     """The sessions, by number, that may have `Session.stalled_ms` set."""
-    due_wills: dict[PublicationId, DueWill] = field(default_factory=dict)
-    """The wills of persistent sessions, from when they are due until they are acknowledged and deleted from disk."""
     placed: dict[str, str] = field(default_factory=dict)
     """The `PlacedReport.id` of each condition that is placed on gateways, by the client id of its session."""
     shared_rules: SharedRules = field(init=False)

@@ -155,7 +155,7 @@ class Moves:
             machine = self.network.assembly.roles[peer].machine
             kinds = {
                 "forwarded devices": any(one.client.connection.is_mqtt for one in machine._forwarded.homes.values()),
-                "held wills": parts.held_wills.held,
+                "held wills": parts.wills.held,
                 "departures": parts.client_moves.is_busy or parts.handovers.pending or parts.view_barrier.waiting,
                 "arrivals": machine._mqtt.arrivals or machine._arrivals.stand_ins,
                 "suspended devices": any(one._protocol._suspension for one in machine._mqtt.clients.values()),

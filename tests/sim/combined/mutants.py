@@ -97,8 +97,7 @@ MUTANTS = {
     "rule-ends-early": changed(".journal.UNGATED", lambda old: old | {RemoveRule}),
     "gate-holds-everything": changed(".state.output_gate.PASSES", lambda old: old - {messages.Publications}),
     "will-deleted-early": before(
-        ".mqtt.mqtt_sessions.MqttSessions._begin",
-        lambda self, about, _: self._journal.write(RemoveRetained(*about[:2], -about[2])),
+        ".mqtt.wills.Wills._ask", lambda self, will: self._journal.write(RemoveRetained(*will.id[:2], -will.id[2]))
     ),
     "older-values-follow": returns(".retained.in_flight.RecentValues.add", {}),
     "qos0-redelivered": changed("mqtt.delivering.REDELIVERED", lambda _: 0),
@@ -140,9 +139,9 @@ MUTANTS = {
         lambda old, self, one: old(self, replace(one, login_us=1 << 51) if hasattr(one, "login_us") else one),
     ),
     "socket-not-read": returns(".endpoints.mqtt_clients.MqttEndpoint.catch_up"),
-    "will-ignores-return": returns(".mqtt.wills.WillWatch.has_returned", False),
+    "will-ignores-return": returns(".mqtt.will_watch.WillWatch.has_returned", False),
     "will-known-by-topic": changed("mqtt.publishing._SPARKPLUG_WILL", lambda _: re.compile("")),
-    "will-not-held": returns(".mqtt.held_wills.HeldWills.hold"),
+    "will-not-held": returns(".mqtt.wills.Wills.hold"),
     "leaves-before-socket": changed(".migration.session_receiver.STEP_MS", lambda _: -1),
     "earlier-marks-stay-behind": around(
         ".migration.handover.keep_marks", lambda old, sessions, _: old(sessions, Watermarks(1))

@@ -9,11 +9,8 @@ from cluster.connection_point.routing import changes
 from cluster.connection_point.state.output_gate import OutputGate
 from cluster.messages import (
     COORDINATOR_PEER,
-    DISK_FULL,
     MATCHER,
-    ClientClosed,
     ClientConnected,
-    Died,
     DurableEnded,
     DurableMoved,
     Flush,
@@ -21,65 +18,18 @@ from cluster.messages import (
     Peer,
     Send,
     Tick,
-    WritesWait,
 )
 from cluster.mqtt.packets import (
     ConnackPacket,
     ConnectPacket,
-    Properties,
     PubackPacket,
     PublishPacket,
     SubackPacket,
-    SubscribePacket,
-    TopicRequest,
     UnsubackPacket,
     UnsubscribePacket,
     Will,
 )
-from tests.support.cluster.crashes import crash_peer
-from tests.support.mqtt.many_devices import Fleet
-
-
-class Broker(Fleet):
-    def __init__(self):
-        super().__init__(0)
-        self.last = 0
-
-    def login(self, name, *topics, expiry_s=0, qos=1, **fields):
-        self.last += 1
-        self.assembly.feed(self.peer, ClientConnected(self.last, protocol="mqtt"))
-        fields |= {"clean_start": not expiry_s, "properties": Properties(session_expiry_interval=expiry_s)}
-        self.say(self.last, ConnectPacket(version=5, client_id=name, **fields))
-        for topic in topics:
-            self.say(self.last, SubscribePacket(1, (TopicRequest(topic, qos),)))
-        return self.last
-
-    def say(self, number, packet):
-        self.send({number: packet})
-        self.settle()
-
-    def drop(self, number):
-        self.assembly.feed(self.peer, ClientClosed(number))
-
-    def is_acknowledged(self, topic):
-        self.say(sensor := self.login("sensor"), PublishPacket(topic, b"1", 1, packet_id=1))
-        self.wait(100)
-        return bool(self.got(sensor, PubackPacket))
-
-    def fill_disk(self):
-        self.assembly.unsynced = list
-        self.assembly.feed(self.peer, WritesWait(DISK_FULL))
-
-    def free_disk(self):
-        del self.assembly.unsynced
-        self.assembly.feed(self.peer, WritesWait(""))
-        self.wait(100)
-
-    def crash(self, peer):
-        died = Died(peer, self.assembly.incarnations[peer], "killed by the test")
-        crash_peer(self.assembly, peer)
-        self.assembly.feed(COORDINATOR_PEER, died)
-        self.wait(200)
+from tests.support.mqtt.stepped_broker import Broker
 
 
 def test_the_writes_that_close_the_gate():
@@ -164,9 +114,9 @@ def test_a_will_arrives_once_whenever_the_broker_crashes(steps, ends_session):
     for _ in range(steps):
         broker.step()
     broker.crash(broker.peer)
-    broker.wait(2000)
+    broker.wait(32_000)
     assert [one.payload for one in broker.got(broker.login("wall", expiry_s=60))] == [b"offline"]
-    assert not broker.assembly.roles[broker.peer].machine.parts.table.due_wills
+    assert not broker.assembly.roles[broker.peer].machine.parts.wills.by_client_id
 
 
 @pytest.mark.parametrize("qos", [0, 1])

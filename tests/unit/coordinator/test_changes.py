@@ -784,7 +784,6 @@ def test_a_leaver_that_does_not_come_again_is_waited_for_until_it_counts_as_lost
     again = control.restart()
     for peer in (AP, CP, EP, M0):
         again.join(peer)
-    again.pass_ms(50)
     again.pass_ms(1_500, beating=False)
     assert again.machine.state is State.RESUMING
     again.silent = {M1}

@@ -297,7 +297,7 @@ def test_a_role_joins_connects_installs_and_reports() -> None:
     assert role.handle(LaneUp(Peer(MATCHER, 0))) == []
     beats = [now_ms for now_ms in range(0, 1001, 50) if role.handle(Tick(now_ms))]
     assert beats == [0, 250, 500, 750, 1000]
-    assert len(machine.events) == 29, "the machine sees every event"
+    assert len(machine.events) == 30, "the machine sees every event"
 
 
 def _install(machine: Coordinator) -> list[Any]:

@@ -52,8 +52,8 @@ def test_the_will_of_a_guest_outlives_its_connection_point(source, event):
         world.crash(device.socket[0])
     else:
         world.scale(connection_points=1)
-        world.wait(20)
-        assert watcher.messages() == [], "the device may still return"
+    world.wait(20)
+    assert watcher.messages() == [], "the device may still return"
     world.wait(20)
     assert watcher.messages() == WILL
 
@@ -65,7 +65,7 @@ def test_no_will_for_a_guest_that_may_no_longer_publish(source, change):
     world, watcher, device = connected(source)
     world.crash(device.socket[0])
     install(world, **REVOKED[change])
-    world.wait(20)
+    world.wait(40)
     assert watcher.messages() == []
 
 
@@ -73,7 +73,7 @@ def test_a_user_that_is_removed_from_the_file_is_not_taken_for_a_guest():
     world, watcher, device = connected("tokens", "eva")
     world.crash(device.socket[0])
     install(world, users={"boss": DOCUMENT.users["boss"]})
-    world.wait(20)
+    world.wait(40)
     assert watcher.messages() == []
 
 

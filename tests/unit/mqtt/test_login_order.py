@@ -118,17 +118,20 @@ def test_an_older_clean_start_leaves_a_newer_session(slot):
 
 @SESSIONS
 @pytest.mark.parametrize("slot", [0, 1])
-def test_the_newer_login_survives_the_coordinator(session, slot):
+@pytest.mark.parametrize("will", [None, WILL], ids=["at once", "after storing its will"])
+def test_the_newer_login_survives_the_coordinator(session, slot, will):
     street = Street()
     older = street.lamp(slot=slot, **session)
     replace = street.suspend_coordinator()
-    newer = street.lamp(slot=1 - slot)
+    street.wait(0.2)
+    newer = street.device("lamp", slot=1 - slot, will=will)
     street.wait(3)
     newer.say(ONLINE)
     replace()
-    assert (older.socket, bool(newer.socket), street.seen()) == (None, True, ["online"])
-    assert sum(street.assembly.roles[one].machine.counters["wills_outdated"] for one in (FIRST, SECOND)) == 1
-    assert any("will dropped" in line for line in street.log)
+    # The older will is published if that can precede the CONNACK, and dropped otherwise.
+    assert (older.socket, bool(newer.socket), street.seen()) == (None, True, ["offline"] * bool(will) + ["online"])
+    dropped = sum(street.assembly.roles[one].machine.counters["wills_outdated"] for one in (FIRST, SECOND))
+    assert dropped == sum("will dropped" in line for line in street.log) == (not will)
 
 
 def test_a_clean_start_that_the_coordinator_never_sees_ends_the_session():

@@ -147,8 +147,8 @@ def test_a_crash_just_after_a_will_repeats_it_to_a_clean_session_that_returns():
     assert (numbers(screen), numbers(returned)) == ([1], [1])
 
 
-@pytest.mark.parametrize(("session", "repeats"), [({}, [1]), (PERSISTENT, [])])
-def test_a_crash_just_after_the_will_of_a_clean_session_publishes_it_anew(session, repeats):
+@pytest.mark.parametrize("session", [{}, PERSISTENT])
+def test_a_crash_just_after_a_will_does_not_repeat_it(session):
     site = HoldingSite()
     screen = site.device("screen", "t", **PERSISTENT)
     lamp = site.device("lamp", slot=1, will=Will("t", b"1", 2, False), **session)
@@ -159,7 +159,7 @@ def test_a_crash_just_after_the_will_of_a_clean_session_publishes_it_anew(sessio
     assert numbers(screen) == [1]
     site.crash_second()
     site.wait(35)  # the stored will is held for its device's return
-    assert numbers(screen) == repeats
+    assert numbers(screen) == []
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 from cluster.config import MqttSettings
 from cluster.connection_point.clients.refusal_log import RefusalLog
 from cluster.connection_point.migration.release import STEP_MS
-from cluster.connection_point.mqtt.wills import WillWatch
+from cluster.connection_point.mqtt.will_watch import WillWatch
 from cluster.connection_point.notes import is_note
 from cluster.messages import ClientBytes
 from cluster.mqtt.encoding import encode
@@ -71,16 +71,18 @@ def test_only_the_device_that_stays_away_has_a_will(session, interruption):
     assert [row.publisher for row in notes(world)] == ["back"] * (session == "clean")  # it is connected
 
 
+@each_session
 @pytest.mark.parametrize("crash", ["crash of all", "crash of the connection point"])
-def test_a_crash_keeps_the_will_of_a_clean_session(crash):
+def test_a_crash_holds_the_wills(crash, session):
     world = started(watcher := KeptClient("watcher", "state/#"))
-    brief, *_ = (device(world, name, "clean") for name in ("brief", "back", "away"))
+    brief, *_ = (device(world, name, session) for name in ("brief", "back", "away"))
     world.wait(1)
     brief.say(DisconnectPacket())
     world.wait(1)
     INTERRUPTIONS[crash](world)
     world.run_until(lambda: len(world.assembly.serving) == 2)
-    back = device(world, "back", "clean", slot=0)
+    world.wait(HOLD_S // 2)
+    back = device(world, "back", session, slot=0)
     world.wait(2 * HOLD_S)
     assert watcher.got == [("state/away", b"offline")]
     back.say(DisconnectPacket())

@@ -74,19 +74,19 @@ def test_a_will_outlives_its_connection_point(world, event, delay_s):
         world.crash(device.socket[0])
     else:
         world.scale(connection_points=1)
-        world.wait(20)
-        assert watcher.messages() == [], "the device may still return"
+    world.wait(20)
+    assert watcher.messages() == [], "the device may still return"
     world.wait(20)
     assert watcher.messages() == WILL
 
 
-def test_a_will_without_a_delay_is_published_if_the_client_is_back_right_after_a_crash(world, monkeypatch):
+def test_a_will_without_a_delay_is_dropped_if_the_client_is_back_right_after_a_crash(world, monkeypatch):
     monkeypatch.setattr("cluster.connection_point.machine.HOUSEKEEPING_MS", 10**9)
     watcher = Scripted(world, "watcher", 0, "lamp/#")
     world.crash(lamp(world, 0).socket[0])
     world.run_until(lambda: len(world.assembly.serving) == 2)
     lamp(world, 0).say(PublishPacket("lamp/state", b"online"))
-    assert watcher.messages() == [*WILL, ("lamp/state", "online")]
+    assert watcher.messages() == [("lamp/state", "online")]
 
 
 def test_a_session_that_expires_before_its_connection_point_is_back_in_the_view(world):
@@ -100,7 +100,7 @@ def test_a_session_that_expires_before_its_connection_point_is_back_in_the_view(
     for _ in range(20):
         world.now_ms += 200
         world.assembly.feed(peer, Tick(world.now_ms))
-    world.wait(10)
+    world.wait(40)
     assert watcher.messages() == WILL
 
 

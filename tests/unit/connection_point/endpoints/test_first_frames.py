@@ -14,7 +14,8 @@ from tests.unit.connection_point.users_support import greeting, users
 
 FOR_MQTT = (
     frames.KeepIdentifiers(1),
-    frames.SetWill(None),
+    frames.BeginSession(),
+    frames.DropWill(),
     frames.EndTurn(1, 0),
     frames.Suspended(),
     frames.HoldWill(),
@@ -102,7 +103,6 @@ def test_the_frames_of_mqtt_sessions_are_refused_on_the_native_port(edge: Edge, 
     connection = edge.connect()
     edge.say(connection, greeting("pza", "made"))
     edge.say(connection, frame)
-    meant_for = (
-        "MQTT" if isinstance(frame, frames.EndTurn | frames.Suspended | frames.HoldWill) else "kept sessions of MQTT"
-    )
+    for_any_session = frames.EndTurn | frames.Suspended | frames.HoldWill | frames.DropWill
+    meant_for = "MQTT" if isinstance(frame, for_any_session) else "kept sessions of MQTT"
     assert edge.bye(connection).reason == f"{type(frame).__name__} is for {meant_for}"

@@ -71,6 +71,7 @@ class Bench(Edge):
         Edge.__init__(self)
         fresh = type(self.machine)(0, self.incarnation, self.machine_config())
         self.machine = fresh
+        self.feed(Tick(START_MS, is_first=True))
         self.feed(JournalRestored(recovered, now_us))
         self.feed(Received(COORDINATOR_PEER, view(2, connection_points=(0, OTHER) if self.others else (0,)).install()))
         self.feed(Tick(START_MS))

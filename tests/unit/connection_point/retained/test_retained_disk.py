@@ -28,25 +28,23 @@ from cluster.messages import (
     RetainedPublication,
     TakenRetained,
     TakeRetained,
-    Tick,
     WithdrawnRetained,
     WithdrawRetained,
 )
 from cluster.testing import LocalCluster
 from cluster.wire import frames
 from cluster.wire.frames import UNTIL_UNPUBLISHED
-from tests.support.cluster.connection_point import NOW_US, START_MS, packed, publish
+from tests.support.cluster.connection_point import NOW_US, packed, publish
 from tests.support.cluster.contents import unsynced_writes
 from tests.support.cluster.durable import QUICK
 from tests.support.cluster.faults import (
     crash,
     is_serving,
 )
-from tests.support.cluster.invariants import check_retained_store
 from tests.support.cluster.views import view
 from tests.support.conversation import simulated
 from tests.support.waiting import until
-from tests.unit.connection_point.retained.retained_disk_support import MINUTE_MS, OTHER, Bench
+from tests.unit.connection_point.retained.retained_disk_support import MINUTE_MS, Bench
 from tests.unit.connection_point.retained.support import gauge, rest, take
 from tests.unit.connection_point.support import recover, resume
 
@@ -191,17 +189,6 @@ def test_a_clock_that_was_set_back_extends_no_time_to_live() -> None:
     bench = Bench(others=True)
     kept(bench, MINUTE_MS)
     assert [one.left_ms for one in bench.again(NOW_US - 10**12).valid()] == [MINUTE_MS]
-
-
-def test_what_is_kept_before_the_clock_begins_lasts_as_long() -> None:
-    bench = Bench(others=True)
-    bench.machine = type(bench.machine)(0, 1, Config())
-    bench.feed(Received(COORDINATOR_PEER, view(2, connection_points=(0, OTHER)).install()))
-    client = bench.login()
-    bench.publish(client, 1)
-    bench.feed(Tick(START_MS))
-    assert [one.left_ms for one in bench.valid()] == [MINUTE_MS]
-    check_retained_store(bench.machine.parts.retained.store)
 
 
 def test_a_withdrawal_is_acknowledged_when_it_is_on_disk_and_outlives_the_incarnation() -> None:
