@@ -35,7 +35,7 @@ from cluster.messages import (
     Send,
 )
 from cluster.view import View
-from cluster.view.routing import exit_point_from, reroutes
+from cluster.view.routing import exit_point_from, is_barrier, reroutes
 
 PublisherKey = tuple[str, int, int | None]
 """A publisher's name, instance and `Run.home`. An MQTT connection changes its home only with nothing in flight."""
@@ -147,10 +147,7 @@ class Handover:
         self.released = not was_member
         """Whether this exit point has forwarded all publications from before the membership change."""
         connection_points = {*view.connection_points, *after.connection_points}
-        # A view change with identical members and owners serves to flush the messages in flight.
-        only_flushes = view.members == after.members and view.owners == after.owners
-        needs_epoch_end = self._routes_change or only_flushes or view.connection_points != after.connection_points
-        self._awaited_connection_points = connection_points if was_member and needs_epoch_end else set()
+        self._awaited_connection_points = connection_points if was_member and is_barrier(view, after) else set()
         self._handed_over = not was_member  # whether step 3 is done
         self._awaited_exit_points = (
             set(view.exit_points) - {slot} if self._routes_change and slot in after.exit_points else set()

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from hashlib import blake2b
 
-from cluster.messages import slot_of
+from cluster.messages import EXIT_POINT, slot_of
 from cluster.view.view import View
 
 
@@ -95,3 +95,12 @@ def unmatched_sender_of(matchers: Sequence[int], sequence: int) -> int:
     `expect` and `sequence`. Hashing the sequence spreads the work even if all batches have the same size.
     """
     return matchers[(sequence * 0x9E3779B97F4A7C15 >> 40 & 0xFFFF) % len(matchers)]
+
+
+def is_barrier(view: View, after: View) -> bool:
+    """Return whether the exit points mark the end of the old epoch on their lanes to the connection points.
+
+    A view change with identical members and owners serves only this purpose. A wave of the matchers does without it.
+    """
+    only_flushes = view.members == after.members and view.owners == after.owners
+    return only_flushes or view.connection_points != after.connection_points or reroutes(view, after, EXIT_POINT)

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from cluster.connection_point.state.membership import Membership
 from cluster.connection_point.state.output import Output
 from cluster.messages import COORDINATOR_PEER, ClientsMoved, Send
+from cluster.view.routing import is_barrier
 
 
 class Barrier:
@@ -39,10 +40,12 @@ class Barrier:
             self._out.append(Send(COORDINATOR_PEER, ClientsMoved(self.departure, view.epoch)))
 
     def begin(self) -> None:
-        """Handle the start of a view change. Anything later needs another."""
-        view = self._membership.view
-        self._exit_points = () if view is None else view.exit_points
-        self._flushing, self.waiting, self.is_requested = self._flushing + self.waiting, [], False
+        """Handle the start of a view change. If it is a barrier, it serves the actions that wait by now."""
+        view, after = self._membership.view, self._membership.next
+        self.is_requested = False  # the coordinator ignores a request that this view change has overtaken
+        if view is not None and after is not None and is_barrier(view, after):
+            self._exit_points = view.exit_points
+            self._flushing, self.waiting = self._flushing + self.waiting, []
 
     def abort(self) -> None:
         self._flushing, self.waiting, self.is_requested = [], self._flushing + self.waiting, False

@@ -166,6 +166,19 @@ def test_a_session_without_subscriptions_follows_its_socket_without_a_barrier(mo
     assert (forwarded(site), site.assembly.coordinator.status()["epoch"]) == (0, epoch)
 
 
+def test_a_wave_of_the_matchers_does_not_pass_for_a_barrier():
+    site = Site()
+    site.device("screen", "t", slot=1, **PERSISTENT).drop()
+    donor = site.assembly.roles[site.assembly.connection_points()[1]].machine.parts
+    donor.view_barrier.request = Mock()
+    donor.client_moves.move(list(donor.table.sessions.values()), 0, "")
+    site.run_until(lambda: donor.view_barrier.waiting)
+    site.scale(matchers=3)
+    site.run_until(lambda: donor.membership.next is not None)
+    del donor.view_barrier.request
+    site.run_until(lambda: not donor.table.sessions)
+
+
 def test_a_device_whose_session_arrives_during_its_login_is_not_forwarded(monkeypatch):
     site, replies = Site(), []
     site.device("sensor", **PERSISTENT).drop()
