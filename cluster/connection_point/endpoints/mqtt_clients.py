@@ -354,8 +354,12 @@ class MqttEndpoint(SocketEndpoint):
         return not self._protocol.login.is_persistent
 
     @property
+    def has_only_connect(self) -> bool:
+        return self._protocol.has_only_connect
+
+    @property
     def is_abandoned(self) -> bool:
-        return (self._is_disconnected or self.connection.has_left) and self._protocol.has_only_connect
+        return (self._is_disconnected or self.connection.has_left) and self.has_only_connect
 
     @property
     def has_unsubmitted(self) -> bool:

@@ -352,7 +352,7 @@ class Login:
     def _finish(self, connection: Connection) -> None:
         """Complete an MQTT login that has waited for the client's older connections."""
         is_slow = max(self._clock.time_us, self._order.floor_us) - connection.login_us > SLOW_LOGIN_US
-        if is_slow and connection.session is not None and not connection.endpoint.has_unsubmitted:
+        if is_slow and connection.session is not None and connection.endpoint.has_only_connect:
             connection.endpoint.after_reading(partial(self._welcome, connection))
         else:
             self._welcome(connection)

@@ -86,8 +86,13 @@ class ClientEndpoint(ABC):
         return False
 
     @property
+    def has_only_connect(self) -> bool:
+        """Whether an MQTT socket here waits for CONNACK, and has sent nothing but CONNECT."""
+        return False
+
+    @property
     def is_abandoned(self) -> bool:
-        """Whether an MQTT client has closed its socket before CONNACK, and has sent nothing but CONNECT."""
+        """Whether such a socket is closed."""
         return False
 
     @property
