@@ -174,7 +174,7 @@ def test_a_wave_of_the_matchers_does_not_pass_for_a_barrier():
     donor.client_moves.move(list(donor.table.sessions.values()), 0, "")
     site.run_until(lambda: donor.view_barrier.waiting)
     site.scale(matchers=3)
-    site.run_until(lambda: donor.membership.next is not None)
+    site.run_until(lambda: len(donor.membership.view.matchers) == 3)
     del donor.view_barrier.request
     site.run_until(lambda: not donor.table.sessions)
 
