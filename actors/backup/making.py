@@ -31,7 +31,7 @@ from actors.storage.stored_users import WEB_SECRET
 from actors.uplink import outbox_file
 from cluster.config import USERS_FILE, Config, load_config
 from cluster.errors import ConfigError
-from cluster.helpers.files import sync_folder
+from cluster.helpers.files import sync_file, sync_folder
 
 SMALL_FILES: Final = (AUTOSCALER_FILE, "privacy.salt", NGSI_KEY, WEB_SECRET)
 """The files of a data directory that are replaced as a whole. A store has them as documents."""
@@ -58,7 +58,7 @@ def make_backup(
                 with zipfile.ZipFile(stream, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
                     _write(ArchiveWriter(archive), config, config_path, Path(folder), with_output)
                 stream.flush()
-                os.fsync(stream.fileno())
+                sync_file(stream.fileno())
             with open_archive(draft) as written:
                 written.verify()
             _check_target(file, replaces)

@@ -16,10 +16,11 @@ import msgspec
 from actors.backup.archive import CONFIG_FILE, ArchiveReader, BackupContents, BackupError, open_archive
 from actors.backup.references import OUTPUT_FOLDER, with_data_directory
 from actors.backup.sessions import rename_sessions
+from actors.storage.database import DurableConnection
 from actors.storage.store import store_path
 from cluster.config import USERS_FILE
 from cluster.coordinator.stored_state import decode_state, encode_state
-from cluster.helpers.files import sync_folder
+from cluster.helpers.files import sync_file, sync_folder
 from cluster.output.disk import LocalDisk
 from cluster.output.errors import OutputError
 from cluster.output.identity import retire_ids
@@ -75,7 +76,7 @@ def _record_gap(directory: Path) -> None:
         SlotLog(disk, slot, Claim("restore")).record_drop(time.time_ns() // 1000)
     if store_path(directory).exists():
         # A CoordinatorStore would raise the format number, which is left to the cluster's start.
-        with contextlib.closing(sqlite3.connect(store_path(directory))) as database, database:
+        with contextlib.closing(DurableConnection(store_path(directory))) as database, database:
             for (data,) in database.execute("SELECT data FROM memory").fetchall():
                 state = decode_state(data)
                 state.note_output(None, 0)
@@ -106,6 +107,6 @@ def _extract(archive: ArchiveReader, staging: Path, directory: Path) -> None:
         with open(staging / name, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as copy:
             copy.writelines([with_data_directory(b"".join(chunks), directory)] if name == CONFIG_FILE else chunks)
             copy.flush()
-            os.fsync(copy.fileno())
+            sync_file(copy.fileno())
     for folder in folders:
         sync_folder(folder)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-import sqlite3
 from collections.abc import Callable
 from pathlib import Path
 
@@ -17,7 +16,7 @@ import msgspec
 from actors.backup.sessions import SessionRenamer, rename_sessions
 from actors.startup.run_record import DEAD_S, has_coordinator, launch_lock, read_record
 from actors.storage.commit_records import delete_records
-from actors.storage.database import DamagedFile, StoreError, store_errors, stored_format
+from actors.storage.database import DamagedFile, DurableConnection, StoreError, store_errors, stored_format
 from actors.storage.session_repair import fields_of, with_later_numbers
 from actors.storage.session_store import empty_log, session_files
 from actors.storage.shared_store import SharedStore
@@ -73,7 +72,7 @@ def _prepare(copy: Path, record: CopyRecord) -> None:
     delete_records(*databases)  # the edits leave the rows' checksums stale
     rename_sessions(copy)
     for path in databases:
-        with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as database:
+        with contextlib.closing(DurableConnection(path, isolation_level=None)) as database:
             database.execute("PRAGMA locking_mode = EXCLUSIVE")
             if path == store_path(copy):
                 for (state,) in database.execute("SELECT data FROM memory").fetchall():

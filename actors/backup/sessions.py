@@ -22,6 +22,7 @@ from typing import Final
 import msgspec
 
 from actors.backup.archive import BackupError
+from actors.storage.database import DurableConnection
 from actors.storage.session_repair import fields_of, skip_result_numbers
 from actors.uplink.gateway import HOME_IDS
 from cluster.config.sinks import OUTPUT_VARIABLE
@@ -59,7 +60,7 @@ def rename_sessions(directory: Path) -> None:
     renamer = SessionRenamer()
     for path in directory.glob("sessions-*.db"):
         try:
-            with contextlib.closing(sqlite3.connect(path)) as database, database:
+            with contextlib.closing(DurableConnection(path)) as database, database:
                 database.execute("PRAGMA locking_mode = EXCLUSIVE")
                 if not database.execute("SELECT 1 FROM sqlite_master WHERE name = 'sessions'").fetchall():
                     continue  # its connection point was only just starting

@@ -18,6 +18,7 @@ from actors.backup.archive import BackupError
 from actors.backup.references import rewritten
 from actors.storage.checksums import Table, put_unsealed
 from actors.storage.commit_records import delete_records
+from actors.storage.database import DurableConnection
 from actors.storage.dead_letter_files import DeadLetters, dead_letters_path
 from actors.storage.postgres import Postgres
 from actors.storage.postgres_connection import PrimaryConnection
@@ -97,7 +98,7 @@ def _session_file(folder: Path, slot: int) -> Iterator[sqlite3.Connection]:
     if not path.exists():
         SessionStore(path, DeadLetters(dead_letters_path(folder, slot), 0)).close()  # creates the tables
         delete_records(path)  # the rows get their checksums when the file is next opened
-    with contextlib.closing(sqlite3.connect(path)) as database, database:
+    with contextlib.closing(DurableConnection(path)) as database, database:
         yield database
 
 

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from actors.process.child_process import HUNG_S
 from actors.process.streams import STDERR, drain_streams, original_stderr
+from cluster.helpers.files import sync_file
 
 BEATS = 30  # within HUNG_S
 BEATS_AFTER_DISK = 5  # the time in which the loop must go on, once the disks are known to work
@@ -57,4 +58,4 @@ def _sync(directories: list[Path]) -> None:
     for directory in directories:
         with contextlib.suppress(OSError), tempfile.TemporaryFile(dir=directory, buffering=0) as file:
             file.write(b"\0")
-            os.fsync(file.fileno())
+            sync_file(file.fileno())

@@ -40,7 +40,7 @@ from actors.storage.database import (
 )
 from actors.storage.full_disk import is_disk_full
 from cluster.health.verdict import RECOVERED
-from cluster.helpers.files import sync_folder
+from cluster.helpers.files import sync_file, sync_folder
 
 WATCH_S, RETRY_S = 1.0, 30.0  # the interval of `watch`, and the longest delay after a failed repair
 RECORD_NS = 10_000_000
@@ -194,7 +194,7 @@ class CheckedDatabase:
         if found.position < confirmed.position:
             with contextlib.suppress(OSError), open(open_record(self._path), "wb", buffering=0) as file:
                 file.write(confirmed.encode())
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
         text = "was replaced by a copy of its directory while in use; changes since the copy was made may be lost"
         report_damage(self._path.parent, self._path.name, text)
 
@@ -258,7 +258,7 @@ class CheckedDatabase:
                 was_synced, self._is_record_synced = self._is_record_synced, True
             if not was_synced:
                 with contextlib.suppress(ValueError):  # closed meanwhile
-                    getattr(os, "fdatasync", os.fsync)(self._record_file)  # macOS has no fdatasync
+                    sync_file(self._record_file.fileno(), data_only=True)
         except (OSError, sqlite3.Error, StoreError) as error:
             if reason and is_disk_full(error, self._path.parent):
                 # The connection may have the only copy, so writers wait. Long attempts are repeated less often.

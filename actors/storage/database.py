@@ -9,6 +9,7 @@ import sqlite3
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 from cluster.errors import KittiwakeError, newer_format
 
@@ -46,7 +47,15 @@ class Fenced(StoreError):
     """Another process has taken over what this process was writing, so this process must exit."""
 
 
-class _Database(sqlite3.Connection):
+class DurableConnection(sqlite3.Connection):
+    """A connection whose syncs also flush the drive's cache on macOS, as they do elsewhere."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.execute("PRAGMA fullfsync = ON")
+
+
+class _Database(DurableConnection):
     """A connection that postpones its checkpoints while a backup copies the file (`actors/backup/databases.py`)."""
 
     marker: Path

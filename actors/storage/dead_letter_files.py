@@ -12,7 +12,7 @@ from pathlib import Path
 
 from actors.storage.commit_records import CommitRecord, delete_records, read_record, record_content
 from actors.storage.damage import read_checked
-from cluster.helpers.files import Stamp, replace_file, stamp_of, sync_folder
+from cluster.helpers.files import Stamp, replace_file, stamp_of, sync_file, sync_folder
 from cluster.wire.dead_letters import fair_share
 
 
@@ -51,7 +51,7 @@ class DeadLetters:
             rest = data
             while rest:
                 rest = rest[os.write(file, rest) :]
-            os.fsync(file)
+            sync_file(file)
         except OSError:
             os.ftruncate(file, size)
             raise

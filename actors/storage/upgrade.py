@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 import shutil
 import time
 from pathlib import Path
@@ -26,7 +25,7 @@ from actors.storage.database import StoreError, stored_format
 from actors.storage.shared_store import SharedStore
 from cluster.config import Config
 from cluster.errors import newer_format
-from cluster.helpers.files import replace_file, sync_folder
+from cluster.helpers.files import replace_file, sync_file, sync_folder
 from cluster.helpers.quantities import size_text
 from cluster.helpers.timestamps import iso_text
 
@@ -119,7 +118,7 @@ def keep_copy(directory: Path, outbox_format: int | None = None) -> None:
         (draft / FOLDER).mkdir(mode=0o700)
         for path in files:
             with open(shutil.copy(path, draft / path.relative_to(directory)), "rb") as copy:
-                os.fsync(copy.fileno())
+                sync_file(copy.fileno())
         sync_folder(draft / FOLDER)
         replace_file(draft / RECORD, msgspec.json.encode(record))
         delete_copy(directory / COPY)

@@ -1,10 +1,11 @@
-"""Replaces local files atomically, and makes changes to a folder survive a power loss."""
+"""Replaces local files atomically, and makes changes to files and folders survive a power loss."""
 
 from __future__ import annotations
 
 import errno
 import glob
 import os
+import sys
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -51,7 +52,7 @@ def replace_file(
             file.write(data)
             if durable:
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
         draft.replace(path)
     except BaseException:
         draft.unlink(missing_ok=True)
@@ -69,11 +70,24 @@ def _delete_old_drafts(path: Path) -> None:
                 draft.unlink()
 
 
+def sync_file(descriptor: int, *, data_only: bool = False) -> None:
+    """Flush a file to stable storage, with `data_only` without its times. Raises OSError."""
+    (getattr(os, "fdatasync", os.fsync) if data_only else os.fsync)(descriptor)  # noqa: TID251
+    if sys.platform == "darwin":  # its fsync leaves the data in the drive's cache
+        import fcntl
+
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            if error.errno not in (errno.EINVAL, errno.ENOTSUP, errno.ENOTTY):  # not every file system has it
+                raise
+
+
 def sync_folder(folder: Path) -> None:
     """Flush a folder's entries to stable storage. Syncing a file does not cover its creation or its renaming."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     except OSError as error:
         if error.errno not in (errno.EINVAL, errno.ENOTSUP):  # some network file systems cannot sync a folder
             raise

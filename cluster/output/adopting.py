@@ -12,12 +12,12 @@ A writer whose files and locks are in another folder is found by its record in t
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Collection
 from contextlib import suppress
 from typing import NamedTuple
 
+from cluster.helpers.files import sync_file
 from cluster.output.disk import Disk, LocalDisk, ReadableDisk, local_folder
 from cluster.output.errors import FencedError, OutputError
 from cluster.output.manifest import STORE_MARKER, Claim, slot_folder, slots_in
@@ -44,7 +44,7 @@ def sync_left_behind(local: LocalDisk, active: Collection[int]) -> None:
         for path in () if slot in active else _write_ahead_files(local, slot):
             # A file that has gone was sealed, which made its rows durable.
             with suppress(FileNotFoundError), (local.root / path).open("rb") as file:
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
 
 
 class Adopted(NamedTuple):

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 from urllib.parse import unquote
 
-from cluster.helpers.files import sync_folder
+from cluster.helpers.files import sync_file, sync_folder
 
 if TYPE_CHECKING:
     from cluster.output.remote_disk import RemoteDisk
@@ -93,7 +93,7 @@ class _LocalFile:
 
     def sync(self) -> None:
         with self._syncing():
-            getattr(os, "fdatasync", os.fsync)(self._descriptor)  # macOS has no fdatasync
+            sync_file(self._descriptor, data_only=True)
 
     def cut(self, position: int) -> None:
         os.ftruncate(self._descriptor, position)

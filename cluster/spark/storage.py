@@ -7,7 +7,6 @@ which pyarrow downloads and uploads.
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import tempfile
@@ -23,7 +22,7 @@ from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql.types import StructType
 
 from cluster.errors import SparkError
-from cluster.helpers.files import sync_folder
+from cluster.helpers.files import sync_file, sync_folder
 from cluster.output.disk import Disk, LocalDisk
 from cluster.output.remote_disk import RemoteDisk
 from cluster.output.s3 import S3Disk
@@ -218,7 +217,7 @@ def _synced(root: Path, folder: str) -> list[WrittenFile]:
     written = _listed(pafs.LocalFileSystem(), str(root), folder)
     for file in written:
         with open(root / file.path, "rb") as opened:
-            os.fsync(opened.fileno())
+            sync_file(opened.fileno())
     for parent in {parent for file in written for parent in Path(file.path).parents}:
         sync_folder(root / parent)
     return written

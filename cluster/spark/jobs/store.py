@@ -16,7 +16,6 @@ file per station, and only the Delta Lake table merges them, so a live stream is
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import uuid
@@ -29,7 +28,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from cluster.errors import SparkError
-from cluster.helpers.files import sync_folder
+from cluster.helpers.files import sync_file, sync_folder
 from cluster.output.disk import LocalDisk
 from cluster.spark.attributes import number, text
 from cluster.spark.jobs.options import JobOptions
@@ -155,7 +154,7 @@ def sync_commit(table: Path, app: str) -> None:
         raise SparkError(f"{table}: the batch that was just committed is not in its log")
     for file in [*files, *commits, log / "_last_checkpoint"]:
         with suppress(FileNotFoundError), open(file, "rb") as written:  # a merge may have replaced it
-            os.fsync(written.fileno())
+            sync_file(written.fileno())
     folders = {parent for file in files for parent in file.relative_to(table).parents}
     for folder in [*(table / each for each in sorted(folders, reverse=True)), log, table, table.parent]:
         sync_folder(folder)

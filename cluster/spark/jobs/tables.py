@@ -10,7 +10,6 @@ both.
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 from collections.abc import Callable
@@ -25,7 +24,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from cluster.errors import SparkError
-from cluster.helpers.files import sync_folder
+from cluster.helpers.files import sync_file, sync_folder
 from cluster.output.disk import LocalDisk
 from cluster.spark.storage import PART_NAME, SparkStorage
 
@@ -124,7 +123,7 @@ def replace_file(file: Path, rows: pa.Table) -> None:
     aside = file.with_name(f"_{file.name}.new")
     pq.write_table(rows, aside, compression="zstd")
     with open(aside, "rb") as written:
-        os.fsync(written.fileno())
+        sync_file(written.fileno())
     aside.replace(file)
     sync_folder(file.parent)
 

@@ -30,7 +30,7 @@ from pyspark.sql import DataFrame
 from pyspark.sql.types import StructField, StructType
 
 from cluster.errors import SparkError, newer_format
-from cluster.helpers.files import sync_folder
+from cluster.helpers.files import sync_file, sync_folder
 from cluster.output.disk import LocalDisk
 from cluster.output.remote_disk import RemoteDisk
 from cluster.payloads.reading_time import YEAR_1_S
@@ -346,7 +346,7 @@ class Table:
         with open(full, "xb") as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         sync_folder(folder)
 
     def _read_state(self, version: int, copy: int | None) -> Any:
@@ -377,7 +377,7 @@ class Table:
             commit = self.lake.root / self._commit_path(version)
             for file in (commit, commit.with_suffix(".checkpoint.parquet"), commit.with_name("_last_checkpoint")):
                 with contextlib.suppress(FileNotFoundError), open(file, "rb") as opened:
-                    os.fsync(opened.fileno())
+                    sync_file(opened.fileno())
             for folder in commit.parents[: 1 if version else 3]:  # the first commit also creates the folders
                 sync_folder(folder)
 

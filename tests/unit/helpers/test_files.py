@@ -2,13 +2,17 @@
 
 import asyncio
 import errno
+import fcntl
 import os
 import stat
+import sys
+from contextlib import closing, nullcontext
 
 import pytest
 
 from actors.edge.privacy_file import site_salt
 from actors.storage import recording
+from actors.storage.database import open_database
 from actors.storage.dead_letter_files import DeadLetters
 from actors.storage.ngsi_key import ngsi_key
 from actors.storage.store import AutoscalerFile
@@ -88,3 +92,34 @@ def test_a_file_system_that_cannot_sync_folders_is_usable(tmp_path, monkeypatch)
     monkeypatch.setattr(os, "fsync", sync_only_files)
     replace_file(tmp_path / "file", b"new")
     assert (tmp_path / "file").read_bytes() == b"new"
+
+
+F_FULLFSYNC = 51
+
+
+def imitate_macos(monkeypatch, control):
+    monkeypatch.setattr(sys, "platform", "darwin")
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", F_FULLFSYNC, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", control)
+
+
+def test_on_macos_each_sync_also_flushes_the_cache_of_the_drive(tmp_path, syncs, monkeypatch):
+    imitate_macos(monkeypatch, lambda _, command: syncs.append(command))
+    replace_file(tmp_path / "file", b"abc")
+    assert syncs == [3, F_FULLFSYNC, ["file"], F_FULLFSYNC]
+
+
+@pytest.mark.parametrize(("number", "is_raised"), [(errno.ENOTSUP, False), (errno.ENOTTY, False), (errno.EIO, True)])
+def test_a_failed_flush_is_an_error_unless_the_file_system_has_none(tmp_path, monkeypatch, number, is_raised):
+    def fail(*_):
+        raise OSError(number, "no flush")
+
+    imitate_macos(monkeypatch, fail)
+    with pytest.raises(OSError, match="no flush") if is_raised else nullcontext():
+        replace_file(tmp_path / "file", b"abc")
+    assert (tmp_path / "file").exists() != is_raised
+
+
+def test_sqlite_is_asked_to_flush_the_cache_of_the_drive(tmp_path):
+    with closing(open_database(tmp_path / "file.db", 1, "", timeout_s=0)) as database:
+        assert database.execute("PRAGMA fullfsync").fetchone() == (1,)
