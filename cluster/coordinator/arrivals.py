@@ -146,6 +146,7 @@ class ProcessArrivals:
             if not record.has_joined and not record.dead and not shared.silent(record):
                 return
         shared.state = State.SERVING
+        shared.machines.await_fences()  # the predecessor may have just finished a recovery
         undecided = self._steps.undecided
         dead_incarnations = self._recoveries.dead_incarnations()
         dead = [
@@ -156,7 +157,7 @@ class ProcessArrivals:
         if dead or dead_incarnations:
             if undecided:
                 self._steps.abandon("the coordinator restarted")
-            self._recoveries.replace(dead, "a slice did not rejoin after the coordinator restarted")
+            self._recoveries.replace(dead, "a slice did not rejoin after the coordinator restarted", are_silent=True)
             return
         for peer, record in sorted(shared.records.items()):
             # The new supervisor knows only the processes of members, so no other one could gain or lose a slice.

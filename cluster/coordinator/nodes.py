@@ -29,6 +29,8 @@ from cluster.messages import Node, Witnesses
 
 QUIET_SHARE, ISOLATED_SHARE = 0.4, 0.7
 """The shares of `timing.machine_lost_ms` after which a machine is quiet, and the coordinator counts as cut off."""
+UNFENCED_SHARE = 0.6
+"""The share for which a replaced connection point's fence can stay open: a half, and a margin for late ticks."""
 SUSPECT_MS = 30_000
 """How long other machines are preferred after a process on a machine has hung or failed to start."""
 
@@ -84,6 +86,7 @@ class Machines:
         self._now_ms = now_ms
         self._renewed_ms: int | None = None
         self._isolated_until_ms = 0  # until when silence is excused, because the coordinator seemed to be cut off
+        self._unfenced_until_ms = now_ms  # until when a replaced connection point may acknowledge publications
         self.are_reported = False
         """Whether the shell reports nodes. If not, Ray places the processes."""
 
@@ -254,6 +257,10 @@ class Machines:
         found = [machine for machine in self.known.values() if machine.is_listed and machine.node.cpus > 0]
         return sorted(found, key=lambda machine: (machine.address, machine.id))
 
+    def await_fences(self) -> None:
+        """Have no subscription confirmed until the connection points that have lost their slots must know it."""
+        self._unfenced_until_ms = self._now_ms + int(UNFENCED_SHARE * self.lost_ms)
+
     def witnesses(self) -> Witnesses | None:
         """Return the message that enables the connection points' fence, or None without a store or known machines.
 
@@ -265,7 +272,8 @@ class Machines:
             for one in self.workers()
             if one.node.is_local or self._has_standby(one) or not (one.is_silent or self.unreachable(one.id))
         ]
-        return Witnesses(addresses) if self._has_store and addresses else None
+        unfenced_ms = max(self._unfenced_until_ms - self._now_ms, 0)
+        return Witnesses(addresses, unfenced_ms) if self._has_store and addresses else None
 
     def eligible(self) -> list[Machine]:
         """Return the machines that should have slices and spares, including those that are only briefly quiet."""

@@ -15,7 +15,7 @@ from cluster.coordinator.queries import Queries
 from cluster.coordinator.records import State
 from cluster.coordinator.recovery import Recovery, RecoveryPhase
 from cluster.coordinator.repairs import Repairs
-from cluster.coordinator.roster import Roster
+from cluster.coordinator.roster import Roster, send_witnesses
 from cluster.coordinator.scaling import ScaleRequests, sizes_of
 from cluster.coordinator.shared import SharedState
 from cluster.coordinator.steps import Steps
@@ -61,7 +61,7 @@ class Recoveries:
         """Return the incarnation of each dead slice that is being replaced, even by a previous coordinator."""
         return {Peer(layer, slot): incarnation for layer, slot, incarnation in self._shared.stored.replaced}
 
-    def replace(self, dead: Sequence[Peer], reason: str) -> None:
+    def replace(self, dead: Sequence[Peer], reason: str, *, are_silent: bool = False) -> None:
         """Kill these slices' processes and replace all slices in them. A running recovery restarts to include them."""
         shared = self._shared
         neighbours = {other for peer in dead for other in shared.in_process_of(peer) if shared.in_view(other)}
@@ -69,6 +69,7 @@ class Recoveries:
         recovery = shared.recovery
         if recovery is None:
             recovery = shared.recovery = Recovery(shared.now_ms, self.dead_incarnations(), self._writes_output)
+        recovery.has_silent |= are_silent
         self._steps.interrupt(reason)
         for peer in [peer for peer in sorted(shared.records) if not shared.in_view(peer)]:
             self._roster.dismiss(peer)
@@ -151,6 +152,9 @@ class Recoveries:
         shared.persist()
         recovery.now_ms = shared.now_ms
         leavers = [member.peer for member in shared.stored.leaving if shared.records[member.peer].has_joined]
+        if recovery.has_silent and any(peer.layer == CONNECTION_POINT for peer in recovery.replaced):
+            shared.machines.await_fences()  # from now, because each replacement has taken its slot before it joined
+        send_witnesses(shared)
         shared.out += recovery.connect(view, [*peers, *leavers])
 
     def answered(self, peer: Peer, message: Installed | Rebuilt) -> None:

@@ -46,6 +46,8 @@ class Recovery:
     """The slices to replace, each with the incarnation that died last in its slot."""
     writes: bool = False
     """Whether exit points write the matched output, which they must then reread to avoid writing duplicates."""
+    has_silent: bool = False
+    """Whether a replaced process was only silent, and so may still be running."""
     phase: RecoveryPhase = RecoveryPhase.STARTING
     view: View | None = None  # the new view, once all replacements have joined
     waiting: set[Peer] = field(default_factory=set)  # the slices whose reply this phase still needs

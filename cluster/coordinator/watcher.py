@@ -178,6 +178,6 @@ class SliceWatcher:
                 if machines.is_silent(node):
                     self._evictions.lost(machines.known[node])
             reason = f"no answer from {lost} for {machines.lost_ms}" if lost else f"no heartbeat for {shared.lost_ms}"
-            self._recoveries.replace(silent, f"{names} lost: {reason} ms")
+            self._recoveries.replace(silent, f"{names} lost: {reason} ms", are_silent=True)
         if shared.recovery is None:
             self._steps.watch()

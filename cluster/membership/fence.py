@@ -18,6 +18,9 @@ which no confirmation counts, and waits for the reply before it replaces the con
 
 Once `machine_lost_ms` has passed without a confirmation, the process may have been replaced, and only the store can
 reopen the fence. A confirmation counts from the time of its request, and only this process's clock is used.
+
+A machine that reaches the store but not the coordinator is replaced while its fence is open. After replacing a silent
+connection point, the coordinator therefore has the others confirm no subscription until that fence must be holding.
 """
 
 from __future__ import annotations
@@ -59,6 +62,7 @@ class Fence:
         """The time, the latest confirmation, and the store's latest. The process has just acquired its slot."""
         self._holding_since_ms: int | None = None  # None while the fence is open
         self._held: list[Instruction] = []
+        self._unfenced_until_ms = 0  # until when `PendingChanges.withheld` collects the matchers' confirmations
         self._is_closed = self._is_evicted = False
         self.answered_ms = 0
         """When the store's latest confirmation was requested. The asking thread sets this directly."""
@@ -72,6 +76,9 @@ class Fence:
             return [*self._tick(event), *self._pass_on(event)]
         if type(event) is Received and type(event.message) is Witnesses:
             self._witnesses = event.message.addresses
+            if event.message.unfenced_ms:
+                self._unfenced_until_ms = self._now_ms + event.message.unfenced_ms
+                self._parts.changes.withheld = self._parts.changes.withheld or []
             return []
         if type(event) is Received and type(event.message) is Evict and not self._is_evicted:
             self._is_evicted, self._holding_since_ms = True, self._now_ms
@@ -92,6 +99,9 @@ class Fence:
 
     def _tick(self, tick: Tick) -> list[Instruction]:
         self._now_ms = tick.now_ms
+        if (withheld := self._parts.changes.withheld) is not None and tick.now_ms >= self._unfenced_until_ms:
+            self._parts.changes.withheld = None
+            self._parts.subscription_intake.changed(withheld)  # its output leaves with that of the tick
         # In an overloaded process, the call of `confirm` can wait for seconds behind other work.
         out = self.confirm(self.answered_ms, tick.now_ms, by_store=True)
         if self._is_closed or self._is_confirmed():

@@ -144,6 +144,8 @@ class Witnesses(Message, frozen=True, array_like=True, tag=67, gc=False):
 
     addresses: list[tuple[str, int]]
     """The IP address and raylet port of each machine on which a replacement could run."""
+    unfenced_ms: int = 0
+    """For how much longer a replaced connection point may acknowledge publications (`membership/fence.py`)."""
 
 
 class Evict(Message, frozen=True, array_like=True, tag=121, gc=False):

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.sim.machines import cuts
-from tests.sim.machines.mutants import CUT_MUTANTS, MUTANTS
-from tests.sim.machines.scenario import play
+from tests.sim.machines.mutants import CUT_MUTANTS, MUTANTS, SURVIVOR_MUTANTS
+from tests.sim.machines.scenario import Survivor, play
 
 KNOWN = {
     "no-slot-fence": (0, "safety"),
@@ -47,6 +47,19 @@ def test_the_mutant_is_found(name):
     first, failure = KNOWN[name]
     with MUTANTS[name]():
         assert any(failure in (play(seed).failure or "") for seed in (first, *range(200)))
+
+
+@pytest.mark.full(after=1)
+@pytest.mark.parametrize("seed", range(4))
+def test_a_new_subscription_misses_nothing_that_a_replaced_machine_acknowledges(seed):
+    assert play(seed, Survivor).failure is None
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", SURVIVOR_MUTANTS)
+def test_a_subscription_that_is_confirmed_too_early_is_found(name):
+    with SURVIVOR_MUTANTS[name]():
+        assert any("acknowledged and lost" in (play(seed, Survivor).failure or "") for seed in range(50))
 
 
 @pytest.mark.full(after=3)

@@ -141,6 +141,8 @@ class PendingChanges:
         """For each subscription, the numbers of its in-flight changes, ascending."""
         self._confirmed_early: set[int] = set()
         """Changes confirmed ahead of an older change of the same subscription. They wait, to keep replies in order."""
+        self.withheld: list[int] | None = None
+        """The confirmations of new filters that do not count yet (`membership/fence.py`); None while all count."""
         self._bytes = 0  # the size of all changes in flight, including the gated ones
         self._gated: dict[int, int] = {}
         """The size of each change that waits at the output gate (`state/output_gate.py`), by change number."""
@@ -235,6 +237,9 @@ class PendingChanges:
             change = self.in_flight.get(number)
             if change is None:
                 continue  # duplicate confirmation of a change that a recovery resent
+            if self.withheld is not None and change.message.normal_form is not None:
+                self.withheld.append(number)
+                continue
             self._confirmed_early.add(number)
             order = self._by_subscription[change.message.subscription]
             while order and order[0] in self._confirmed_early:

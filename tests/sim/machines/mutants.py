@@ -26,6 +26,8 @@ MUTANTS = {
     "acknowledged-before-commit": lambda: patch.object(RunTokens, "hold_until_stored", lambda *_: None),
     "no-self-fencing": lambda: patch.object(Fence, "_is_confirmed", lambda _: True),
 }
+SURVIVOR_MUTANTS = {"subscribed-at-once": lambda: patch.object(Machines, "await_fences", lambda _: None)}
+"""For `scenario.Survivor` to find."""
 
 
 def without(*kinds):

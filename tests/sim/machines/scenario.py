@@ -12,11 +12,12 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
-from itertools import pairwise
+from itertools import pairwise, permutations
 
 import msgspec
 
 from cluster.config import ClientPort, Config, Layers, OutputSettings, RaySettings, StoreSettings
+from cluster.health.paths import STORE
 from cluster.messages import CONNECTION_POINT, OPERATOR, OperatorRequest, Peer, Received
 from tests.sim.client import require
 from tests.sim.combined import scenario
@@ -35,10 +36,10 @@ class Run:
     first = None  # the machine of the first coordinator, or None for any
     needs_output = False
 
-    def __init__(self, seed, trace):
+    def __init__(self, seed, trace, *, spreads=True):
         self.rng = rng = random.Random(seed)
         self._loop, self._trace = asyncio.get_running_loop(), trace
-        self._spreads = rng.random() < 0.7  # a packed cluster has its whole view on one machine
+        self._spreads = rng.random() < 0.7 and spreads  # a packed cluster has its whole view on one machine
         self._has_workers = seed % 4 == 3
         self.config = Config(
             layers=Layers(
@@ -218,5 +219,31 @@ class Run:
             require(not lost, f"safety: the output lacks {lost} of {one.publisher.topic}")
 
 
-def play(seed):
-    return scenario.play(seed, Run)
+class Survivor(Run):
+    """A machine with every layer reaches only the store, whose answers end just before the machine is replaced."""
+
+    first = "a"
+
+    def __init__(self, seed, trace):
+        super().__init__(seed, trace, spreads=False)
+
+    async def _faults(self):
+        site = self.site
+        machine = site.ready()[0].machine
+        others = [one for one in site.machines.values() if one is not machine]
+        site.hand_over()
+        await self.until(lambda: site.leader.machine in others and self._is_whole(), lambda: "no standby takes over")
+        unread = self._publish(Publisher(self, "unread", lambda process: process.machine is machine))
+        await self.until(lambda: unread.acknowledged, lambda: "a new publisher is not served")
+        site.net.drops = {path for one in others for path in permutations((machine.name, one.name))}
+        await self.until(lambda: site.kills, lambda: "nothing is replaced")
+        site.net.drops.add((machine.name, STORE))
+        await self.until(lambda: any(one.machine in others for one in site.ready()), lambda: "no replacement serves")
+        self._receive(Reader(self, "late", unread), lambda process: process.machine in others)
+        await asyncio.sleep(PAUSE_S)
+        site.net.drops = set()
+        await self.until(self._is_whole, lambda: f"return: the cluster is not whole again: {site.running}")
+
+
+def play(seed, kind=Run):
+    return scenario.play(seed, kind)

@@ -1,6 +1,7 @@
 """The coordinator on several machines: placement, silent machines, spares and rebalancing."""
 
 from collections import Counter
+from itertools import takewhile
 
 import pytest
 
@@ -12,6 +13,7 @@ from cluster.messages import (
     MATCHER,
     Kill,
     Peer,
+    Recover,
     Send,
     Spawn,
     SpawnFailed,
@@ -220,6 +222,20 @@ def test_connection_points_do_not_wait_for_a_silent_machine_when_the_store_is_aw
     site.run_ms(3000)
     lists = {one.peer: one.message.addresses for one in site.taken(Send) if isinstance(one.message, Witnesses)}
     assert list(lists.values()) == [[("ip-a", 1), ("ip-c", 1)]] * 2
+
+
+@pytest.mark.parametrize("is_silent", [True, False])
+def test_subscriptions_wait_for_the_fence_only_of_a_connection_point_that_may_still_run(is_silent):
+    site = Site()
+    if is_silent:
+        site.cut.add("b")
+        site.pass_ms(2550)
+    else:
+        site.die(CP0)
+    site.settle()
+    sent = [one.message for one in site.taken(Send) if one.peer == CP0]
+    before = takewhile(lambda one: not isinstance(one, Recover), sent)
+    assert max(getattr(one, "unfenced_ms", 0) for one in (None, *before)) == 1500 * is_silent
 
 
 def test_a_successor_replaces_the_slices_on_its_predecessors_machine_after_a_short_wait():
