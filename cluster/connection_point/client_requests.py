@@ -39,6 +39,9 @@ class ClientRequests:
         another connection point, because its subscriptions must not change then.
         """
         parts = self._parts
+        is_change = isinstance(frame, (frames.Subscribe, frames.Unsubscribe, frames.SetContext))
+        if is_change and self._intake.unstored.precedes(connection):
+            return True
         if isinstance(frame, (frames.Subscribe, frames.Unsubscribe)):
             session = connection.session
             # Only durable sessions are copied to another connection point, and the copy would miss this change.

@@ -222,7 +222,7 @@ UNGATED: frozenset[type] = frozenset({
     # Queues, rule state and watermarks change with every delivery. The publication's acknowledgement and the
     # notification wait for them. A request that changes such state calls `close_gate`.
     SaveSession, SaveDeliveries, Append, Discard, DiscardAside, SaveRule, SaveMarks, SaveWatermarks, DeadLetter,
-    # The publisher's acknowledgement waits for these. Live delivery does not, so that it continues on a full disk.
+    # The publisher's acknowledgement waits for these. Live delivery does too, but not on a full disk.
     SaveRetained, RemoveRetained, SaveWithdrawal,
     # Undoing these restores a record that is no longer needed, or delays a timer.
     ForgetMarks, RemovePublisher, RemoveWithdrawal, SaveListening,

@@ -320,7 +320,8 @@ class PeerMessages:
     def report_closed(self) -> None:
         """Let the cluster stop, once the wills and QoS 2 messages in flight are acknowledged, or cannot be."""
         parts = self._parts
-        is_busy = parts.publication_intake.outcomes.awaited or parts.wills.is_publishing
+        intake = parts.publication_intake
+        is_busy = intake.outcomes.awaited or intake.unstored.held or parts.wills.is_publishing
         if not is_busy or self._membership.recovering or parts.journal.waits_for:
             self.is_closing = False
             self._out.append(Send(COORDINATOR_PEER, ClientsClosed()))

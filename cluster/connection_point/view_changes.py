@@ -80,8 +80,9 @@ class ViewChanges:
 
     def _rebind(self, view: View) -> None:
         """Route each session's traffic through the access point that this cluster view assigns to it."""
-        for session in self._table.sessions.values():
-            session.access_point = Peer(ACCESS_POINT, access_point_of(view, session.key))
+        held = (session for session, *_ in self._parts.publication_intake.unstored.held)  # it may have ended
+        for session in (*self._table.sessions.values(), *held):
+            session.access_point = Peer(ACCESS_POINT, access_point_of(view, session.routing_key or session.key))
 
     def _view_changed(self) -> None:
         """Notify the parts that depend on the current or the next cluster membership view."""
@@ -106,6 +107,7 @@ class ViewChanges:
                 session.arrival.is_doubtful = True
         parts.watermarks.recover()
         parts.forwarder.discard()
+        parts.publication_intake.unstored.discard()
         parts.changes.abandon_replay()
         parts.matcher_barrier.former = None
         parts.view_barrier.recover()

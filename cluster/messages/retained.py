@@ -32,8 +32,6 @@ class RetainedPublication(msgspec.Struct, frozen=True, array_like=True, gc=False
     """Whether the publisher can no longer retransmit this publication, which then needs no deduplication."""
     older: list[int] = []
     """The sequences of the publisher's earlier values for the key that may still arrive live."""
-    is_storing: bool = False
-    """Whether it may be settled without being on disk, so that a crash would make its publisher retransmit it."""
 
 
 class FindRetained(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=1, gc=False):

@@ -95,16 +95,14 @@ SHOWN_BY = {
         (SDK_CASES, "a_subscription_with_since_repeats_the_publishers_that_it_has_forgotten"),
     ],
     "A crash interrupts a message that is not yet acknowledged to its publisher": [
-        (CASES, "a_subscription_that_is_opened_before_the_retransmission_misses_it"),
         (CASES, "a_crash_just_after_a_will_repeats_it_to_a_clean_session_that_returns"),
         (CASES, "the_next_clean_session_gets_an_unacknowledged_message_again"),
         (CASES, "a_shared_subscription_gets_an_unacknowledged_message_twice"),
-        (CASES, "a_crash_undoes_a_retained_value_that_was_seen_but_not_acknowledged"),
+        (CASES, "a_crash_undoes_a_retained_value_that_could_not_wait_for_the_disk"),
         ("unit/mqtt/test_login_order", "a_restored_will_does_not_follow_a_clean_start"),
     ],
     "A new subscription is not yet known everywhere": [
-        (CASES, "a_subscription_can_have_a_gap_before_its_suback_while_the_matchers_switch"),
-        ("unit/membership/test_fence", "it_acknowledges_for_a_limited_time_after_its_last_confirmation"),
+        ("unit/membership/test_fence", "either_the_store_or_the_machines_keep_it_open"),
         ("integration/actors/edge/test_health", "a_sink_that_cannot_subscribe_is_given_up_and_reported"),
         ("unit/connection_point/test_sources", "awake_waits_for_a_sleeping_source_that_was_cut_off_until_it_returns"),
         ("unit/uplink/test_machine", "a_reading_is_withheld_until_the_uplink_learns_of_the_subscription"),
@@ -135,6 +133,10 @@ def test_the_table_refers_to_listed_exceptions():
     numbers = {int(number) for number in re.findall(r"\((\d+)\)", PAGE.partition("\n## ")[0])}
     assert numbers
     assert numbers <= set(LISTED.values())
+
+
+def test_each_exception_has_a_row_with_its_causes():
+    assert [int(number) for number in re.findall(r"^\| (\d+) \|", PAGE, re.MULTILINE)] == list(LISTED.values())
 
 
 def test_each_excuse_of_the_explorer_is_a_listed_exception():

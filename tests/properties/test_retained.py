@@ -56,7 +56,6 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
     store = RetainedStore(settings, disk._write)
     model: dict[EntryId, tuple[int | None, dict[str, Any]]] = {}
     withdrawn: set[EntryId] = set()
-    saved: set[EntryId] = set()
     now_ms = 1_000
     for _ in range(300):
         key, attributes = draw(rng)
@@ -70,7 +69,6 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
                 fresh = key not in store and key not in withdrawn
                 if way == "take":
                     store.adopt(key, kept)
-                    saved.add(key)
                 else:
                     assert (store.add(key, kept) is None) == (room or not fresh)
                 if fresh and (room or way == "take"):
@@ -98,13 +96,10 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
             case "settle":
                 settled = [one for one in model if one[:2] == key[:2] and one[2] <= key[2]]
                 assert store.settle(key[0], key[1], 1, key[2]) == bool(settled)
-                saved.update(settled)
             case "crash":
                 store = RetainedStore(settings, disk._write)
                 store.restore(disk.read(), 1000 * now_ms, now_ms)
-                model = {
-                    one: held for one, held in model.items() if one in saved and (held[0] is None or held[0] > now_ms)
-                }
+                model = {one: held for one, held in model.items() if held[0] is None or held[0] > now_ms}
             case "ask":
                 text = rng.choice(FILTERS)
                 found: list[EntryId] = []
@@ -117,8 +112,7 @@ def test_the_store_equals_a_dict_and_answers_as_a_scan_does(seed: int) -> None:
                 valid = [one for one, (expires_ms, _) in model.items() if expires_ms is None or expires_ms > now_ms]
                 assert found == sorted(one for one in valid if parse(text).matches(model[one][1]))
         assert len(store) == len(model)
-        saved &= set(model)
-        assert {(one.publisher, one.instance, one.sequence) for one in disk.read().retained} == saved
+        assert {(one.publisher, one.instance, one.sequence) for one in disk.read().retained} == set(model)
         check_retained_store(store)
     store.expire(now_ms + 100)
     assert all(expires_ms is None for expires_ms, _ in model.values()) or len(store) < len(model)

@@ -31,10 +31,7 @@ def versions_not_asked(replace: Replace) -> None:
 
 @mutant("a publication is acknowledged before older ones are replaced", seeds=140, scenario="keys")
 def acknowledged_before_replaced(replace: Replace) -> None:
-    def when(self: Replacing, number: int, action: Callable[[], None]) -> None:
-        action()
-
-    replace(Replacing, "when", when)
+    replace(Replacing, "is_complete", lambda *_: True)
 
 
 @mutant(

@@ -130,6 +130,7 @@ class DetachedPublishers:
             access_point=self._membership.access_point(routing_key),
             outbox=self._sessions.outbox(1),
             permission=permission,
+            routing_key=routing_key,
             publications=ClientPublications(key, is_mqtt=True, home=home, granted_window=len(frame.lengths) // 4),
         )
         self._intake.register(number, session)

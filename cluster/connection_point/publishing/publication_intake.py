@@ -1,8 +1,8 @@
 """Accepts a client's publications, forwards them in order to its access point, and acknowledges them.
 
 Publications are forwarded without being decoded, buffered until they are acknowledged, and resent after a recovery. The
-client's window bounds its buffer, and a pool bounds the total. A publication with `valid_for` is acknowledged once it
-is both matched and on disk. A *run* is the header of consecutive publications that travel together. A sequence is
+client's window bounds its buffer, and a pool bounds the total. A publication with `valid_for` is on disk before it
+is forwarded (`unstored.py`). A *run* is the header of consecutive publications that travel together. A sequence is
 *acknowledged* by an exit point, then *reported* to the client, and *settled* once the client will not resend it.
 
 A split message (`wire/split.py`) arrives as one publication, and is forwarded as one run of its readings. It needs
@@ -34,6 +34,7 @@ from cluster.connection_point.journal import Journal
 from cluster.connection_point.publishing.originals import split_message_of
 from cluster.connection_point.publishing.outcomes import OutcomeCounters
 from cluster.connection_point.publishing.publisher_credit import PublisherCredit
+from cluster.connection_point.publishing.unstored import UnstoredPublications
 from cluster.connection_point.queue.recent import Recent
 from cluster.connection_point.retained.in_flight import RecentValues
 from cluster.connection_point.retained.replacing import Permits
@@ -115,6 +116,7 @@ class PublicationIntake:
         self._recoveries = 0
         """How many recoveries have resent the unacknowledged publications."""
         self._retained = retained
+        self.unstored = UnstoredPublications(clock, journal, retained.replacing, forwarder)
         self.credit = PublisherCredit(config, clock, membership, table, counters)
         self.outcomes = OutcomeCounters(self._counters)
         self.acknowledged_us: deque[int] = deque(maxlen=TIMED_MAX)
@@ -236,7 +238,10 @@ class PublicationIntake:
             )
         elif frame.valid_for_ms:
             self._retain(session, frame, columns.cut(payload, columns.unpack(columns.UINT32, lengths)), now_us)
-        self._forwarder.publish(session.access_point, taken)
+        if publications.awaited_batch or publications.awaited_claim or self.unstored.held:
+            self.unstored.forward(session, taken)
+        else:
+            self._forwarder.publish(session.access_point, taken)
         if self.credit.time(session, publications.unacknowledged[0][0], is_acknowledged=False):
             self._report(session, [], [])
 
@@ -297,7 +302,10 @@ class PublicationIntake:
         self._counters["accepted"] += 1
         self._counters["mqtt_messages"] += 1
         session.traffic.published += 1
-        self._forwarder.publish(session.access_point, taken)
+        if self.unstored.held:  # one may be from this client's previous connection
+            self.unstored.forward(session, taken)
+        else:
+            self._forwarder.publish(session.access_point, taken)
 
     def _authorized(self, session: Session, first: int, lengths: bytes, payload: bytes) -> tuple[bytes, bytes]:
         """Return the lengths and payload of publications after applying the user's role to them."""
@@ -376,6 +384,7 @@ class PublicationIntake:
             connection=session.connection,
         )
         publications.not_kept += not_kept
+        publications.awaited_batch = self._awaited_batch = self._retained.last_batch
         self._counters["refused_valid"] += len(not_kept) if permission.user else 0
         if keys:
             publications.awaited_claim = self._awaited_claim = self._retained.replacing.last
@@ -413,6 +422,8 @@ class PublicationIntake:
             self._retained.unpublish_key(NO_CONNECTION, 0, key, lambda one: permits(one) and _may_own(session, one))
         is_mqtt = session.publications.is_mqtt
         self._retained.unpublish_key(connection, request, scoped_key, permits, is_mqtt=is_mqtt, by=session.client_id)
+        if is_mqtt:  # the empty message follows
+            session.publications.awaited_claim = self._awaited_claim = self._retained.replacing.last
 
     def acknowledge(self, message: Acknowledge) -> None:
         """Process an exit point's acknowledgements of publications.
@@ -607,7 +618,7 @@ class PublicationIntake:
                 run, *_ = taken
                 if session.publications.kept_any:
                     self._delay_retained_searches(session, run.first_sequence, run.count)
-                self._forwarder.publish(access_point, taken)
+                self.unstored.forward(session, taken)
                 counts[access_point] = counts.get(access_point, 0) + run.count
                 self._counters["sent_again"] += run.count
                 if counts[access_point] >= self._flow.batch_publications:

@@ -201,10 +201,13 @@ class Replacing:
             claim.versions = {key: version for key, _, version in batch}
             self._observe_version(max(claim.versions.values()))
 
+    def is_complete(self, number: int) -> bool:
+        """Return whether all claims up to this number are complete."""
+        return not self._claims or number < next(iter(self._claims))
+
     def when(self, number: int, action: Callable[[], None]) -> None:
         """Call the action when all claims up to this number are complete, unless a recovery begins first."""
-        first = next(iter(self._claims), None)
-        if first is None or number < first:
+        if self.is_complete(number):
             action()
         else:
             self._callbacks.setdefault(number, []).append(action)

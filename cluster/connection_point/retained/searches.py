@@ -12,7 +12,7 @@ import msgspec
 
 from cluster.conditions.asking import leaves_filter
 from cluster.connection_point.retained.in_flight import InFlight
-from cluster.connection_point.retained.initial import Initial, Origin
+from cluster.connection_point.retained.initial import Initial
 from cluster.connection_point.retained.peers import RetainedPeers
 from cluster.connection_point.retained.replacing import Replacing
 from cluster.connection_point.retained.search import RetainedSearch
@@ -51,7 +51,6 @@ class Searches:
         self._in_flight = in_flight
         self.now_ms = 0
         self.severities: dict[str, str] = {}  # of the named conditions, by publisher
-        self.storing: dict[Origin, int] = {}  # the journal batch that each publisher's settled messages wait for
         self._queries: dict[int, tuple[Asker, Initial, int]] = {}  # by request id; the int is the peer's slot
         self._asking: dict[Asker, Initial] = {}  # the local subscriptions whose search has started
         self._running: dict[tuple[int, int], RetainedSearch] = {}  # by (requester's slot, request id)
@@ -175,7 +174,7 @@ class Searches:
         # The requester cannot apply this test, because it may not yet know the severity of a new start.
         severities = self.severities
         return [
-            msgspec.structs.replace(one, is_storing=True) if (one.publisher, one.instance) in self.storing else one
+            one
             for one in search.found
             if one.publisher not in severities or not leaves_filter(search.form, one.payload, severities[one.publisher])
         ]

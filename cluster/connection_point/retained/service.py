@@ -82,7 +82,7 @@ class RetainedService:
         self._settings = config.valid
         self._limits = config.client_limits
         self._journal = journal
-        self._last_batch = 0
+        self.last_batch = 0
         """The journal batch that contains the store's latest write."""
         self.store = RetainedStore(config.valid, self._write)
         self.replacing = Replacing(
@@ -117,13 +117,13 @@ class RetainedService:
         self._journal.write(write)
         if self.store.unnoted:
             self._journal.changed(self.store)
-        self._last_batch = self._journal.present
+        self.last_batch = self._journal.present
 
     def _is_written(self) -> bool:
-        return self._journal.has(self._last_batch)
+        return self._journal.has(self.last_batch)
 
     def _when_written(self, action: Callable[[], None]) -> None:
-        self._journal.when(self._last_batch, action)
+        self._journal.when(self.last_batch, action)
 
     def when(self, batch: int, claim: int, action: Callable[[], None]) -> None:
         """Run a callback once earlier disk writes and replacements of retained messages have finished.
@@ -243,10 +243,7 @@ class RetainedService:
         """
         for sequence in rejected:
             self.store.remove((publisher, instance, sequence))
-        if not self.store.settle(publisher, instance, first, last):
-            return 0
-        self.searches.storing[publisher, instance] = self._last_batch
-        return self._last_batch
+        return self.last_batch if self.store.settle(publisher, instance, first, last) else 0
 
     # Peers --------------------------------------------------------------------------------------------------------
 
@@ -277,7 +274,7 @@ class RetainedService:
         self.handover.restart()
 
     def _send_when_written(self, slot: int, content: AboutRetained) -> None:
-        self._journal.when(self._last_batch, partial(self._peers.send_all, [slot], content))
+        self._journal.when(self.last_batch, partial(self._peers.send_all, [slot], content))
 
     # Unpublishing -------------------------------------------------------------------------------------------------
 
@@ -410,8 +407,6 @@ class RetainedService:
         self.now_ms = self.searches.now_ms = self.handover.now_ms = now_ms
         self.counters["valid_expired"] += self.store.expire(now_ms)
         self.in_flight.tick(now_ms)
-        if storing := self.searches.storing:
-            self.searches.storing = {origin: batch for origin, batch in storing.items() if not self._journal.has(batch)}
         if self._peers.is_silent:
             return
         self.replacing.tick(now_ms)

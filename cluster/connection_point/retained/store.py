@@ -7,8 +7,8 @@ keeps no cursor between pages.
 A withdrawal can overtake a copy of the publication that is being retransmitted or handed over. The store therefore
 keeps tombstones for recent withdrawals, and ignores the publications that they name.
 
-A publication is written to the journal when it is settled, and acknowledged once it is on disk. Until then its
-publisher retransmits it after a crash. Handovers and withdrawals are also persisted before they are acknowledged.
+A publication is written to the journal before it is forwarded, and again when it is settled. It is acknowledged once
+that is on disk. Handovers and withdrawals are also persisted before they are acknowledged.
 
 A publication with a replacing key is *undecided* until it has a version (`replacing.py`). A search blocks at an
 undecided publication, because that publication may yet be dropped.
@@ -188,6 +188,7 @@ class RetainedStore:
             reason = reason or usage.byte_shortage(settings, sharer, entry.size, limit_factor)
         if reason is None:
             self._put(entry_id, entry)
+            self._save(entry_id, entry)
         else:
             self.refused += 1
         return reason
@@ -443,8 +444,8 @@ class RetainedStore:
             if entry.older:
                 entry.older = ()
                 self._remove_note(entry_id)
-            if entry.key and not entry.settled:
-                entry.saved = False  # the record written when it was decided must be updated
+            if not entry.settled:
+                entry.saved = False  # its record must be updated
             entry.settled = True
             self._save(entry_id, entry)
         return is_any_stored

@@ -331,6 +331,7 @@ class Session:
     residence: Residence = field(init=False)  # that of `queue`
     durable: DurableSession | None = field(default=None, init=False)
     permission: Permission = EVERYTHING_ALLOWED
+    routing_key: int | None = None  # of a temporary session, the key that selects its access point instead
     guest: GuestLogin | None = None
     guard: Guard | None = None
     """Filters out notifications that a changed permission no longer allows."""

@@ -174,7 +174,7 @@ class Subscriber(MqttClient, Session):
         if message.readings and len(parts) == 1 and not account.is_group:
             text = f"split: {self.name} gets a reading of #{message.number}"
             is_due = all(account.may_get(message, part) for part in range(len(message.readings)))
-            # The manual lets a subscription miss readings that were retransmitted after a crash, if it is newer.
+            # A subscription is not owed what was first sent before it began, but may match a retransmission.
             may_be_partial = self.run.crashes and message.sent < account.since and not packet.retain
             require(may_be_partial or not is_due, f"{text} in place of the original")
             require(account.only_part in (None, parts[0]), f"{text} that it has not asked for")

@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
+from operator import itemgetter
 
 import pytest
+from msgspec.structs import replace
 
 from cluster.config import Durable, Transitions, config_from
 from cluster.connection_point import parts
+from cluster.connection_point.publishing import unstored
 from cluster.connection_point.queue import silent_publishers
 from cluster.exit_point import machine as exit_point
 from cluster.messages import (
     ACCESS_POINT,
     CONNECTION_POINT,
+    DISK_FULL,
     EXIT_POINT,
     MATCHER,
     Acknowledge,
     Commit,
     Peer,
     Publications,
+    Relay,
+    WritesWait,
 )
 from cluster.mqtt import receipts
 from cluster.mqtt.packets import (
@@ -315,7 +321,7 @@ def test_a_late_retransmission_is_repeated_to_a_session_that_has_moved(away_s, e
     assert move_and_retransmit_late(site) == expected
 
 
-def test_a_subscription_that_is_opened_before_the_retransmission_misses_it():
+def test_a_subscription_is_not_owed_the_retransmission_of_an_earlier_live_message():
     site = HoldingSite()
     early = site.device("early", "t")
     interrupt_a_publication(site)
@@ -348,20 +354,122 @@ def test_a_shared_subscription_gets_an_unacknowledged_message_twice():
     assert (sorted(copies), max(copies.values())) == (list(range(1, 11)), 2)
 
 
-def test_a_crash_undoes_a_retained_value_that_was_seen_but_not_acknowledged():
+def retained(number, payload=None):
+    return PublishPacket("t", b"%d" % number if payload is None else payload, 2, retain=True, packet_id=number)
+
+
+def stall_disks(site):
+    site.assembly.unsynced = list
+
+
+@pytest.mark.parametrize("payload", [b"2", b""], ids=["replaced", "deleted"])
+def test_a_crash_undoes_no_retained_value_that_was_seen(payload):
     site = HoldingSite()
     screen, sensor = site.device("screen", "t"), site.device("sensor", slot=1)
     sensor.say(message(1, retain=True))
-    site.assembly.unsynced = list
+    stall_disks(site)
+    sensor.say(retained(2, payload))
+    del site.assembly.unsynced
+    site.assembly.session_disks[SECOND].crash()
+    site.crash_second()
+    assert screen.messages() == site.device("late", "t").messages() == [("t", "1")]
+
+
+@pytest.mark.parametrize("is_full", [False, True], ids=["slow", "full"])
+def test_a_crash_undoes_a_retained_value_that_could_not_wait_for_the_disk(is_full):
+    site = HoldingSite()
+    screen, sensor = site.device("screen", "t"), site.device("sensor", slot=1)
+    sensor.say(message(1, retain=True))
+    stall_disks(site)
     sensor.say(message(2, retain=True))
-    assert numbers(screen) == [1, 2]
+    assert numbers(screen) == [1]
+    if is_full:
+        site.assembly.feed(SECOND, WritesWait(DISK_FULL))
+    site.wait(0 if is_full else unstored.HOLD_MS / 1000)
+    assert numbers(screen) == [2]
     assert [one.packet_id for one in sensor.came if isinstance(one, PubackPacket)] == [1]
     del site.assembly.unsynced
+    site.assembly.session_disks[SECOND].crash()
     site.crash_second()
     assert numbers(site.device("late", "t")) == [1]
 
 
-def test_a_subscription_can_have_a_gap_before_its_suback_while_the_matchers_switch():
+def test_a_retained_message_that_could_not_wait_for_a_peer_is_not_acknowledged():
+    site = HoldingSite()
+    screen, sensor = site.device("screen", "t"), site.device("sensor", slot=1)
+    site.holds = lambda sender, _, one: sender == FIRST and isinstance(one, Relay)  # the replies about the key
+    sensor.say(message(1, retain=True))
+    site.wait(2 * unstored.HOLD_MS / 1000)
+    assert numbers(screen) == [1]
+    assert not any(isinstance(one, PubackPacket) for one in sensor.came)
+
+
+def test_a_subscription_that_is_opened_before_the_retransmission_gets_a_retained_message():
+    site = HoldingSite()
+    early, sensor = site.device("early", "t"), site.device("sensor", slot=1, **PERSISTENT)
+    site.hold_output_to(SECOND)
+    disk = site.assembly.session_disks[SECOND]
+    sensor._send(retained(1))
+    while not numbers(early):
+        site.step()
+    disk.crash()
+    site.crash_second()
+    late = site.device("late", "t")
+    site.device("sensor", slot=-1, **PERSISTENT).say(replace(retained(1), duplicate=True))
+    site.wait(1)
+    assert (numbers(early), numbers(late)) == ([], [1])
+
+
+def test_only_its_publishers_later_messages_wait_behind_an_unstored_retained_one():
+    site = HoldingSite()
+    screen, other = site.device("screen", "t"), site.device("other")
+    sensor = site.device("sensor", will=Will("t", b"4", 0, False))
+    site.wait(1)
+    stall_disks(site)
+    sensor.say(message(2, 0, retain=True), message(3, 0))
+    sensor.drop()
+    other.say(message(1))
+    assert numbers(screen) == [1]
+    del site.assembly.unsynced
+    site.wait(1)
+    assert numbers(screen) == [2, 3, 4]
+
+
+def test_a_subscription_does_not_overtake_an_unstored_retained_message():
+    site = HoldingSite()
+    screen, sensor = site.device("screen"), site.device("sensor")
+    stall_disks(site)
+    sensor.say(message(1, 0, retain=True), message(2, 0))
+    screen.say(SubscribePacket(1, (TopicRequest("t"),)))
+    assert not any(isinstance(one, SubackPacket) for one in screen.came)
+    del site.assembly.unsynced
+    site.wait(0)
+    assert [(one.payload, one.retain) for one in screen.came if isinstance(one, PublishPacket)] == [(b"1", True)]
+
+
+@pytest.mark.parametrize("access_points", [1, 5])
+def test_unstored_retained_messages_follow_a_change_of_the_access_points(monkeypatch, access_points):
+    monkeypatch.setattr(unstored, "HOLD_MS", 60_000)
+    site = HoldingSite()
+    screen = site.device("screen", "#")
+    sensors = [site.device(f"s{at}", slot=1, will=Will(f"t{at}", b"2", 0, False)) for at in range(6)]
+    site.wait(1)
+    site.holds = lambda sender, _, one: sender == FIRST and isinstance(one, Relay)  # the replies about the keys
+    for at, sensor in enumerate(sensors):
+        sensor.say(PublishPacket(f"t{at}", b"1", retain=True))
+        sensor.drop()
+    held = site.assembly.roles[SECOND].machine.parts.publication_intake.unstored.held
+    site.scale(access_points=access_points)
+    site.wait(3)
+    assert held
+    assert (screen.messages(), len(site.assembly.coordinator._shared.current_view.access_points)) == ([], access_points)
+    site.holds = lambda *_: False
+    site.release(list(site.held))
+    site.wait(1)
+    assert sorted(screen.messages(), key=itemgetter(0)) == [(f"t{at}", one) for at in range(6) for one in "12"]
+
+
+def test_a_subscription_has_no_gap_after_its_suback_while_the_matchers_switch():
     site = HoldingSite(transitions=Transitions(strategy="all_at_once"))
     sensor, slow_lane = site.device("sensor"), (Peer(ACCESS_POINT, 1), Peer(MATCHER, 2))
     screens = [site.device(f"screen{number}", slot=1) for number in range(12)]

@@ -217,6 +217,8 @@ def test_what_was_given_is_remembered_until_it_cannot_come_live_any_more(durable
     bench = Bench()
     publisher = bench.login("publisher")
     bench.publish(publisher, 1, 2)  # in flight while the subscription is opened
+    bench.drain()
+    bench.sync()
     client = durable_client(bench) if durable else bench.login()
     subscribe_to_valid(bench, client)
     number = bench.session_number(client)

@@ -54,7 +54,8 @@ def test_a_retained_message_is_acknowledged_when_it_is_on_disk() -> None:
     client = bench.login()
     bench.publish(client, 1, 2)
     bench.drain()
-    assert bench.disk.waiting == 0, "what the matchers may still refuse is not written"
+    assert [one.settled for one in unsynced_writes(bench.disk)] == [False, False]
+    bench.sync()
     bench.acknowledge(bench.key(client), 2)
     bench.drain()
     one, two = unsynced_writes(bench.disk)
