@@ -410,6 +410,7 @@ class Wills:
             if has_returned:
                 self._counters["wills_outdated"] += 1
                 self._log.write_about("will dropped", client_id, "", "the client has logged in again")
+                will.may_have_copy = False  # a copy that has claimed the will must not count as settled
                 finish()
             else:
                 will.become(State.PUBLISHING)
