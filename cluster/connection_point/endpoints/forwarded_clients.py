@@ -25,6 +25,7 @@ from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.clients.connections import Connections
 from cluster.connection_point.clients.sweep import PASS_MS, Sweep
 from cluster.connection_point.endpoints.turns import Turns
+from cluster.connection_point.mqtt.wills import Wills
 from cluster.connection_point.state.clock import Clock
 from cluster.connection_point.state.endpoint import ClientEndpoint
 from cluster.connection_point.state.membership import Membership
@@ -69,13 +70,20 @@ class ForwardedClients:
     """Relays clients between the connection point with their socket and the one with their session."""
 
     def __init__(
-        self, clock: Clock, membership: Membership, channel: PeerChannel, connections: Connections, turns: Turns
+        self,
+        clock: Clock,
+        membership: Membership,
+        channel: PeerChannel,
+        connections: Connections,
+        turns: Turns,
+        wills: Wills,
     ) -> None:
         self.clock = clock
         self.membership = membership
         self.channel = channel
         self._connections = connections
         self._turns = turns
+        self._wills = wills
         self._last_number = -1  # never used, because HomeFound confirms a move with this number
         self._checked: View | None = None  # the view that `_check_view` has last handled
         self._is_serving = False
@@ -135,7 +143,8 @@ class ForwardedClients:
     def _disconnect_all(self, slot: int) -> None:
         self._early = [(sender, message) for sender, message in self._early if sender != slot]
         for key in [(sender, number) for sender, number in self.endpoints if sender == slot]:
-            self._turns.disconnected(self.endpoints.pop(key).connection)
+            self._wills.hold(connection := self.endpoints.pop(key).connection)  # its device is probably alive
+            self._turns.disconnected(connection)
 
     def incarnation(self, slot: int) -> int:
         """Return a connection point's process generation (incarnation), or 0 if it is not a cluster member."""

@@ -89,6 +89,18 @@ def test_a_crash_holds_the_wills(crash, session):
     assert notes(world) == []
 
 
+def test_the_crash_of_a_forwarder_holds_the_wills():
+    world = started(watcher := KeptClient("watcher", "state/#"))
+    for name in ("back", "away"):
+        device(world, name, "persistent").say(DisconnectPacket())
+        device(world, name, "persistent", slot=0)
+    world.crash(world.assembly.connection_points()[0])
+    world.wait(HOLD_S // 2)
+    device(world, "back", "persistent")
+    world.wait(2 * HOLD_S)
+    assert watcher.got == [("state/away", b"offline")]
+
+
 @each_session
 def test_wills_are_held_when_the_start_has_fewer_connection_points(session):
     world = started(watcher := KeptClient("watcher", "state/#"))
