@@ -47,6 +47,7 @@ class Connection(asyncio.Protocol):
                     f"{self._client.name} at {self.socket.peer} has {packet.reason!r}, {packet.session_present}"
                 )
                 self.is_in, self.is_resumed, self.refusal = not packet.reason, packet.session_present, packet.reason
+                self.entered = self._client.run.now
             else:
                 self._client.receive(self, packet)
         self.changed.set()
@@ -255,11 +256,12 @@ class Device(MqttClient):
                 continue  # it was disconnected to move, before it could leave
             is_calm = connection.is_processed and run.was_calm(connection.began)
             owed = [*connection.unanswered] if is_calm and not run.crashes else []
+            # A crash holds the wills that it restores, and the device's return then drops them.
+            following = [one for one in self.connections if one.is_in and one.began > connection.began]
+            may_be_held = following and run.faults.has_lost_point(connection.began, following[0].entered)
             if connection.said_goodbye:
                 unwanted += [connection.will] if is_calm and not run.crashes else []
-            elif run.crashes and (connection.socket in run.network.relocated or run.moves.has_held(connection.will)):
-                pass  # a crash can leave its will held, and its return then drops the will
-            elif connection.will and (is_calm or self.is_persistent):
+            elif connection.will and (not following or ((is_calm or self.is_persistent) and not may_be_held)):
                 owed.append(connection.will)
             for message in filter(self._ledger.is_allowed, owed):
                 self._ledger.answered(message, "accepted")

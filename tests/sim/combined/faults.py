@@ -9,11 +9,21 @@ from __future__ import annotations
 
 import asyncio
 from itertools import permutations
+from math import inf
 from typing import get_args
 
 from cluster.connection_point import journal
 from cluster.membership.member import DOWNSTREAM
-from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, EXIT_POINT, MATCHER, ClientClosed, Died
+from cluster.messages import (
+    CONNECTION_POINT,
+    COORDINATOR_PEER,
+    EXIT_POINT,
+    MATCHER,
+    ClientClosed,
+    Died,
+    Recover,
+    Resume,
+)
 from tests.sim.client import require
 from tests.support.cluster.crashes import restart_coordinator_of
 
@@ -55,7 +65,9 @@ class Faults:
             kinds |= workload.faults
         self.kinds = {name: fault for name, fault in kinds.items() if name in run.features}
         self._begun = run.features & {"moves"}
-        self.unwritten = []  # for each crash of a connection point, the period whose work may not be on its disk
+        self._points_lost = []  # when connection points have crashed
+        self._recoveries = []  # the beginning and end of each
+        self.network.on_instruction.append(self._note_recovery)
         self.network.fails_to_pass = self._fails_to_pass
         if "slow-disks" in run.features:
             self.network.on_store.append(self._write_slowly)
@@ -115,16 +127,27 @@ class Faults:
             lost = assembly.lose(peer) if hasattr(assembly, "lose") else [(peer, assembly.incarnations[peer])]
             run.has_cuts |= any(one.layer == CONNECTION_POINT for one, _ in lost)
             run.upheavals += [run.now for one, _ in lost if one.layer not in (MATCHER, EXIT_POINT)]
-            self.unwritten += [self._unwritten_period(one) for one, _ in lost if one.layer == CONNECTION_POINT]
+            self._points_lost += [run.now for one, _ in lost if one.layer == CONNECTION_POINT]
             for one, incarnation in lost:
                 if assembly.incarnations.get(one) == incarnation:  # the coordinator may have reacted to the first
                     self.network.crash(one)
                     self.network.feed(COORDINATOR_PEER, Died(one, incarnation, "crashed"))
 
-    def _unwritten_period(self, peer):
-        """Return the last second, or more if the disk was held up, which a fault does for at most three seconds."""
-        now = self.run.now
-        return now - (4 if self.network.stalled[peer] > now - 1 else 1), now
+    def _note_recovery(self, _, instruction):
+        kind = type(getattr(instruction, "message", None))
+        is_recovering = self._recoveries and self._recoveries[-1][1] == inf
+        if kind is Recover and not is_recovering:
+            self._recoveries.append([self.run.now, inf])
+        elif kind is Resume and self._recoveries:
+            self._recoveries[-1][1] = self.run.now
+
+    def has_interrupted(self, message):
+        """Return whether a message was waiting for its acknowledgement during a recovery, which retransmits it."""
+        return any(message.answered >= begin and message.sent <= end for begin, end in self._recoveries)
+
+    def has_lost_point(self, since, until):
+        """Return whether a connection point has crashed in this period."""
+        return any(since <= at <= until for at in self._points_lost)
 
     def restart_coordinator(self):
         self.run.has_outages = True

@@ -3,9 +3,9 @@
 * A connection gets each message once and in order, and its rule counts each once. Without a crash or a cut, that
   includes QoS 0. A cut is a crash of a connection point, a broken connection, or a socket that cannot be passed.
 * Without a cut, a plain TCP device is never disconnected, and a clean subscriber only by scaling.
-* A will is published at most once, unless a crash loses the deletion of its stored copy, and never for a connection
-  that is still open.
-* Without a cut, it is published if the device dies or stays away, and not if we disconnected it and it returns.
+* A durable session never gets a will twice without a mark, and never for a connection that is still open.
+* The will is published if the device stays away, and not if a move or a crash disconnected it and it returns. Without a
+  cut, it is also published if the device dies and returns.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from collections import Counter
 from math import inf
 
 from cluster.mqtt import packets
-from cluster.wire.mqtt_state import WILL_BIT
 from tests.sim.client import require
 from tests.sim.combined.devices import MqttClient
 from tests.sim.combined.messages import Message
@@ -59,16 +58,9 @@ class Fleet:
             self._replayed.add(number)
 
     async def _watch(self, subscription):
-        run, live_at = self.run, {}
         async for one in subscription:
-            run.note(f"the will {one.content} is published")
-            is_expected = not self.wills[one.content]
-            if not one.instance & WILL_BIT:
-                live_at.setdefault(one.content, run.now)
-            elif (at := live_at.pop(one.content, None)) is not None:
-                # A clean session's stored copy is a publication of its own, which is deleted after the live one's.
-                is_expected = any(since <= at <= until for since, until in run.faults.unwritten)
-            require(one.redelivered or is_expected, f"will: {one.content} is published twice")
+            self.run.note(f"the will {one.content} is published")
+            require(one.redelivered or not self.wills[one.content], f"will: {one.content} is published twice")
             self.wills[one.content] += 1
 
     def _missing(self):
@@ -187,16 +179,16 @@ class Member(MqttClient):
         entered = [one for one in self.connections if one.is_in]
         for one, following in zip(entered, [*entered[1:], None], strict=False):
             is_last = one is self.connections[-1]
-            if self.run.has_cuts:
-                # A crash loses the will of a clean session, and one that is not stored yet.
-                if is_last and not one.said_goodbye and all(at < one.began - 1 for at in self.run.upheavals):
-                    yield one.will.payload, True
+            if is_last and not one.said_goodbye:
+                yield one.will.payload, True
+            elif self.run.has_cuts:  # the broker cannot tell a broken connection from a dead device
+                is_ours = one not in self._quitted and one.socket.latency_s is not None
+                if is_ours and following and following.entered < one.ended + WILL_HOLD_S - 2:
+                    yield one.will.payload, False
             elif one in self._quitted and (self.is_plain or not one.socket.was_expelled):
                 # A recovery that waits for a full disk delays the will, which is dropped if the next CONNACK is first.
                 if one.said_goodbye or not (following and self.run.crashes and any(self.run.network.full.values())):
                     yield one.will.payload, not one.said_goodbye
-            elif is_last and not one.said_goodbye:
-                yield one.will.payload, True
             elif one not in self._quitted and following and following.began < one.ended + WILL_HOLD_S - 2:
                 yield one.will.payload, False
 
@@ -208,7 +200,7 @@ class Member(MqttClient):
             case packets.PubackPacket() | packets.PubrecPacket():
                 message = self._fleet.messages[packet.packet_id - 2]
                 require(not packet.reason and not message.outcome, f"noticed: {self.name} gets {packet}")
-                message.outcome = "accepted"
+                message.outcome, message.answered = "accepted", self.run.now
                 if message.qos == 2:
                     connection.send(packets.PubrelPacket(packet.packet_id))
             case packets.PubrelPacket():
@@ -225,7 +217,7 @@ class Member(MqttClient):
         message = self._fleet.messages[number := values["n"]]
         if self.topics == SHARED:
             self._fleet.shared[number] += 1
-        if message.sent > self.since and not (self.topics == SHARED and run.has_outages):
+        if message.sent > self.since and not (self.topics == SHARED and run.faults.has_interrupted(message)):
             require(number not in self.got, f"duplicate: {text} twice")
             is_in_order = self._last.get(message.stream, -1) < number or self.topics == SHARED
             require(is_in_order, f"order: {text} after {self._last.get(message.stream)}")

@@ -12,7 +12,6 @@ from itertools import permutations
 from cluster import messages as m
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.endpoints.mqtt_clients import MqttEndpoint
-from cluster.connection_point.migration.client_moves import ClientMoves
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, Peer
 from cluster.wire.frames import Bye
 from tests.sim.client import require
@@ -32,10 +31,6 @@ class Moves:
     def __init__(self, run):
         self.run, self.rng, self.network = run, run.rng, run.network
         self._pair, self._steps, self._target, self._began = (), set(), 0, -1
-        relocate = MqttEndpoint._relocate
-        run.patch(MqttEndpoint, "_relocate", lambda *given: (self._relocating(given[0]), relocate(*given)))
-        self._held_wills, restore = [], ClientMoves.restore
-        run.patch(ClientMoves, "restore", lambda sender: (self._restoring(sender), restore(sender)))
         flush, translate = MqttEndpoint.flush, MqttEndpoint._translate
         run.patch(MqttEndpoint, "flush", lambda endpoint: (self._check_end(endpoint), flush(endpoint)))
         run.patch(MqttEndpoint, "_translate", lambda *given: (self._check_end(*given), translate(*given)))
@@ -93,19 +88,6 @@ class Moves:
             require(
                 socket.is_closing() or socket.latency_s is None, f"liveness: {link.client_id} is cut off: {reasons}"
             )
-
-    def _relocating(self, endpoint):
-        """Record a connection whose socket is passed to its session, or whose session comes to its socket."""
-        self.network.relocated.add(self.network.sockets.get(endpoint.connection.number))
-
-    def _restoring(self, sender):
-        for one in (session.durable for session in sender._table.sessions.values()):
-            if one.residence.is_cut and one.mqtt is not None and one.mqtt.will is not None:
-                self._held_wills.append(one.mqtt.will.payload)
-
-    def has_held(self, will):
-        """Return whether a restarted connection point has found this will in a session that it was handing over."""
-        return will is not None and any(f"m{will.number}m".encode() in payload for payload in self._held_wills)
 
     def aim(self, *pair):
         self._pair, self._steps, self._target, self._began = pair, set(), self.rng.randint(1, STEPS), self.run.now

@@ -143,7 +143,6 @@ class Network:
         self.rng, self.loop = rng, asyncio.get_running_loop()
         self.sockets, self._count, self._is_due = {}, 0, False
         self.silenced = []
-        self.relocated = set()
         self.crashes_lose_all = False
         """Otherwise a random part of a crashed process's last messages and writes survives."""
         self.stalled = defaultdict(float)
@@ -250,7 +249,14 @@ class Network:
             self.suspended[peer].append(event)
         self.wake()
 
+    def land_writes(self, peer):
+        """Commit a random part of a dying process's queued batches, of which it learns nothing."""
+        disk, now = self.assembly.session_disks.get(peer), self.loop.time()
+        if disk and disk.waiting and not self.crashes_lose_all and max(self.stalled[peer], self.full[peer]) <= now:
+            disk.sync(self.rng.randint(0, disk.waiting))
+
     def crash(self, peer):
+        self.land_writes(peer)
         crash_peer(self.assembly, peer, lambda count: 0 if self.crashes_lose_all else self.rng.randint(0, count))
         self._cut_all(peer)
         self.wake()

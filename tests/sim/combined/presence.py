@@ -256,4 +256,4 @@ class Beacon(MqttClient):
             return None if self._renames and self.run.has_cuts else b"online"
         entered = [at for at, one in enumerate(self.connections) if one.is_in]
         has_will = not any(one.said_goodbye for one in self.connections[max(entered, default=0) :])
-        return b"offline" if has_will and not self.run.crashes else None  # a crash loses a clean session's will
+        return b"offline" if has_will else None

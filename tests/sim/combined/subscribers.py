@@ -78,7 +78,7 @@ class Subscriber(MqttClient, Session):
 
     def __init__(self, ledger, name, login, *, is_persistent=True, account=None):
         super().__init__(run := ledger.run, name, login, is_persistent=is_persistent)
-        self.is_plain = run.sometimes("plain", 0.7)
+        self._ledger, self.is_plain = ledger, run.sometimes("plain", 0.7)
         self.version = 5 if "expiry" in run.features else self.version
         self.account = account = account or Account(ledger, name, login)
         topics = "$share/work/" * account.is_group + "dev/#" + "?part == 1" * bool(account.only_part)
@@ -169,7 +169,9 @@ class Subscriber(MqttClient, Session):
         account = self.accounts[f"{COPY}dev/#"] if packet.topic.startswith(COPY) else self.account
         properties = packet.properties.user_property if self.version == 5 else None
         delivery = Delivery(packet.topic.removeprefix(COPY), packet.payload, properties, None, packet.retain)
-        is_once = (packet.qos != 1 or len(self.connections) == 1) and not (account.is_group and self.run.crashes)
+        is_resent = packet.qos == 1 and packet.duplicate and len(self.connections) > 1
+        is_interrupted = self.run.faults.has_interrupted(self._ledger.messages[number_in(packet.payload)])
+        is_once = not is_resent and not (account.is_group and is_interrupted)
         message, parts = account.take(delivery, connection.began, f"with QoS {packet.qos}" * is_once)
         if message.readings and len(parts) == 1 and not account.is_group:
             text = f"split: {self.name} gets a reading of #{message.number}"
