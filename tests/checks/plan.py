@@ -78,7 +78,7 @@ SIMULATORS = {
     "tests.differential": 200,
     "tests.properties.test_ways_in": 5,
     "tests.properties.test_alarms": 2,
-    **{f"{EXPLORER} --jobs 1 --operation {name}": 1 for name in OPERATIONS},
+    **{f"{EXPLORER} --jobs 1 --dense --operation {name}": 1 for name in OPERATIONS},
 }
 """Each simulator's command, with the number of seeds in a chunk."""
 AUTOSCALER_SCENARIOS = 3

@@ -1,6 +1,6 @@
 """Runs a selection of the explorer's schedules (`explorer/`), and checks that each pass finds its mutants.
 
-The explorer forks, so it runs as a command. `.ci/release` runs all schedules.
+The explorer forks, so it runs as a command. `.ci/release` runs its dense sample.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ import pytest
 
 from tests.sim.explorer.mutants import MUTANTS
 from tests.sim.explorer.operations import OPERATIONS
+from tests.sim.explorer.promises import PROMISES
 
 ROOT = Path(__file__).parents[2]
-SCALE_IN = "--operation connection-point-in"
+SCALE_IN = "--operation connection-point-in --setup stored"
+BALANCE = "--operation balance --setup stored"
 FOUND_BY = {
-    "window-stays-full": (f"{SCALE_IN} --clients slow-sdk --one-in 1000", "crash", "hole"),
-    "retained-come-again": (f"{SCALE_IN} --clients retained-sdk --one-in 1000", "crash", "duplicate"),
     "frozen-session-forgotten": (f"{SCALE_IN} --clients idle-persistent", "crash", "lost|liveness|hole"),
-    "receiver-sends-early": ("--operation balance --clients idle-clean --one-in 10", "crash", "duplicate"),
-    "cut-leaves-unstored": ("--operation balance --clients offline-durable", "held", "two homes"),
+    "receiver-sends-early": (f"{BALANCE} --clients idle-clean", "crash", "duplicate"),
+    "cut-leaves-unstored": (f"{BALANCE} --clients offline-durable", "held", "two homes"),
     "copy-survives-recovery": (f"{SCALE_IN} --clients idle-durable", "held", "lost|hole"),
     "successor-survives-recovery": (f"{SCALE_IN} --clients idle-sdk", "held", "lost|hole"),
     "retained-copy-follows": (f"{SCALE_IN} --clients joining-clean", "held", "duplicate"),
     "taker-deduplicates": (f"{SCALE_IN} --clients idle-clean", "held", "duplicate"),
 }
-"""For each mutant: the operation and the client that it harms, a pass that finds it, and the most frequent failure."""
+"""The mutants that a whole pass must find: the operation and the client, that pass, and the most frequent failure."""
 
 
 def explore(arguments):
@@ -47,12 +47,31 @@ def passes(arguments):
 
 
 def test_all_states_survive_a_scale_in():
-    assert passes("--operation connection-point-in --pass crash --one-in 100000") == 1
+    assert passes("--operation connection-point-in --setup defaults --pass crash --one-in 100000") == 1
+
+
+def test_each_line_and_row_of_the_guarantees_has_a_mutant():
+    page = re.sub(r"\[(.*?)\]\(.*?\)", r"\1", (ROOT / "docs/reference/guarantees.md").read_text("utf-8"))
+    rows = re.findall(r"^\| (.+?) \|", page.partition("\n## ")[0], re.MULTILINE)[1:]
+    delivery = page.partition("\n## Delivery\n")[2].partition("\n## ")[0]
+    lines = [re.match(r"\* \*\*(.+?)\.\*\*", line)[1] for line in delivery.splitlines() if line]
+    assert {title for title, proofs in PROMISES.items() if proofs} == {*rows, *lines, "Wills", "Rule results"}
+
+
+def test_each_mutant_has_a_test():
+    assert {one.mutant for proofs in PROMISES.values() for one in proofs} | FOUND_BY.keys() == MUTANTS.keys()
+
+
+def test_each_mutant_of_a_guarantee_fails_its_schedule_which_passes_without_it():
+    command = [sys.executable, "-m", "tests.sim.explorer.promises"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.stdout.count(": found\n") == sum(map(len, PROMISES.values()))
 
 
 @pytest.mark.full
 def test_all_states_survive_each_operation_and_a_sample_of_crashes():
-    assert passes("--pass crash --one-in 400") > len(OPERATIONS)
+    assert passes("--setup stored --pass crash --one-in 400") > len(OPERATIONS)
 
 
 @pytest.mark.full
@@ -78,16 +97,30 @@ def test_a_retained_message_is_not_repeated_by_its_retransmission_after_a_crash(
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("first", range(3))
+def test_a_moved_will_survives_the_copy_that_its_crashed_donor_restores(first):
+    fault = "--fault cp2 --step cp:AboutHandover:taken"
+    done = explore(f"--replay --operation balance --setup defaults --first {first} --clients will-clean {fault}")
+    assert done.stdout.endswith("\npassed\n"), done.stdout[-2000:]
+
+
+@pytest.mark.full
 def test_all_states_survive_a_sample_of_held_lanes():
-    assert passes("--operation connection-point-in --operation worker-in --pass held --one-in 25") > 5
+    assert passes("--operation connection-point-in --operation worker-in --pass held --one-in 75") > 5
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("name", "one_in"), [("restart", 50), ("event", 50), ("pair", 600)])
+def test_all_states_survive_a_sample_of_the_other_passes(name, one_in):
+    assert passes(f"--operation balance --pass {name} --one-in {one_in}") > 1
 
 
 @pytest.mark.slow(after=1)
 @pytest.mark.full
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.parametrize("name", FOUND_BY)
 def test_the_mutant_is_found_and_the_printed_command_repeats_the_failure(name):
     selection, found_by, kinds = FOUND_BY[name]
-    done = explore(f"{selection} --pass {found_by} --mutant {name} --shorten 1")
+    done = explore(f"{selection} --pass {found_by} --one-in 1 --mutant {name} --shorten 1")
     assert done.returncode == 1
     failure, command = re.search(
         r"(.*) \(in \d+ schedules?\)\n +python -m tests.sim.explorer (.*)", done.stdout
@@ -100,4 +133,4 @@ def test_the_mutant_is_found_and_the_printed_command_repeats_the_failure(name):
 @pytest.mark.full
 @pytest.mark.parametrize(("name", "other"), [("frozen-session-forgotten", "held"), ("copy-survives-recovery", "crash")])
 def test_neither_pass_can_replace_the_other(name, other):
-    assert passes(f"{FOUND_BY[name][0]} --pass {other} --mutant {name}") > 50
+    assert passes(f"{FOUND_BY[name][0]} --pass {other} --one-in 1 --mutant {name}") > 50

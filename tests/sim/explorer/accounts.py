@@ -7,7 +7,7 @@ from math import inf
 from tests.sim.client import require
 from tests.sim.combined.ledger import Account, Delivery
 from tests.sim.combined.messages import number_in
-from tests.sim.combined.roles import BOSS
+from tests.sim.combined.roles import BOSS, Login, Rights
 
 SESSION_ENDS = "A session ends with its connection"
 INTERRUPTED = "A crash interrupts a message that is not yet acknowledged to its publisher"
@@ -27,6 +27,11 @@ EXCEPTIONS = {
 """The only excuses, each with the title of its exception in docs/reference/guarantees.md."""
 QUEUE_BYTES, BULK_BYTES = 40_000, 4_000
 """The quota of every queue, and the size of the messages that fill it for some clients."""
+STORING_S = 0.3
+"""The time in which a subscriber's acknowledgement reaches the disk."""
+GUEST = Login("guest")
+GUEST_RIGHTS = Rights(receives=("half", 0)), Rights(receives=("half", 1))
+"""What that user may receive before a reload of the users, and after it."""
 
 
 class Subscribed(Account):
@@ -36,11 +41,11 @@ class Subscribed(Account):
     drops: its policy drops the oldest messages when its queue is full.
     """
 
-    def __init__(self, site, name, prefix="t/", *, is_complete=False, is_group=False, drops=False):
-        super().__init__(site.ledger, name, BOSS, is_group=is_group)
+    def __init__(self, site, name, prefix="t/", login=BOSS, *, is_complete=False, is_group=False, drops=False):
+        super().__init__(site.ledger, name, login, is_group=is_group)
         self._prefix, self._is_complete, self._drops = prefix, is_complete, drops
         self._excused_from, self._excused_until, self._opened, self._seen = inf, -inf, inf, {}
-        self._early, self._recent = set(), set()
+        self._acknowledged = {}  # when each message's first delivery was acknowledged
         self._requests, self._confirmed = 0, inf  # the MQTT client's SUBSCRIBEs, and the time of the last one's SUBACK
         self._former, self._last_before = set(), {}  # what only its former sessions have received, and how far
         self.since = -inf if is_complete else inf
@@ -51,12 +56,15 @@ class Subscribed(Account):
         self._excused_from = min(self._excused_from, since)
         self._excused_until, self._opened = -inf if self._is_complete else inf, inf
 
-    def may_repeat(self, identity, exception):
-        """Record a delivery, and return whether it first came after the faults began. Earlier ones are settled."""
-        if identity in self._recent:
+    def may_repeat(self, identity, exception, handling_s=0):
+        """Record a delivery, and return whether its acknowledgement can have been lost since the faults began."""
+        is_repeat = identity in self._acknowledged
+        is_recent = (
+            self._acknowledged.setdefault(identity, self._run.now + handling_s) > self._run.played_at - STORING_S
+        )
+        if is_repeat and is_recent:
             self._run.excuse(self.name, exception)
-        (self._recent if self._run.is_playing else self._early).add(identity)
-        return identity not in self._early
+        return is_recent
 
     def subscribe(self, *, is_new_session):
         """Record an MQTT client's SUBSCRIBE. A new session knows nothing of what the former ones have received."""
@@ -105,6 +113,8 @@ class Subscribed(Account):
             return False
         if (message, part) in self.got:
             return True
+        if self._login is GUEST and not super().may_get(message, part):
+            return False
         if message in self._run.orphans and message.retain and message.sent <= self._opened:
             self._run.excuse(self.name, "opened before")
         elif self._drops and self._was_crowded_out(message):

@@ -15,9 +15,10 @@ from tests.sim.combined.messages import Message, number_in
 from tests.sim.combined.roles import BOSS
 from tests.sim.explorer.accounts import COUNT, Subscribed
 from tests.sim.explorer.operations import DONOR
-from tests.sim.explorer.sdk import Actor
+from tests.sim.explorer.sdk import Actor, read_in_bursts
 
 REPLIES = packets.PubackPacket, packets.PubrecPacket, packets.PubrelPacket, packets.PubcompPacket
+IN_FLIGHT_S = 1
 
 
 def message_on(_, number, topic):
@@ -29,17 +30,22 @@ class Connected(MqttClient, Actor):
     """Stays connected, and requires an excuse for each lost connection.
 
     replies: if given, it sends only this many acknowledgements while the site is busy.
+    pause_s: if given, its socket fills. See `read_in_bursts`.
     """
 
-    def __init__(self, site, name, *, persistent=False, slot=DONOR, plain=True, replies=None, needs=()):
-        MqttClient.__init__(self, site, name, BOSS, is_persistent=persistent)
+    def __init__(self, site, name, *, persistent=False, slot=DONOR, plain=True, replies=None, needs=(), **options):
+        MqttClient.__init__(self, site, name, options.pop("login", BOSS), is_persistent=persistent)
+        self._pause_s = options.pop("pause_s", None)
+        assert not options, f"unknown options: {options}"
         self.site, self.version, self.is_plain, self.needs, self._replies = site, 5, plain, needs, replies
-        self.is_ready, self._exposed = False, ""
+        self.is_ready, self.is_gone, self._exposed = False, False, ""
         site.network.first[name] = slot
 
     async def start(self):
         self._acting = self.site.spawn(self._act())
         await self.site.until(lambda: self.is_ready, lambda: f"{self.name} cannot start")
+        if self._pause_s is not None:
+            self.site.spawn(read_in_bursts(self.site, self.name, self._pause_s))
 
     async def _act(self):
         while True:
@@ -51,6 +57,7 @@ class Connected(MqttClient, Actor):
             releasing.cancel()
             self.is_ready = False
             self._ended(connection)
+            await asyncio.sleep(0)  # `_ended` may have cancelled this task
 
     async def _work(self, connection):
         self.is_ready = True
@@ -77,6 +84,9 @@ class Connected(MqttClient, Actor):
     def crashed(self, has_socket):
         self._exposed = "crashed" if has_socket else "crashed in a move" if self.is_plain else "forwarded"
 
+    def stopped(self):
+        """Do nothing, because `_excuse_for` knows which connections a restart has ended."""
+
     def reconnect(self, slot):
         """Return through another connection point, with a socket that cannot be passed."""
         self.site.network.first[self.name], self.is_plain, connection = slot, False, self.connections[-1]
@@ -89,12 +99,14 @@ class Connected(MqttClient, Actor):
         if self.name in self.site.cut_off:
             return "cut off"
         exposed, self._exposed = self._exposed, ""
+        if connection.began <= self.site.faults.restarted_at:
+            return "crashed"
         is_moved = connection.socket.was_moved and connection.end_reason is None
         return exposed or ("cannot be passed" if is_moved and (not self.is_plain or self.site.has_machines) else None)
 
     def _ended(self, connection):
+        connection.excuse = None if connection.said_goodbye else self._excuse_for(connection)
         if not connection.said_goodbye:
-            connection.excuse = self._excuse_for(connection)
             with self.site.blaming(self.name):
                 require(connection.excuse, f"disconnected: {self.name} is cut off with {connection.end_reason!r}")
                 self.site.excuse(self.name, connection.excuse)
@@ -144,7 +156,7 @@ class Subscriber(Connected):
         topics = f"$share/{share}/" * bool(share) + self._where + prefix + "#" * prefix.endswith("/")
         self._request = packets.TopicRequest(topics, qos, retain_handling=0 if late else 2)
         account = Subscribed(
-            site, share or name, prefix, is_complete=late, is_group=bool(share), drops="bulk" in prefix
+            site, share or name, prefix, self.login, is_complete=late, is_group=bool(share), drops="bulk" in prefix
         )
         self.account = site.accounts.setdefault(account.name, account)
 
@@ -166,6 +178,8 @@ class Subscriber(Connected):
                 return
             self._has_subscribed = True
             self.account.confirm()
+        elif not self._request.qos:
+            self.account.confirm()
         self.is_ready = True
 
     def _ended(self, connection):
@@ -174,6 +188,8 @@ class Subscriber(Connected):
             self.account.excuse(connection.excuse, self.site.suspended[self.name])
         elif not self.is_persistent and connection.excuse:
             self.account.excuse(connection.excuse)
+        elif not self._request.qos and connection.excuse:  # only what was in flight, or not yet stored as sent
+            self.account.excuse(connection.excuse, self.site.now - IN_FLIGHT_S)
 
     def receive(self, connection, packet):
         if isinstance(packet, packets.SubackPacket | packets.UnsubackPacket):
@@ -182,6 +198,8 @@ class Subscriber(Connected):
         elif isinstance(packet, packets.PubrelPacket):
             self._unreleased.discard(packet.packet_id)
             connection.send(packets.PubcompPacket(packet.packet_id))
+        elif not packet.qos:
+            self._take(packet, "with QoS 0")
         else:
             if packet.packet_id not in self._unreleased:
                 self._take(packet, self._once(packet))
@@ -276,32 +294,3 @@ class Changer(Subscriber):
     def unrest(self):
         wrong = sorted(self._wanted ^ self._probed)
         return super().unrest() or (wrong and f"lost: the changes of {self.name} to {wrong}")
-
-
-class WithWill(Connected):
-    """Has a will, which only a crash may publish, until the device finally leaves without DISCONNECT."""
-
-    _has_met_crash = False
-
-    def crashed(self, has_socket):
-        super().crashed(has_socket)
-        self._has_met_crash = True
-
-    def will(self):
-        will = self.site.ledger.add(lambda *given: message_on(*given, f"will/{self.name}"))
-        will.sent = self.site.now
-        return will
-
-    async def finish(self):
-        await self.site.until(lambda: self.is_ready, lambda: f"{self.name} does not return")
-        await asyncio.sleep(0.1)
-        *former, last = self.connections
-        suspects = [last] if self._has_met_crash else [*former, last]
-        published = [one.will.number for one in suspects if one.will in self.site.ledger.seen]
-        require(not published, f"will: {published} of {self.name} are published, although it is there")
-        self._acting.cancel()
-        last.socket.close()
-        self.site.ledger.answered(last.will, "accepted")
-
-    def receive(self, connection, packet):
-        raise AssertionError(f"{self.name} gets {packet}")

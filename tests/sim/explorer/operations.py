@@ -29,6 +29,7 @@ class Operation:
     needs: tuple[str, ...] = ()
     keys: int = MANY_KEYS
     has_machines: bool = False
+    moves_clients: bool = False
 
 
 async def repeat(site, attempt, is_done):
@@ -55,7 +56,8 @@ async def scale(site, **wanted):
 async def balance(site):
     """Move each session that may move for balance, or becomes able to, once."""
     donor = Peer(CONNECTION_POINT, DONOR)
-    chosen = {one.client_id for one in site.network.parts()[donor].table.sessions.values()}
+    own = site.network.parts().get(donor)  # a restart with another size may have removed it
+    chosen = {one.client_id for one in own.table.sessions.values()} if own else set()
 
     def able(parts):
         sessions = (one for one in parts.table.sessions.values() if one.client_id in chosen)
@@ -67,7 +69,8 @@ async def balance(site):
             site.network.feed(donor, m.RoundEnded())
 
     def is_done():
-        parts = site.network.parts()[donor]
+        if (parts := site.network.parts().get(donor)) is None:
+            return True
         is_asked = any(one.was_asked_to_move for one in parts.table.sessions.values())
         return not (able(parts) or is_asked or parts.client_moves.is_busy)
 
@@ -82,7 +85,7 @@ async def follow(site):
     await asyncio.sleep(0.05)
 
     def is_done():
-        is_back = all(one.is_ready or one.name in site.cut_off for one in devices)
+        is_back = all(one.is_ready or one.is_gone or one.name in site.cut_off for one in devices)
         return is_back and not site.moves.unrest()
 
     await repeat(site, lambda: None, is_done)
@@ -110,20 +113,21 @@ async def drain(site):
 
 
 async def fail_over(site):
+    await repeat(site, lambda: None, lambda: True)  # a coordinator that is stopping is not replaced
     site.faults.restart_coordinator()
     await repeat(site, lambda: None, lambda: True)
 
 
 OPERATIONS = {
-    "connection-point-in": Operation(partial(scale, connection_points=2)),
+    "connection-point-in": Operation(partial(scale, connection_points=2), moves_clients=True),
     "connection-point-out": Operation(partial(scale, connection_points=4)),
-    "worker-in": Operation(partial(scale, workers=2), layers=None),
+    "worker-in": Operation(partial(scale, workers=2), layers=None, moves_clients=True),
     "worker-out": Operation(partial(scale, workers=4), layers=None),
-    "balance": Operation(balance),
-    "follow": Operation(follow),
+    "balance": Operation(balance, moves_clients=True),
+    "follow": Operation(follow, moves_clients=True),
     "divide": Operation(divide, needs=("condition",), keys=FEW_KEYS),
     "sink": Operation(resize_sink, needs=("sink",)),
-    "drain": Operation(drain, has_machines=True),
+    "drain": Operation(drain, has_machines=True, moves_clients=True),
     "failover": Operation(fail_over),
 }
 for layer in ("access_points", "matchers", "exit_points"):

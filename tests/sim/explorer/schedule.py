@@ -9,8 +9,10 @@ from cluster.messages import ACCESS_POINT, CONNECTION_POINT, COORDINATOR_PEER, E
 from tests.sim.explorer.states import CLIENTS
 
 LAYERS = {CONNECTION_POINT: "cp", ACCESS_POINT: "ap", MATCHER: "ma", EXIT_POINT: "ep"}
-BEFORE, STUCK = "before", "stuck"
-"""Two steps that are points in time: before the operation, and when it has had time to wait for the held lane."""
+BEFORE, STUCK, END = "before", "stuck", "end"
+"""Steps that are points in time: before the operation, when it has had time to wait for the held lane, and after it."""
+POWER, STOP, LEAVE, RELOAD = "power", "stop", "leave", "reload"
+LATE_USERS = ",late-users"
 
 
 def name_of(thing):
@@ -21,28 +23,69 @@ def name_of(thing):
 
 
 @dataclass(frozen=True)
-class Crash:
-    """is_late: the publishers are cut off with the crash, and retransmit only after the operation."""
+class Setup:
+    """has_output: the matched output has every publication, and the publishers that stay use `ack="stored"`."""
 
-    victim: str
+    has_output: bool = False
+    shares_ports: bool = False
+    has_users: bool = False
+
+
+SETUPS = {"stored": Setup(has_output=True), "defaults": Setup(), "users": Setup(shares_ports=True, has_users=True)}
+
+
+@dataclass(frozen=True)
+class Fault:
+    """What happens at a step. Some devices die or leave with every fault. The actions are:
+
+    cp2, coordinator   This process crashes.
+    power, stop        All processes crash, or the cluster stops cleanly, and it then starts again. With `stop=4`, it is
+                       configured for four connection points by then. With `stop,late-users` or `stop=4,late-users`,
+                       the users arrive after the recovery.
+    leave              Nothing else happens.
+    reload             The users change.
+
+    is_late: the publishers are cut off with the fault, and retransmit only after the operation.
+    """
+
+    action: str
     step: str
     is_late: bool = False
+
+    @property
+    def kind(self):
+        """The action without its arguments."""
+        return self.action.removesuffix(LATE_USERS).partition("=")[0]
+
+    @property
+    def size(self):
+        """The number of connection points after a restart, or 0 if the configuration stays."""
+        return int(self.action.removesuffix(LATE_USERS).partition("=")[2] or 0)
+
+    @property
+    def has_late_users(self):
+        return self.action.endswith(LATE_USERS)
 
 
 @dataclass(frozen=True)
 class Schedule:
-    """seed: decides the order of the deliveries that the other fields leave open."""
+    """seed: decides the order of the deliveries that the other fields leave open.
+
+    faults: none, one, or two. The steps of the second begin anew with the first.
+    """
 
     operation: str
     clients: tuple[str, ...]
     seed: int = 0
+    setup: str = "stored"
     hold: str = ""
-    crash: Crash | None = None
+    faults: tuple[Fault, ...] = ()
 
     def command(self):
-        words = ["--operation", self.operation, "--first", str(self.seed)]
+        words = ["--operation", self.operation, "--setup", self.setup, "--first", str(self.seed)]
         words += ["--clients", ",".join(self.clients)] if self.clients != tuple(CLIENTS) else []
         words += ["--hold", self.hold] if self.hold else []
-        if self.crash:
-            words += ["--crash", self.crash.victim, "--step", self.crash.step, *["--late"] * self.crash.is_late]
+        for fault in self.faults:
+            words += ["--fault", fault.action, "--step", fault.step]
+        words += ["--late"] * any(one.is_late for one in self.faults)
         return f"python -m tests.sim.explorer --replay {shlex.join(words)}"

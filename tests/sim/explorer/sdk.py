@@ -10,7 +10,7 @@ from tests.sim.combined.ledger import Delivery
 from tests.sim.combined.messages import Message
 from tests.sim.combined.roles import BOSS
 from tests.sim.explorer.accounts import BULK_BYTES, COUNT, QUEUE_BYTES, Subscribed
-from tests.sim.explorer.operations import DONOR, KEYS
+from tests.sim.explorer.operations import DONOR, KEYS, TAKER
 from tests.support.cluster.contents import matched_rows
 
 SLOW_S = 2
@@ -31,11 +31,31 @@ class Actor:
     async def finish(self):
         pass
 
+    def stir(self):
+        """Act at the moment of a fault."""
+
     def unrest(self):
         """Return what is still missing, or a false value."""
 
     def crashed(self, has_socket):
         """Handle the crash of a connection point that had this client's socket, or else a copy of its session."""
+
+    def stopped(self):
+        """Handle a power failure, or the beginning or the end of a clean stop."""
+        self.crashed(has_socket=True)
+
+    def started(self):
+        """Handle the start of the cluster that follows."""
+
+
+async def read_in_bursts(site, name, pause_s):
+    """Let a client's socket fill once faults can begin. Without a pause, it reads nothing while the site is busy."""
+    await site.until(lambda: site.played_at <= site.now, str)
+    site.network.throttled.add(name)
+    while not site.is_free.is_set():
+        await (asyncio.sleep(pause_s) if pause_s else site.is_free.wait())
+        site.network.read(name)
+    site.network.throttled.remove(name)
 
 
 def reading(_, number, topic, **values):
@@ -43,15 +63,20 @@ def reading(_, number, topic, **values):
 
 
 class Publisher(Actor):
-    """Publishes at every beat, without waiting for the earlier acknowledgements."""
+    """Publishes at every beat, without waiting for the earlier acknowledgements.
+
+    moves: it starts at the donor, and has the default acknowledgement even if there is a matched output.
+    """
 
     is_publisher = True
 
-    def __init__(self, site, name):
-        self.site, self.name, self.count, self._sending = site, name, 0, []
+    def __init__(self, site, name, *, moves=False, durable=False, needs=()):
+        self.site, self.name, self.needs, self.count, self._sending = site, name, needs, 0, []
+        self._slot, self._is_durable = DONOR if moves else 0, durable
+        self._ack = "stored" if site.setup.has_output and not moves else "matched"
 
     async def start(self):
-        self._client = await self.site.program(self.name, 0)
+        self._client = await self.site.program(self.name, self._slot, durable=self._is_durable)
         self.site.spawn(self._act())
 
     async def _act(self):
@@ -59,7 +84,9 @@ class Publisher(Actor):
             self.beat()
 
     def beat(self):
-        self.publish("t/p", key=KEYS[self.count % self.site.keys], meter=self.name, count=self.count)
+        meter = {"meter": self.name} if self.name == "p" else {}  # the sink reads only this one
+        key = KEYS[self.count % self.site.keys]
+        self.publish(f"t/{self.name}", key=key, count=self.count, half=self.count % 2, **meter)
         self.count += 1
 
     def publish(self, topic, *, retain=False, **values):
@@ -70,7 +97,7 @@ class Publisher(Actor):
 
     async def _send(self, message):
         self.site.note(f"{self.name} publishes #{message.number}")
-        await self._client.publish(message.attributes, ack="stored", valid_for=3600 * message.retain)
+        await self._client.publish(message.attributes, ack=self._ack, valid_for=3600 * message.retain)
         self.site.ledger.answered(message, "accepted")
 
     def crashed(self, has_socket):
@@ -81,17 +108,64 @@ class Publisher(Actor):
     def unrest(self):
         if not all(one.done() for one in self._sending):
             return f"liveness: {self.name} is not acknowledged"
-        rows = matched_rows(self.site.network.assembly.matched_disk)
-        stored = sorted(row.sequence for *_, row in rows if row.run.publisher == self.name)
-        return stored != list(range(1, len(self._sending) + 1)) and f"lost: the output has {stored} of {self.name}"
+        if not self.site.setup.has_output:
+            return None
+        own, rows = self._client.client_id, matched_rows(self.site.network.assembly.matched_disk)
+        stored = sorted(row.sequence for *_, row in rows if row.run.publisher == own)
+        # Only `ack="stored"` promises that a row survives a power failure.
+        unsynced = {at for name, at in self.site.faults.lost_rows if name == own and self._ack != "stored"}
+        owed = [at for at in range(1, len(self._sending) + 1) if at in stored or at not in unsynced]
+        return stored != owed and f"lost: the output has {stored} of {self.name}"
 
 
 class Keeper(Publisher):
-    """Publishes retained messages."""
+    """Publishes retained messages without a key."""
 
     def beat(self):
-        self.publish(f"kept/{self.count}", retain=True)
+        self.publish(f"kept/{self.name}/{self.count}", retain=True)
         self.count += 1
+
+
+class Registers(Actor):
+    """Leaves retained messages at the donor, and replaces or withdraws one at each beat of the operation.
+
+    The last one has no key. The first one is withdrawn only after the operation.
+    """
+
+    COUNT = 12
+
+    def __init__(self, site, name):
+        self.site, self.name, self._wanted = site, name, {}
+
+    async def _set(self, client, at, value):
+        self._wanted[at] = value
+        await client.publish({"register": at, "value": value}, valid_for=3600, key=f"r{at}" * (at < self.COUNT - 1))
+
+    async def start(self):
+        async with self.site.program(self.name, DONOR) as first:
+            await asyncio.gather(*(self._set(first, at, 0) for at in range(self.COUNT)))
+        self._client = await self.site.program(f"{self.name}-2", TAKER)
+        self._acting = self.site.spawn(self._act())
+
+    async def _act(self):
+        await self.site.is_operating.wait()
+        for at in range(1, self.COUNT - 2):
+            if at % 2:
+                del self._wanted[at]
+                await self._client.unpublish(key=f"r{at}")
+            else:
+                await self._set(self._client, at, 1)
+            if not await self.site.pause():
+                return
+
+    async def finish(self):
+        await self.site.until(self._acting.done, lambda: f"{self.name} is not acknowledged")
+        async with self.site.program(f"{self.name}-3", None) as client:
+            del self._wanted[0]
+            await client.unpublish(key="r0")
+            stream = await client.subscribe("exists register", initial="valid")
+            found = sorted((one.attributes["register"], one.attributes["value"]) for one in await stream.caught_up())
+        require(found == sorted(self._wanted.items()), f"retained: {self.name} finds {found}, not {self._wanted}")
 
 
 class BulkPublisher(Publisher):
@@ -111,22 +185,28 @@ class Reader(Actor):
     """Reads one subscription.
 
     window: if given, it has this receive window, and reads nothing while the site is busy.
+    pause_s: if given, its socket fills. See `read_in_bursts`.
     options: those of `subscribe`. With `initial` or `since`, it starts late, or `joins`.
     """
 
+    _handling_s = 0
+
     def __init__(self, site, name, *, slot=DONOR, durable=False, window=None, prefix="t/p", needs=(), **options):
         self.site, self.name, self.needs, self._slot = site, name, needs, slot
+        login, self._pause_s = options.pop("login", BOSS), options.pop("pause_s", None)
         self._text, self._options, self._is_slow = f'topic starts_with "{prefix}"', options, window is not None
-        self._session = {"durable": durable, "receive_window": window or 4096}
+        self._session = {"login": login, "durable": durable, "receive_window": window or 4096}
         is_late, self._is_durable = bool(options.keys() & {"initial", "since"}), durable or "group" in options
         self.phase = "joining" if options.pop("joins", False) else "late" if is_late else "first"
-        drops = prefix == "bulk/drop"
-        self.account = Subscribed(site, name, prefix, is_complete=is_late, is_group="group" in options, drops=drops)
+        drops, is_group = prefix == "bulk/drop", "group" in options
+        self.account = Subscribed(site, name, prefix, login, is_complete=is_late, is_group=is_group, drops=drops)
         self._options |= {"durable": True, "per": "key", "partitions": 3} if "group" in options else {}
 
     async def start(self):
         await self._open()
         self._reading = self.site.spawn(self._read())
+        if self._pause_s is not None:
+            self.site.spawn(read_in_bursts(self.site, self.name, self._pause_s))
 
     async def _open(self):
         self._client = self.site.program(self.name, self._slot, **self._session)
@@ -146,10 +226,11 @@ class Reader(Actor):
         self.account.receive(delivery, self._once(one))
 
     def _once(self, one):
-        is_recent = self.account.may_repeat(one.attributes.get("id") or one.attributes["number"], "redelivered")
+        identity = one.attributes.get("id") or one.attributes["number"]
+        is_recent = self.account.may_repeat(identity, "redelivered", self._handling_s)
         if not one.redelivered:
             return "without the flag `redelivered`"
-        return "" if is_recent or self.site.crashes else "long after its acknowledgement"
+        return "" if is_recent else "long after its acknowledgement"
 
     def crashed(self, has_socket):
         if has_socket and not self._is_durable:
@@ -161,7 +242,7 @@ class Reader(Actor):
             protocol = self._client._protocol
             return self._client.connected and protocol.former is None and not protocol.requests.restoring
 
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0.04)  # the end of the socket takes up to 0.03 s to arrive
         await self.site.until(is_back, lambda: f"{self.name} does not return")
         self.account.confirm()
 
@@ -189,6 +270,8 @@ class Absent(Reader):
 
 class Behind(Reader):
     """Keeps reading while the site is busy, but more slowly than the messages come."""
+
+    _handling_s = SLOW_S
 
     async def _read(self):
         async for one in self._stream:

@@ -1,18 +1,4 @@
-"""Enumerates schedules. A run forks at each choice, so that all schedules share the work before they differ.
-
-held    One lane or disk is held from the start. One of its ends crashes before the operation or while it waits, or
-        neither does. The retransmission is prompt, or late.
-crash   Nothing is held. Each process crashes at each step, or none does.
-
-All states of the clients are in each run, so each of them meets each operation and each fault.
-
-In the pass `held`, a crash loses all that the process has not yet delivered or written. In the pass `crash`, a random
-part survives. Of a series of barriers or waves, the first view change counts, one later one, and those that add or
-remove a slice.
-
-The seed (`--first`) orders the deliveries that a schedule leaves open, and chooses the retransmission in the pass
-`crash`. `tests.sim.exhaustive` enumerates that order instead, for one connection point and three messages.
-"""
+"""Runs schedules. A run forks at each choice, so that all schedules share the work before they differ."""
 
 from __future__ import annotations
 
@@ -23,11 +9,11 @@ import os
 import pickle
 import time
 import traceback
-import zlib
 from dataclasses import dataclass, replace
 
 from tests.sim.combined.network import DatedLoop
-from tests.sim.explorer.schedule import BEFORE, STUCK, Crash, Schedule
+from tests.sim.explorer.passes import Replay
+from tests.sim.explorer.schedule import END, STUCK, Schedule
 from tests.sim.explorer.site import Site
 
 
@@ -38,57 +24,6 @@ class Result:
     schedule: Schedule
     findings: dict[str, str]
     excuses: frozenset[str]
-
-
-@dataclass(frozen=True)
-class Search:
-    """The schedules that add faults to `schedule`. With `one_in`, it runs a fixed sample of those."""
-
-    schedule: Schedule
-    one_in: int = 1
-
-    def holds(self, site):
-        return [""]
-
-    def crashes(self, site, names):
-        """Return the crashes to try at the step that has these names."""
-        return []
-
-    def includes(self, schedule):
-        return schedule == self.schedule or zlib.crc32(schedule.command().encode()) % self.one_in == 0
-
-
-class Held(Search):
-    def holds(self, site):
-        return list(site.holds())
-
-    def crashes(self, site, names):
-        # A prompt retransmission before the operation would leave the operation nothing to meet.
-        lateness = {BEFORE: [True], STUCK: [False, True]}.get(names[0], [])
-        victims = [one for one in site.ends_of_hold() if one in site.processes()]
-        return [Crash(one, names[0], is_late) for one in victims for is_late in lateness]
-
-
-class Crashes(Search):
-    def crashes(self, site, names):
-        # Little is in flight without a held lane, so each crash has only one kind of retransmission, by the seed.
-        turn = zlib.crc32(names[0].encode()) + self.schedule.seed
-        return [Crash(one, names[0], (turn + at) % 2 == 0) for at, one in enumerate(site.processes())]
-
-
-class Replay(Search):
-    def holds(self, site):
-        return [self.schedule.hold] if self.schedule.hold in ("", *site.holds()) else []
-
-    def crashes(self, site, names):
-        crash = self.schedule.crash
-        return [crash] if crash and crash.step in names and crash.victim in site.processes() else []
-
-    def includes(self, schedule):
-        return schedule == self.schedule
-
-
-PASSES = {"crash": Crashes, "held": Held}
 
 
 def explore(search, *, is_traced=False):
@@ -119,7 +54,7 @@ class _Tree:
 
     def __init__(self, search, pipe, trace):
         self._search, self._pipe, self._trace, self._site = search, pipe, trace, None
-        self._schedule, self._loop = replace(search.schedule, hold="", crash=None), DatedLoop()
+        self._schedule, self._loop = replace(search.schedule, hold="", faults=()), DatedLoop()
         self._loop.set_exception_handler(lambda _, it: self._fail(it.get("exception") or RuntimeError(it["message"])))
         time.time, time.time_ns = self._loop.time_of_day, lambda: int(self._loop.time_of_day() * 1e9)
         time.monotonic_ns = lambda: int(self._loop.time() * 1e9)
@@ -150,11 +85,12 @@ class _Tree:
         return True
 
     def _step(self, site, names):
-        for crash in self._search.crashes(site, names):
-            if self._search.includes(schedule := replace(self._schedule, crash=crash)) and self._forks(schedule):
+        for schedule in () if END in names else self._search.following(site, self._schedule, names):
+            if self._forks(schedule):
                 asyncio._set_running_loop(self._loop)  # a fork resets it
-                return crash
-        if STUCK in names and not self._search.includes(self._schedule) and not self._search.schedule.crash:
+                return schedule.faults[-1]
+        is_last = END in names or (STUCK in names and not self._search.schedule.faults)
+        if is_last and not self._search.includes(self._schedule):
             os._exit(0)  # no further schedule branches off this one
         return None
 
@@ -188,14 +124,15 @@ def shortest(result, name):
     kind = kind_of(result.findings[name])
 
     def simpler(schedule):
-        clients, crash = schedule.clients, schedule.crash
+        clients, faults = schedule.clients, schedule.faults
         if len(clients) > 1:
             halves = clients[: len(clients) // 2], clients[len(clients) // 2 :]
             for some in dict.fromkeys(tuple(one for one in clients if one in (name, *part)) for part in ((), *halves)):
                 yield from [replace(schedule, clients=some)] * (some != clients)
-        yield from [replace(schedule, crash=None)] * bool(crash)
+        yield from (replace(schedule, faults=faults[:at] + faults[at + 1 :]) for at in range(len(faults)))
         yield from [replace(schedule, hold="")] * bool(schedule.hold)
-        yield from [replace(schedule, crash=replace(crash, is_late=False))] if crash and crash.is_late else []
+        if any(one.is_late for one in faults):
+            yield replace(schedule, faults=tuple(replace(one, is_late=False) for one in faults))
 
     def failing(schedule):
         # Fewer clients change the order of all deliveries, so the same fault may need another seed.

@@ -6,6 +6,7 @@ from cluster.connection_point.migration.divisions import buckets_of
 from tests.sim.client import require
 from tests.sim.combined.sinks import ResizedSink
 from tests.sim.explorer.accounts import COUNT, Subscribed
+from tests.sim.explorer.network import actor_of
 from tests.sim.explorer.operations import DONOR
 from tests.sim.explorer.sdk import Actor, Reader
 
@@ -40,14 +41,24 @@ class Sink(Actor, ResizedSink):
     def __init__(self, site, name):
         super().__init__(site)
         self.name, self._written = name, {"p": 0}
-        site.network.first["boss/_sink/s"] = DONOR
+        site.network.first[actor_of("boss/_sink/s")] = DONOR
 
     async def start(self):
         await self.resize(1)
 
     async def resize(self, processes):
+        self._processes = processes
         await self._restart(processes)
         await self.run.until(self._is_running, lambda: f"the sink's row is {self._row()}")
+
+    def write(self, queue, one, *, is_retiring):
+        super().write(queue, one, is_retiring=is_retiring)
+        mistakes, self._mistakes = self._mistakes, []  # or the sink's process would end
+        with self.run.blaming(self.name):
+            require(not mistakes, "".join(mistakes[:1]))
+
+    def started(self):
+        self.run.spawn(self._restart(self._processes))
 
     def _is_running(self):
         row = self._row()
@@ -55,4 +66,4 @@ class Sink(Actor, ResizedSink):
 
     def unrest(self):
         self._published = {"p": self.run.actors["p"].count}
-        return "".join(self._mistakes[:1]) or (self._unrest() and f"lost: {self._unrest()}")
+        return self._unrest() and f"lost: {self._unrest()}"

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from functools import partial as kind
 
-from tests.sim.explorer import mqtt, sdk, services
+from tests.sim.explorer import mqtt, sdk, services, wills
+from tests.sim.explorer.accounts import GUEST
 
 FULL = 2
 """A receive window that the first messages fill."""
+BURST_S = 0.7
 
 
 def in_all_sessions(state, program, device):
@@ -22,6 +24,17 @@ def in_all_sessions(state, program, device):
     }
 
 
+def with_wills(state, device):
+    return {
+        f"{state}-clean": device,
+        f"{state}-persistent": kind(device, persistent=True),
+        f"tls-{state}-clean": kind(device, plain=False),
+        f"tls-{state}-persistent": kind(device, plain=False, persistent=True),
+    }
+
+
+# A publication of the SDK has QoS 1, so these need a device's.
+_exact = kind(mqtt.Subscriber, prefix="t/exact/", qos=2, window=3, replies=1, needs=["exact"])
 ALWAYS = {
     "p": sdk.Publisher,
     "q": kind(mqtt.Sensor, qos=1, persistent=True),
@@ -33,7 +46,9 @@ SUPPORT = {
     "flood": kind(sdk.BulkPublisher, topic="bulk/drop"),
     "blocked": kind(sdk.BulkPublisher, topic="bulk/block"),
     "keeper": sdk.Keeper,
-    "will-watcher": kind(sdk.Reader, slot=1, durable=True, prefix="will/"),
+    "exact": kind(mqtt.Sensor, qos=2, persistent=True, slot=0),
+    "will-watcher": wills.Watcher,
+    "will-subscriber": kind(mqtt.Subscriber, slot=0, prefix="will/", persistent=True),
     "shared-neighbour": kind(mqtt.Subscriber, slot=1, share="shared", qos=2, persistent=True),
 }
 """These run only for the clients that name them in `needs`."""
@@ -46,6 +61,8 @@ STATES = {
         "sink": services.Sink,
     },
     "slow": in_all_sessions("slow", kind(sdk.Reader, window=FULL), kind(mqtt.Subscriber, window=FULL)),
+    "full": in_all_sessions("full", kind(sdk.Reader, pause_s=0), kind(mqtt.Subscriber, pause_s=0)),
+    "filling": in_all_sessions("filling", kind(sdk.Reader, pause_s=BURST_S), kind(mqtt.Subscriber, pause_s=BURST_S)),
     "quota": in_all_sessions(
         "quota",
         kind(sdk.Reader, window=FULL, prefix="bulk/drop", policy="drop_oldest", needs=["flood"]),
@@ -72,39 +89,50 @@ STATES = {
         kind(sdk.Reader, window=FULL, since="1h", partial=True),
         kind(mqtt.Subscriber, where="* since 1h partial", window=FULL, late=True),
     ),
+    "qos0": {
+        "qos0-clean": kind(mqtt.Subscriber, qos=0),
+        "qos0-persistent": kind(mqtt.Subscriber, qos=0, persistent=True),
+    },
     "qos2": {
-        "qos2-clean": kind(mqtt.Subscriber, qos=2, window=3, replies=1),
-        "qos2-persistent": kind(mqtt.Subscriber, qos=2, window=3, replies=1, persistent=True),
+        "qos2-clean": _exact,
+        "qos2-persistent": kind(_exact, persistent=True),
+        "tls-qos2-persistent": kind(_exact, persistent=True, plain=False),
         "qos2-clean-sensor": kind(mqtt.Sensor, qos=2, replies=0, needs=["idle-durable"]),
         "qos2-persistent-sensor": kind(mqtt.Sensor, qos=2, replies=0, persistent=True, needs=["idle-durable"]),
     },
+    "publishing": {
+        "moving-sdk": kind(sdk.Publisher, moves=True, needs=["idle-durable"]),
+        "moving-durable": kind(sdk.Keeper, moves=True, durable=True),
+        "registers": sdk.Registers,
+    },
+    "guest": in_all_sessions("guest", kind(sdk.Reader, login=GUEST), kind(mqtt.Subscriber, login=GUEST)),
     "changing": in_all_sessions("changing", kind(sdk.Changer, prefix="t/"), mqtt.Changer),
     "manual": {"manual-durable": sdk.Holder, "manual-group": kind(sdk.Holder, group="manual")},
     "offline": {
         "offline-durable": kind(sdk.Absent, durable=True),
         "offline-persistent": kind(mqtt.Absent, persistent=True),
+        "offline-qos0": kind(mqtt.Absent, persistent=True, qos=0),
     },
     "rule": in_all_sessions("rule", sdk.Counting, mqtt.Counting) | {"condition": services.Condition},
-    "will": {
-        "will-clean": kind(mqtt.WithWill, needs=["will-watcher"]),
-        "will-persistent": kind(mqtt.WithWill, persistent=True, needs=["will-watcher"]),
-    },
+    "will": with_wills("will", wills.Returning),
+    "mortal": with_wills("mortal", wills.Mortal),
+    "dying": with_wills("dying", wills.Dying),
+    "leaving": with_wills("leaving", wills.Leaving),
     "tls": {
         "tls-clean": kind(mqtt.Subscriber, plain=False),
         "tls-slow-clean": kind(mqtt.Subscriber, plain=False, window=FULL),
         "tls-persistent": kind(mqtt.Subscriber, plain=False, persistent=True, qos=2),
-        "tls-will-clean": kind(mqtt.WithWill, plain=False, needs=["will-watcher"]),
-        "tls-will-persistent": kind(mqtt.WithWill, plain=False, persistent=True, needs=["will-watcher"]),
     },
 }
 CLIENTS = {name: make for clients in STATES.values() for name, make in clients.items()}
 
 
 def actors_of(site, names):
-    """Return these clients by name, with those that they need."""
+    """Return these clients by name, with those that they need, and without those that the site's setup rules out."""
+    impossible = [*STATES["past"]] * (not site.setup.has_output) + [*STATES["guest"]] * (not site.setup.has_users)
     makers, actors, names = ALWAYS | SUPPORT | CLIENTS, {}, [*ALWAYS, *names]
     for name in names:
-        if name not in actors:
+        if name not in actors and name not in impossible:
             actors[name] = makers[name](site, name)
             names += actors[name].needs
     return actors
