@@ -12,6 +12,7 @@ from itertools import permutations
 from cluster import messages as m
 from cluster.connection_point.channel import PeerChannel
 from cluster.connection_point.endpoints.mqtt_clients import MqttEndpoint
+from cluster.connection_point.mqtt.will import State
 from cluster.messages import CONNECTION_POINT, COORDINATOR_PEER, Peer
 from cluster.wire.frames import Bye
 from tests.sim.client import require
@@ -131,13 +132,18 @@ class Moves:
         elif among := [faults.kinds[name] for name in ("fleet", "wills", "scale") if name in faults.kinds]:
             rng.choice(among)()
 
+    @staticmethod
+    def holds_wills(parts):
+        wills = (one for own in parts.wills.by_client_id.values() for one in own)
+        return any(one.state in (State.LEAVING, State.HELD, State.DUE, State.PUBLISHING) for one in wills)
+
     def unrest(self):
         """Return what is left of moves, or None."""
         for peer, parts in self.network.parts().items():
             machine = self.network.assembly.roles[peer].machine
             kinds = {
                 "forwarded devices": any(one.client.connection.is_mqtt for one in machine._forwarded.homes.values()),
-                "held wills": parts.wills.held,
+                "held wills": self.holds_wills(parts),
                 "departures": parts.client_moves.is_busy or parts.handovers.pending or parts.view_barrier.waiting,
                 "arrivals": machine._mqtt.arrivals or machine._arrivals.stand_ins,
                 "suspended devices": any(one._protocol._suspension for one in machine._mqtt.clients.values()),

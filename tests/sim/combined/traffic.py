@@ -192,6 +192,7 @@ class Traffic:
         await run.settled(self._missing)
         # Under a role that is not about topics, the program may take a device's key first.
         if "retained" in run.features and all(run.history.is_constant(one.login) for one in self._programs):
+            await run.settled(lambda: any(map(run.moves.holds_wills, run.network.parts().values())) and "a will stays")
             await self._check_retained(self._newcomer()[0].account)
         await asyncio.sleep(0.3)
         unwanted = [will.number for will in unwanted if will in self._ledger.seen]
