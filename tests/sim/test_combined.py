@@ -17,7 +17,7 @@ KNOWN = {
     "users-in-force-early": (39, "hole|liveness", "aim,users,subscriber-role,sdk-publisher"),
     "rule-ends-early": (5, "liveness|results", "conditions,failed-donor"),
     "gate-holds-everything": (0, "liveness", "full-disk,unsubscribe"),
-    "will-deleted-early": (3, "liveness", "aim,wills,devices"),
+    "will-deleted-early": (5, "liveness", "aim,fleet,moves,aim-moves"),
     "older-values-follow": (1, "older", "aim,retained,sdk-publisher,clean-session"),
     "qos0-redelivered": (1, "duplicate", "crash,qos0,devices,mqtt-session"),
     "queue-out-of-order": (0, "hole|order", "away"),
