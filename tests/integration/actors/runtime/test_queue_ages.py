@@ -51,8 +51,8 @@ def places(cluster, peer, *, step_ms=250, between=lambda: None, is_polling=True)
     return {key.split(":")[1] for key in gauges if ":" in key}
 
 
-def held_us(cluster):
-    return cluster.roles[CP].machine.parts.rule_runner.allowance.length_us()
+def held_us(cluster, silent_us=0):
+    return cluster.roles[CP].machine.parts.rule_runner.allowance.length_us(silent_us)
 
 
 @conversation
@@ -192,13 +192,13 @@ async def test_timers_wait_while_the_fence_is_closed():
 
 
 @conversation
-async def test_timers_wait_while_the_coordinator_waits_for_its_store():
+async def test_silence_waits_while_the_coordinator_waits_for_its_store():
     async with sockets() as cluster:
         shell, writing = cluster.shells[COORDINATOR_PEER], asyncio.get_running_loop().create_future()
         cluster.persist = lambda *_: writing
         shell.perform([Persist(b"", None)])  # most later instructions wait for it
         shell.dispatch(WritesWait(STORE_UNAVAILABLE))
-        await until(lambda: held_us(cluster))
+        await until(lambda: held_us(cluster, silent_us=1000))
         writing.set_result(None)
         shell.dispatch(WritesWait(""))
-        await until(lambda: not held_us(cluster))
+        await until(lambda: not held_us(cluster, silent_us=1000))
