@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import msgspec
 
-from cluster.wire.mqtt_state import LoginWill
-
 
 class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=19, gc=False):
     """Frames forwarded from a client to the connection point that stores its durable session."""
@@ -28,7 +26,7 @@ class FromClient(msgspec.Struct, frozen=True, array_like=True, tag_field="conten
     """Whether this only answers a ToClient barrier."""
     login_us: int = 0  # the login's time, in the first message
     is_busy: bool = False  # the forwarder's `Tick.is_busy`
-    will: LoginWill | None = None  # in an MQTT client's first message
+    will: bytes = b""  # the encoded `LoginWill`, in an MQTT client's first message
 
 
 class ToClient(msgspec.Struct, frozen=True, array_like=True, tag_field="content", tag=20, gc=False):

@@ -239,7 +239,7 @@ class Assembly:
             restored = JournalRestored(disk.read(), now.time_us)
             if any(restored.memory):
                 self.feed(peer, restored)
-            else:
+            elif restored.now_us:
                 self.roles[peer].handle(restored)  # nothing to restore, but some parts write only from then on
         if peer.layer == EXIT_POINT and self._config.output.path is not None:
             self.matched_disk.slot(peer.slot).begin()

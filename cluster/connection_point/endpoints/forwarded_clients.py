@@ -43,6 +43,7 @@ HOME_LOST = "the connection point with this session does not respond"
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_client_frames = msgspec.msgpack.Decoder(list[ClientFrame]).decode
+_decode_will = msgspec.msgpack.Decoder(LoginWill).decode
 _decode_bodies = msgspec.msgpack.Decoder(list[bytes]).decode
 decode_server_frames = msgspec.msgpack.Decoder(list[ServerFrame]).decode
 
@@ -230,7 +231,9 @@ class ForwardedEndpoint(ClientEndpoint):
             self._owner.channel.send(self._forwarder, ToClient(self._remote_number, b"", is_barrier=True))
 
     def submit(self, message: FromClient, turns: Turns) -> None:
-        self._is_starting, self._will = message.identity is not None, message.will or self._will
+        self._is_starting = message.identity is not None
+        if message.will:
+            self._will = _decode_will(message.will)
         turns.submit(self.connection, _decode_client_frames(message.data))
 
     def send(self, frame: ServerFrame) -> None:
@@ -304,8 +307,9 @@ class HomeChannel:
         identity = (connection.address, connection.certificate_name, connection.listener) if opens else None
         login_us = connection.login_us if opens else 0
         is_sdk, is_busy = not connection.is_mqtt, self._owner.clock.is_busy
+        encoded = b"" if will is None else _encode(will)
         message = FromClient(
-            connection.number, data, ended, identity, is_sdk, login_us=login_us, is_busy=is_busy, will=will
+            connection.number, data, ended, identity, is_sdk, login_us=login_us, is_busy=is_busy, will=encoded
         )
         self._owner.channel.send(self.slot, message)
         return len(data)
