@@ -57,11 +57,11 @@ class SessionFactory:
         self._next_number = incarnation * SESSIONS_PER_INCARNATION & SESSION_MASK
 
     def number(self) -> int:
-        """Allocate an unused session number."""
+        """Allocate an unused session number. It is never 0, which marks the wills of earlier releases (`WillNote`)."""
         while True:
             number = self._next_number
             self._next_number = self._next_number + 1 & SESSION_MASK
-            if number not in self._table.sessions and not self._publication_intake.is_registered(number):
+            if number and number not in self._table.sessions and not self._publication_intake.is_registered(number):
                 return number
 
     def new(self, hello: frames.Hello, window: int) -> Session:

@@ -375,7 +375,8 @@ class DurableSessions:
             return  # the output gate would stay closed for the rest of the outage, and hold up recoveries
         for durable in self.deadlines.expired(self._clock.now_ms, self._gate):
             cause: Deletion = "removed" if durable.has_lost_owner(self._gate) else "expired"
-            self.end(self._table.sessions[durable.number], cause)
+            if cause == "removed" or not (durable.awaits_return and self._wills.holds.is_fleet_returning):
+                self.end(self._table.sessions[durable.number], cause)
 
 
 def _has_to_be_notified(durable: DurableSession) -> bool:

@@ -246,7 +246,7 @@ class SessionReceiver:
         moving.take_over(
             durable, cut.state, cut.deliveries, entries, cut.marks, shared=shared, awaits_socket=cut.brings_socket
         )
-        if cut.away_ms is not None and self._clock.now_ms:
+        if cut.away_ms is not None:
             durable.detached_ms = self._clock.now_ms - cut.away_ms  # its offline time continues
         self._wills.take_over(session)
         self._replays.take_over(session, cut.replays)

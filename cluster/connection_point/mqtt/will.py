@@ -4,6 +4,7 @@
                              --the broker ends it, or crashes----> HELD ---------------------------------> DUE
                              --a clean session's socket leaves---> LEAVING --no `taken`--> HELD
     DUE --> PUBLISHING --> ENDED. A DISCONNECT, a newer login or the end of its user leads to ENDED at once.
+    A persistent session's HELD will is DELAYED when its hold ends, and CONNECTED when its moved socket arrives.
 
 A will is on disk before its CONNACK, and until it has ENDED. A persistent session stores its will (`MqttState`) until
 that is DUE. Any other will is a note (`notes.py`). The exception is a clean session that logs in while the disk is full

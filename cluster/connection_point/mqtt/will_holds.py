@@ -27,11 +27,11 @@ class WillHolds:
         """Whether held wills wait beyond their time, because their devices may be queued behind other logins."""
         return self._clock.now_ms < self._returning_until_ms
 
-    def is_over(self, held_ms: int) -> bool:
-        """Return whether a hold that began at `held_ms` has ended."""
+    def is_over(self, held_ms: int, hold_s: int) -> bool:
+        """Return whether a hold of `hold_s` that began at `held_ms` has ended."""
         if self.serving_ms is None or self.is_fleet_returning:
             return False
-        return self._clock.now_ms - max(held_ms, self.serving_ms) >= 1000 * self.hold_s
+        return self._clock.now_ms - max(held_ms, self.serving_ms) >= 1000 * hold_s
 
     def count_return(self, hold_s: int) -> None:
         """Record the login of a device whose will was held for `hold_s`.

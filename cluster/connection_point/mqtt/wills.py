@@ -1,7 +1,7 @@
 """Owns every will at a connection point. `will.py` names the states, and says where a will is during a move.
 
-The other parts only report what has happened to a connection or a session. Nothing else writes a will to disk, holds
-it or publishes it.
+The other parts report what has happened to a connection or a session, and ask whether a session `awaits_return`.
+Nothing else writes a will to disk, begins or ends its hold, or publishes it.
 """
 
 from __future__ import annotations
@@ -118,9 +118,19 @@ class Wills:
         """Store a pending login's will, and call `then` once CONNACK may follow."""
         if (will := self._of(session, is_connecting=True)) is None:
             then()
+            return
+
+        def admit() -> None:
+            if will.state is State.CONNECTING and not self._is_stored(will):
+                reason = "a crash would lose it until the disk or the store takes writes again"
+                self._log.write_about("will not stored yet", will.client_id, "", reason)
+            then()
+
+        if self._journal.waits_for and not will.is_in_session:  # devices that keep reconnecting would fill the journal
+            self._unwritten[will] = None
         else:
             self._write(will)
-            self._after_write(then)
+        (self._journal.then if will.is_in_session else self._after_write_or_outage)(admit)
 
     def delays(self, session: Session, retry: Action) -> bool:
         """Return whether a CONNACK must wait for an older will, and if so call `retry` after that wait."""
@@ -145,6 +155,7 @@ class Wills:
     def resume(self, session: Session, instance: int) -> None:
         """Handle a login that is about to resume a durable session, or a connection that has moved with it."""
         durable = session.as_durable
+        self._end_hold_if_over(session)
         if durable.mqtt is None or not durable.awaits_return:
             self.publish_if_due(session)  # the client can be faster than the next check
             return
@@ -230,6 +241,13 @@ class Wills:
         if (will := self._of(session)) is not None and (ends_connection or will.state is not State.CONNECTED):
             will.become(State.HELD if hold_s else State.DELAYED)
 
+    def _end_hold_if_over(self, session: Session) -> None:
+        """Stop waiting for a persistent session's client, so that only the will delay remains."""
+        durable = session.as_durable
+        since_ms = durable.detached_ms if durable.awaits_return and not durable.residence.is_cut else None
+        if since_ms is not None and self.holds.is_over(since_ms + TICK_MS, durable.hold_s):
+            self._hold_session(session, 0)
+
     def prolong(self, session: Session) -> None:
         """Restart a persistent session's hold, because its client's login waits at another connection point."""
         if session.as_durable.awaits_return:
@@ -264,10 +282,12 @@ class Wills:
         will.may_have_copy = True
         # The client may be back before this connection point has deleted its copy from an earlier move.
         for copy in [one for one in self.by_client_id.get(will.client_id, ()) if one.id == will.id]:
+            if copy.state is State.DUE and self.holds.serving_ms is not None:  # its query will get no answer
+                self._publishers.end_pending(copy.client_id)
             self._end(copy)
         self._connected(self._add(will))
         self._write(will)
-        self._after_write(then)
+        self._journal.then(then)
 
     def take_over(self, session: Session) -> None:
         """Take the will that a persistent session has brought from its donor, or from disk."""
@@ -288,12 +308,16 @@ class Wills:
     def claims(self, slot: int, notice: LoginNotice) -> bool:
         """Return whether the connection point in `slot` must drop a will, because one here stands for its device.
 
-        That is the stored will of a newer login, or a copy from a move. Of two copies without a connection, that of the
-        lower slot remains. Preferring the one that is further along could make each side give way to the other.
+        the will here                            claims
+        --------------------------------------   -----------------------------------------------------------
+        that of a newer, completed login         once it is stored
+        a copy from a move: CONNECTED            once it is stored, or at once if the other is due
+        a copy: PUBLISHING, or settled lately    once it is stored
+        a copy: HELD or DUE                      likewise, at the lower slot, so that not both copies give way
         """
         is_elsewhere = slot != self._board.slot
         for will in self.by_client_id.get(notice.client_id, ()):
-            is_stored = will.batch is not None and self._journal.has(will.batch)
+            is_stored = self._is_stored(will)
             if will.note.login_us > notice.login_us and is_stored and will.state is not State.CONNECTING:
                 return True
             if will.note.login_us == notice.login_us and is_elsewhere and not will.is_in_session:
@@ -343,17 +367,16 @@ class Wills:
         durable, will = session.as_durable, self._of(session)
         if will is None or durable.is_connected or durable.residence.is_cut or self.holds.serving_ms is None:
             return
-        if will.state is State.HELD and self.holds.is_fleet_returning:
-            return
+        self._end_hold_if_over(session)
         away_ms = 0 if durable.detached_ms is None else self._clock.now_ms - durable.detached_ms
-        delay_s = max(will.delay_s, durable.hold_s)
-        if not delay_s or away_ms > 1000 * delay_s + TICK_MS:
+        if not durable.awaits_return and (not will.delay_s or away_ms > 1000 * will.delay_s + TICK_MS):
             self._make_due(will)
 
     def session_ended(self, session: Session, *, by_login: bool) -> None:
         """Publish the will of a persistent session that ends, unless the session has moved away with it."""
         if (will := self._of(session)) is None:
             return
+        self._end_hold_if_over(session)
         if session.residence.is_cut:
             will.batch = None  # the session's end deletes it
             self._end(will)
@@ -369,7 +392,7 @@ class Wills:
         """Publish the notes whose clients have not returned in time."""
         for _ in range(0 if self._is_stopping else min(len(self.held), AT_ONCE)):
             will = next(iter(self.held))
-            if not self.holds.is_over(will.held_ms):
+            if not self.holds.is_over(will.held_ms, self.holds.hold_s):
                 self._explain_hold(will)
                 return
             self._make_due(will)
@@ -404,7 +427,7 @@ class Wills:
                 self._settle(will)
             # The client's next login waits for the note's deletion, within the limit of `login/takeovers.py`, so that a
             # crash does not repeat the will after the client's "online".
-            self._after_write(partial(self._publishers.end_pending, client_id))
+            self._after_write_or_outage(partial(self._publishers.end_pending, client_id))
 
         def decide(has_returned: bool) -> None:
             if has_returned:
@@ -434,16 +457,14 @@ class Wills:
     # The disk ---------------------------------------------------------------------------------------------------------
 
     def _write(self, will: Will) -> None:
+        will.batch = self._journal.present
         if will.session is not None and will.is_in_session:
-            will.batch = self._journal.present
             self._write_session(will.session)
-        elif not self._journal.waits_for:
-            will.batch = self._journal.present
+        else:
             self._journal.write(save_note(will.id, will.note))
-        else:  # devices that keep reconnecting would fill the journal
-            self._unwritten[will] = None
-            reason = "a crash would lose it until the disk or the store takes writes again"
-            self._log.write_about("will not stored yet", will.client_id, "", reason)
+
+    def _is_stored(self, will: Will) -> bool:
+        return will.batch is not None and self._journal.has(will.batch)
 
     def _write_session(self, session: Session) -> None:
         """Store a persistent session's newest will. That of a pending login stands in for the older one."""
@@ -472,7 +493,8 @@ class Wills:
         if will.may_have_copy:
             self._order.record_settled(will.client_id, will.note.login_us)
         if will in self.due:  # subscribers remember its id until no crash can bring it back
-            self._journal.then(partial(self._finished.add, will.id[:2]))
+            batch = 0 if will.batch is None else self._journal.present
+            self._journal.when(batch, partial(self._finished.add, will.id[:2]))
         self._end(will)
 
     def _end(self, will: Will) -> None:
@@ -494,7 +516,7 @@ class Wills:
         if will.notice is not None:
             self._board.withdraw(will.notice.number)
 
-    def _after_write(self, action: Action) -> None:
+    def _after_write_or_outage(self, action: Action) -> None:
         """Call `action` once the writes so far are on disk, or as soon as the journal waits for the disk or store."""
         if self._journal.waits_for:
             action()

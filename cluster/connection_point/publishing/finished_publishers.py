@@ -89,7 +89,7 @@ class FinishedPublishers:
         membership, view = self._membership, self._membership.view
         if view is None or membership.next is not None or membership.recovering:
             return
-        while self.interrupted and self._clock.now_ms:
+        while self.interrupted:
             self.add(self.interrupted.pop())
         if not self._waiting:
             return

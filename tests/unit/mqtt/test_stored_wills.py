@@ -2,8 +2,10 @@
 
 import pytest
 
-from cluster.messages import DISK_FULL, ClientConnected, WritesWait
-from cluster.mqtt.packets import ConnackPacket, ConnectPacket, DisconnectPacket, Will
+from cluster.connection_point.notes import is_note
+from cluster.messages import DISK_FULL, ClientClosed, ClientConnected, ClientPassable, PassClient, WritesWait
+from cluster.mqtt.packets import ConnackPacket, ConnectPacket, DisconnectPacket, Properties, Will
+from tests.support.mqtt.site import PERSISTENT, Site
 from tests.support.mqtt.stepped_broker import Broker
 
 HOLD_MS = 32_000
@@ -79,3 +81,64 @@ def test_clean_sessions_log_in_while_the_disk_is_full_and_their_wills_are_stored
     broker.say(brief, DisconnectPacket())
     broker.free_disk()
     assert wills_after_a_crash(broker) == [b"early", b"late"]
+
+
+def test_a_persistent_login_waits_for_its_will_although_the_disk_fills_meanwhile():
+    stall(broker := watched())
+    lamp, wills = (
+        broker.login("lamp", expiry_s=600, will=will()),
+        broker.assembly.roles[broker.peer].machine.parts.wills,
+    )
+    while wills.by_client_id["lamp"][0].batch is None:
+        broker.assembly.sync(broker.peer)
+        broker.settle()
+    broker.fill_disk()
+    broker.wait(2000)
+    assert not broker.got(lamp, ConnackPacket)
+    broker.free_disk()
+    assert broker.got(lamp, ConnackPacket)
+
+
+def test_the_donor_keeps_a_will_that_the_receiver_cannot_store():
+    site, passed = Site(), []
+    assembly, (receiver, donor) = site.assembly, site.assembly.connection_points()
+    lamp = site.device("lamp", slot=1, will=will())
+    assembly.feed(donor, ClientPassable(lamp.socket[1]))
+    assembly.instruct = lambda _, given: passed.extend(one for one in given if isinstance(one, PassClient)) or given
+    site.scale(connection_points=1)
+    site.run_until(lambda: passed)
+    unsynced = assembly.unsynced
+    assembly.unsynced = lambda: [peer for peer in unsynced() if peer != receiver]
+    assembly.feed(receiver, WritesWait(DISK_FULL))
+    assembly.feed(donor, ClientClosed(lamp.socket[1]))
+    lamp.socket = receiver, 900
+    assembly.feed(receiver, ClientConnected(900, protocol="mqtt", state=passed[0].state))
+    site.wait(3)
+    assert any(map(is_note, assembly.session_disks[donor].read().retained))
+
+
+def test_a_clean_start_after_the_hold_is_no_return():
+    site = Site()
+    wall = site.device("wall", "state", slot=0)
+    delayed = Will("state", b"offline", properties=Properties(will_delay_interval=600))
+    site.device("lamp", slot=1, will=delayed, **PERSISTENT).drop()
+    site.wait(1)
+    site.crash(site.assembly.connection_points()[1])
+    site.wait(40)
+    site.device("lamp", slot=1)
+    site.wait(3)
+    assert wall.messages() == [("state", "offline")]
+
+
+def test_a_short_session_expiry_does_not_end_the_hold_while_the_fleet_returns():
+    site, brief = Site(), {"clean_start": False, "properties": Properties(session_expiry_interval=10), "will": will()}
+    wall = site.device("wall", "state", slot=0)
+    for name in ("first", "second"):
+        site.device(name, slot=1, **brief)
+    site.crash(site.assembly.connection_points()[1])
+    site.run_until(lambda: len(site.assembly.serving) == 2)
+    for name, after_s in ("first", 28), ("second", 7):
+        site.wait(after_s)
+        site.device(name, slot=1, **brief)
+    site.wait(15)
+    assert wall.messages() == []
