@@ -46,7 +46,7 @@ FEATURES = {
     "aim": 0.6, "crash": 0.4, "coordinator": 0.2, "cut": 0.4, "scale": 0.25, "move": 0.25, "ageing": 0.03,
     "stalled-disk": 0.2, "full-disk": 0.25, "stalled-lane": 0.2, "lost-relays": 0.1,
     "failed-donor": 0.3, "slow-sensor": 0.4, "silent-sensor": 0.4,
-    # A check that the product fails by design: a crash may undo a retained value that was seen but not acknowledged.
+    # A check that the product fails by design: a crash may undo a retained value that could not wait for the disk.
     "strict-retained": 0,
 }  # fmt: skip
 SEPARATE = {"moves": 0.3, "aim-moves": 0.5, "fleet": 0.2, "plain": 0.7, "failed-pass": 0.15, "repeats": 0.1}

@@ -21,6 +21,9 @@ from math import inf
 from tests.sim.client import require
 from tests.sim.combined.messages import ROOT, number_in
 
+RETAINED_WAIT_S = 0.8
+"""A retained message waits for the disk for 1 s, by a clock that may be one tick behind."""
+
 
 @dataclass(frozen=True)
 class Delivery:
@@ -55,6 +58,13 @@ class Ledger:
         self.run.note(f"#{message.number} is {outcome}")
         require(outcome != "refused" or not self.is_allowed(message), f"liveness: {message} is refused")
         message.outcome, message.answered = outcome, self.run.now
+
+    def was_seen_stored(self, message):
+        """Return whether a retained message was delivered, and must have been on disk by then."""
+        if message not in self.seen:
+            return False
+        has_waited = self.seen[message] - message.sent >= RETAINED_WAIT_S or any(self.run.network.full.values())
+        return not has_waited or "strict-retained" in self.run.features
 
     def successors(self, message):
         """Return the retained messages that replace this one."""
@@ -119,7 +129,7 @@ class Account:
             require((newer, 0) not in self.got, f"older: {text} after the newer value #{newer.number}")
             if is_initial and newer.outcome != "not retained":
                 known = newer.answered if newer.outcome == "accepted" else inf
-                known = ledger.seen.get(newer, known) if "strict-retained" in self._run.features else known
+                known = ledger.seen[newer] if ledger.was_seen_stored(newer) else known
                 require(known >= self.asked, f"reverted: {text} as retained, which #{newer.number} had replaced")
         if message.stream is not None and message.sent > self.since and not is_initial:
             last, self._last[message.stream] = self._last.get(message.stream, 0), message.number

@@ -41,6 +41,10 @@ class SiteFaults(Faults):
         self._held, self._donors = None, {}
         self.network.on_instruction.append(self._note_donor)
 
+    @property
+    def has_held(self):
+        return self._held is not None
+
     def processes(self):
         """Return one slice of each process by its name, and the coordinator."""
         peers = [one for one in sorted(self.assembly.roles) if self._host_of(one) == one]

@@ -6,7 +6,7 @@ import asyncio
 from math import inf
 
 from tests.sim.client import require
-from tests.sim.combined.ledger import Delivery
+from tests.sim.combined.ledger import RETAINED_WAIT_S, Delivery
 from tests.sim.combined.messages import Message
 from tests.sim.combined.roles import BOSS
 from tests.sim.explorer.accounts import BULK_BYTES, COUNT, QUEUE_BYTES, Subscribed
@@ -103,7 +103,8 @@ class Publisher(Actor):
     def crashed(self, has_socket):
         if has_socket:
             own = (one for one in self.site.ledger.messages if one.stream == (self.name, 0))
-            self.site.orphans.update(one for one in own if one.outcome is None)
+            waited = (one for one in own if one.outcome is None and one.sent <= self.site.now - RETAINED_WAIT_S)
+            self.site.orphans.update(waited if self.site.faults.has_held else ())
 
     def unrest(self):
         if not all(one.done() for one in self._sending):

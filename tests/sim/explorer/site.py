@@ -49,7 +49,7 @@ class Site(Run):
 
     findings: the first violation for each client, and for the cluster.
     suspended: when the broker last suspended each MQTT client, to move it.
-    orphans: the messages that were not acknowledged when their publisher's connection point crashed.
+    orphans: the messages that a held lane or disk had kept from being stored when their connection point crashed.
     is_operating: set once the operation has begun.
     is_free: set once the slow and absent clients resume.
     """
