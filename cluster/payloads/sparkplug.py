@@ -241,7 +241,7 @@ class SparkplugDecoder:
                     left_out.append((name, "a template whose parameters are not decoded"))
                 if not sent_name:  # the members of an instance that is identified by its alias
                     members: list[tuple[str, Any]] = []
-                    _flatten_metrics(metric.template_value.metrics, f"{name}.", members)
+                    _flatten_metrics(_members(metric), f"{name}.", members)
                     check_count(len(metrics) + len(members), METRICS_MAX)
                     metrics += members  # this loop visits them too
             elif checks_quality and metric.HasField("properties") and not _is_good(quality := _quality(metric)):
@@ -342,7 +342,21 @@ def _flatten_metrics(metrics: Any, prefix: str, found: list[tuple[str, Any]]) ->
         elif not metric.template_value.is_definition:
             found.append((name, metric))
             if name:
-                _flatten_metrics(metric.template_value.metrics, f"{name}.", found)
+                _flatten_metrics(_members(metric), f"{name}.", found)
+
+
+def _members(instance: Any) -> Any:
+    """Return the members of a template instance, after giving them what the instance says about its value."""
+    is_bad = not _is_good(code := _quality(instance))
+    for member in (members := instance.template_value.metrics):
+        member.is_historical |= instance.is_historical
+        member.is_null |= instance.is_null
+        member.timestamp = member.timestamp or instance.timestamp
+        if is_bad:  # only the code, because a copy of all properties for each member would take quadratic time
+            member.ClearField("properties")
+            member.properties.keys.append(b"Quality")
+            member.properties.values.add(long_value=code)
+    return members
 
 
 def _declarations(metrics: list[tuple[str, Any]], topic_bytes: int) -> _Declared:

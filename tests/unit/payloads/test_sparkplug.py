@@ -221,6 +221,24 @@ def test_a_value_of_bad_quality_is_null_and_reported(code, value, split):
     assert reader.sparkplug.decode("spBv1.0/g/NDATA/n", payload, "").readings[0].values == [("Temp", 90)]
 
 
+@pytest.mark.parametrize("instance", [{"name": "m"}, {"alias": 1}])
+@pytest.mark.parametrize(
+    ("marks", "expected"),
+    [
+        ({}, (99, False, 1_780_000_000)),
+        ({"historical": True, "at": 1_700_000_000_000}, (99, True, 1_700_000_000)),
+        ({"null": True}, (None, False, 1_780_000_000)),
+        ({"properties": field(1, "Quality") + field(2, field(3, 0))}, (None, False, 1_780_000_000)),
+    ],
+)
+def test_the_members_of_a_template_have_the_marks_of_their_instance(instance, marks, expected):
+    reader = PayloadReader((PayloadRule("#", split=True),))
+    members = metric(name="inner", template=metric(name="t", int=99))
+    reader.readings("spBv1.0/g/NBIRTH/n", sparkplug(metric(name="m", alias=1, template=members)))
+    (found,) = reader.readings("spBv1.0/g/NDATA/n", sparkplug(metric(**instance, **marks, template=members)))
+    assert (found["m.inner.t"], found["historical"], found["time"]) == expected
+
+
 @pytest.mark.parametrize(
     ("part", "problem"),
     [
