@@ -55,6 +55,9 @@ class Authority(NamedTuple):
         purposes = [ExtendedKeyUsageOID.SERVER_AUTH, *([ExtendedKeyUsageOID.CLIENT_AUTH] if mutual else [])]
         usage = _usage(signs_certificates=False, encrypts_keys=isinstance(key, rsa.RSAPrivateKey))
         unique = list(dict.fromkeys(names))
+        # mbedTLS before 3.5, as in ESP-IDF 4, compares only DNS names, also if the device connects to an address.
+        addresses = [x509.DNSName(str(one.value)) for one in unique if isinstance(one.value, ipaddress.IPv4Address)]
+        unique += [one for one in addresses if one not in unique]
         signed = (
             _builder(subject, key, self.certificate.subject, self.key, until)
             .add_extension(x509.SubjectAlternativeName(unique), critical=False)
@@ -64,7 +67,7 @@ class Authority(NamedTuple):
             .sign(self.key, hashes.SHA256())
         )
         is_last = until == self.certificate.not_valid_after_utc
-        return Issued(signed.public_bytes(_PEM), [str(one.value) for one in unique], until, is_last)
+        return Issued(signed.public_bytes(_PEM), list(dict.fromkeys(str(one.value) for one in unique)), until, is_last)
 
 
 class Issued(NamedTuple):

@@ -54,6 +54,14 @@ def test_clients_accept_the_server_by_each_of_its_names(tmp_path: Path) -> None:
             handshake(folder, host, trusts=trusts)
 
 
+def test_an_address_is_also_a_dns_name_for_old_mbedtls(tmp_path):
+    for command in (("new", "192.0.2.7"), ("renew", "192.0.2.8")):
+        assert kittiwake("tls", *command, "--directory", str(tmp_path)).exit_code == 0
+    extensions = x509.load_pem_x509_certificate((tmp_path / "server.pem").read_bytes()).extensions
+    names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value.get_values_for_type(x509.DNSName)
+    assert sorted(names) == ["127.0.0.1", "192.0.2.7", "192.0.2.8", "localhost"]
+
+
 @pytest.mark.full
 def test_a_device_with_only_rsa_ciphers_needs_the_option_rsa(tmp_path: Path) -> None:
     for folder, options in (("curves", ()), ("rsa", ("--rsa",))):
