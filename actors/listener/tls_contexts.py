@@ -5,7 +5,7 @@ knows only P-256, which asks it for another key. That takes one more round trip.
 
 Resumption: the TLS 1.3 tickets of all connection points share a key, because a returning device reaches any of them.
 A TLS 1.2 ticket contains the secrets of its connection, so its key is random and never leaves the process. Both keys
-change daily. A port that verifies client certificates issues no tickets, because resumption would skip that check.
+change daily. A port that verifies client certificates resumes no session, because that would skip the check.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from cluster.wire.client_hello import P_256, read_hello
 
 DAY_S = 86_400
 _SET_TICKET_KEYS, _TICKET_KEY_BYTES = 59, 80  # SSL_CTRL_SET_TLSEXT_TICKET_KEYS, and the size of its argument
+_SET_CACHE_MODE, _CACHE_OFF = 44, 0  # SSL_CTRL_SET_SESS_CACHE_MODE, SSL_SESS_CACHE_OFF
 
 
 class Tickets(Enum):
@@ -62,6 +63,8 @@ class TlsContexts:
             context = self._contexts[tickets, uses_p_256] = default if is_default else load()
             if uses_p_256:
                 context.set_ecdh_curve("prime256v1")
+            if self._checks_clients and (library := _openssl()):  # TLS 1.2 can also resume by a session ID
+                library.SSL_CTX_ctrl(_pointer(context), _SET_CACHE_MODE, ctypes.c_long(_CACHE_OFF), None)
             if tickets is not Tickets.NONE:
                 context.options &= ~ssl.OP_NO_TICKET
                 context.num_tickets = 1
@@ -105,9 +108,12 @@ def _openssl() -> ctypes.PyDLL | None:
     return library if sys.implementation.name == "cpython" and hasattr(library, "SSL_CTX_ctrl") else None
 
 
+def _pointer(context: ssl.SSLContext) -> ctypes.c_void_p:
+    return ctypes.c_void_p.from_address(id(context) + object.__basicsize__)  # PySSLContext begins with its SSL_CTX
+
+
 def _set_ticket_key(context: ssl.SSLContext, key: bytes) -> None:
     """Set a context's ticket key and lifetime, for which Python has no method. Otherwise it keeps its random key."""
     if (library := _openssl()) is not None:
-        pointer = ctypes.c_void_p.from_address(id(context) + object.__basicsize__)  # PySSLContext begins with it
-        library.SSL_CTX_ctrl(pointer, _SET_TICKET_KEYS, ctypes.c_long(len(key)), key)
-        library.SSL_CTX_set_timeout(pointer, ctypes.c_long(DAY_S))
+        library.SSL_CTX_ctrl(_pointer(context), _SET_TICKET_KEYS, ctypes.c_long(len(key)), key)
+        library.SSL_CTX_set_timeout(_pointer(context), ctypes.c_long(DAY_S))

@@ -59,6 +59,7 @@ def connect(device, worker, session=None):
             side.do_handshake()
     server.write(b"!")
     assert client.read() == b"!"
+    client.server = server
     return client
 
 
@@ -112,6 +113,13 @@ def test_a_client_that_cannot_resume_gets_no_ticket(site, monkeypatch):
 def test_client_certificates_or_the_setting_prevent_tickets(site, version):
     assert not connect(site.device(version), site.worker(tickets=False)).session.has_ticket
     assert not connect(site.device(version), site.worker(client_ca=str(site.authority.file))).session.has_ticket
+
+
+def test_a_client_certificate_is_checked_again_even_with_a_session_id(site):
+    device, worker = site.device(TLS_1_2), site.worker(client_ca=str(site.authority.file))
+    device.load_cert_chain(*site.authority.certificate("lamp", name="lamp"))
+    first = connect(device, worker)  # kept open, because OpenSSL drops the session of a connection that breaks
+    assert not connect(device, worker, first.session).session_reused
 
 
 @pytest.mark.parametrize(
