@@ -85,7 +85,7 @@ def check(file: str | None, reads_store: bool) -> None:
     Notes on stderr say whether a start of this release raises the format of the stored data, and how long the users
     with chosen passwords need to log in after it.
     """
-    from actors.commands.config_warnings import config_warnings, stamps_warnings
+    from actors.commands.config_warnings import config_warnings, retention_warnings, stamps_warnings
     from actors.commands.restart_notes import defined_conditions, restart_notes
     from actors.edge.settings import load_edge_settings
     from actors.edge.site import LocalUplink
@@ -109,7 +109,7 @@ def check(file: str | None, reads_store: bool) -> None:
         warnings += policy_warnings(settings.autoscaler)
     check_files(settings)
     users = UsersFile(settings, click.echo).check() if settings.store.url is None else None
-    warnings += check_derived(settings.pipeline) + stamps_warnings(read_yaml(path))
+    warnings += check_derived(settings.pipeline) + stamps_warnings(read_yaml(path)) + retention_warnings(settings)
     for warning in warnings + ([] if users is None else users_warnings(users, settings)):
         click.echo(f"warning: {warning}", err=True)
     for line in (*describe_devices(settings), *restart_notes(settings, users, reads_store=reads_store)):

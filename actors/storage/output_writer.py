@@ -36,6 +36,7 @@ from pathlib import Path
 import pyarrow as pa
 from msgspec.structs import replace
 
+from actors.process.logs import timestamp
 from actors.storage.commit_records import CommitRecord, delete_records, open_record, read_record, recorded_files
 from actors.storage.damage import report_damage, withdraw_reports
 from actors.storage.database import Fenced, StoreError
@@ -43,10 +44,12 @@ from actors.storage.output_storage import open_storage
 from actors.storage.pauses import Pauses
 from actors.storage.waiting import STEP_S_MAX, StoreWait, must_wait
 from cluster.config import Config
+from cluster.config.sections import RETENTION_HOLD_S
 from cluster.exit_point.matched import owed_part
 from cluster.exit_point.release_clock import ReleaseClock
 from cluster.helpers.clock import SteadyClock
 from cluster.helpers.files import identity_of
+from cluster.helpers.quantities import plural, size_text
 from cluster.messages import (
     AdoptOutput,
     AppendOutput,
@@ -109,6 +112,7 @@ def tidy_settings(config: Config) -> TidySettings:
         output.retention_bytes,
         output.grace_s,
         budget_bytes=output.budget_bytes,
+        hold_s=RETENTION_HOLD_S if output.implausible_retention else 0,
     )
 
 
@@ -580,7 +584,14 @@ class OutputWriter:
     def _tidy(self) -> None:
         tidying = self._writer.tidying
         known, merged, notice = set(tidying.skipped), tidying.merged, tidying.budget_notice
+        has_expired = bool(tidying.first_expired)
         tidying.step(self._retention_time_s())
+        if (expired := tidying.first_expired) and not has_expired:
+            rows, size = plural(sum(one.rows for one in expired), "row"), size_text(sum(one.bytes for one in expired))
+            until = timestamp(max(one.time_last_us for one in expired) / 1e6)
+            level = logging.WARNING if self._config.implausible_retention else logging.INFO
+            text = "matched output of slot %d: retention has deleted %s (%s), up to %s; later deletions are not logged"
+            log.log(level, text, self._writer.slot, rows, size, until)
         if tidying.budget_notice != notice:
             log.warning("matched output of slot %d: %s", self._writer.slot, tidying.budget_notice)
         if tidying.merged > merged:

@@ -503,11 +503,19 @@ class OutputSettings(Settings, frozen=True):
         return self.path is not None and "://" in self.path and not self.path.startswith("file://")
 
     @property
+    def implausible_retention(self) -> list[str]:
+        """The limits that are so low that they probably have the wrong unit, such as `6m` for six months."""
+        least = {"retention_age_s": 3600, "retention_bytes": 1 << 20, "budget_bytes": 1 << 20}
+        return [key for key, low in least.items() if self.path is not None and (getattr(self, key) or low) < low]
+
+    @property
     def commit_age_s(self) -> float:
         """`segment_age_s`, or its default for this path."""
         return self.segment_age_s or (60.0 if self.is_remote else 5.0)
 
 
+RETENTION_HOLD_S = 600
+"""How long after a start an implausible retention leaves the earlier rows alone, so that it can be corrected."""
 LOCAL_OUTPUT = OutputSettings(path="output", all=True, retention_age_s=7 * 86_400, budget_bytes=8 << 30)
 """The output log settings that apply when there is no configuration file.
 

@@ -37,6 +37,7 @@ FULL_SWEEP_S, RECENT_DAYS = 86_400.0, 2
 """Interval between searches of all days. The others search the newest days, because each day costs a request."""
 SPAN_SHARE = 0.25
 """The part of the retention age that a merged segment may span, because its rows expire only with the newest one."""
+RECENT_S = 3600
 SPLIT_AT = 4
 """A segment is split if its decoded size exceeds this multiple of `TidySettings.memory_bytes`."""
 
@@ -56,6 +57,8 @@ class TidySettings:
     """Segments are merged until their row count reaches this."""
     budget_bytes: int | None = None
     """Like `bytes`, but it never deletes a segment with rows that a release without this limit has written."""
+    hold_s: float = 0
+    """For this long after the writer's first step, nothing expires from a log whose oldest segment is not recent."""
 
     def expired(self, manifest: Manifest, now_s: float, also: Callable[[Segment, int], bool]) -> Iterator[Segment]:
         """Yield the segments that retention deletes. `also` is a further test, given the log's remaining bytes."""
@@ -89,6 +92,9 @@ class Tidying:
         """The reason why each skipped segment could not be merged, by path."""
         self.budget_notice = ""
         """What the budget did when it was last exceeded, for the operator."""
+        self.first_expired: list[Segment] = []
+        """What this writer's retention deleted the first time, for the operator."""
+        self._held_until_s: float | None = None
 
     def step(self, now_s: float, *, everything: bool = False) -> bool:
         """Run one compaction or retention task, and return False if none was due.
@@ -170,7 +176,10 @@ class Tidying:
     def _expire(self, now_s: float, *, is_disk_full: bool = False) -> bool:
         manifest = self._log.manifest
         expired = list(self._settings.expired(manifest, now_s, self._exceeds_budget))
-        if not expired:
+        if self._held_until_s is None:
+            self._held_until_s = now_s + self._settings.hold_s
+        is_held = self._settings.hold_s and now_s < self._held_until_s and not is_disk_full
+        if not expired or (is_held and expired[0].time_last_us < (now_s - RECENT_S) * 1e6):
             return False
         first = max(manifest.first, *(one.last + 1 for one in expired))
         paths = [one.path for one in expired]
@@ -178,6 +187,7 @@ class Tidying:
         for path in paths if is_disk_full else ():
             self._log.disk.remove(path)
         self._log.commit(Change(why="expire", first=first, next=manifest.next, removed=paths))
+        self.first_expired = self.first_expired or expired
         self._delete_later(paths, now_s)
         return True
 

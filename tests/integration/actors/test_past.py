@@ -198,6 +198,7 @@ async def test_the_budget_shortens_the_past_and_is_logged(tmp_path, caplog):
         with pytest.raises(RefusedError, match="deleted by retention") as refusal:
             await client.subscribe(since="1h")
         assert "output.budget_bytes" in caplog.text
+        assert caplog.text.count("retention has deleted") == 1
         rest = await client.subscribe(
             since=re.search(r"since (\S+Z)", refusal.value.reason)[1], before="now", partial=True
         )
