@@ -115,7 +115,12 @@ class Broker:
 
 @contextlib.asynccontextmanager
 async def launch(
-    config: Config, *, fresh: bool = False, say: Callable[[str], None] | None = None, awaited: Sequence[str] = ()
+    config: Config,
+    *,
+    fresh: bool = False,
+    say: Callable[[str], None] | None = None,
+    awaited: Sequence[str] = (),
+    prepare: Callable[[], None] = lambda: None,
 ) -> AsyncIterator[Broker]:
     """Start Ray, or connect to the configured Ray cluster, and start all processes. Leaving the context stops them.
 
@@ -127,6 +132,7 @@ async def launch(
             from the configuration. If given, log lines about dead processes are hidden, and the caller must report
             them.
         awaited: The receivers that the caller will run, for which publishers wait (`coordinator/start_gate.py`).
+        prepare: Called once nothing is in the way of the start, and before any data are changed.
 
     Raises:
         ConfigError: The scaling policy, the users file or the ports are invalid.
@@ -155,6 +161,7 @@ async def launch(
     try:
         config = with_devices(config)
         await check_start(config)
+        await asyncio.to_thread(prepare)
         taken = None if say is None else metrics_port_taken(config)
         if say is not None and taken is not None:
             say(f"port {config.metrics.port} is in use by {taken}: the metrics are served at a free one")

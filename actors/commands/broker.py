@@ -9,6 +9,7 @@ import re
 import time
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -27,6 +28,7 @@ from actors.process.logs import Info, announce, logging_to_stderr, report
 from actors.process.process_table import exists
 from actors.process.streams import guard_streams
 from actors.startup.lean_ray import keep_ray_lean
+from actors.startup.owners import describe_cluster, take_data
 from actors.startup.run_files import ConfigFile, running
 from actors.startup.run_record import NotRunning
 from actors.startup.services import notify_ready
@@ -202,6 +204,16 @@ def check_directory(path: str | None, directory: str | None, fresh: bool) -> Non
         report(warning)
 
 
+def prepare_start(config: Config, path: str | None, fresh: bool) -> None:
+    """Take the cluster's data, and report what the start is going to delete. Raises as `take_data`."""
+    from actors.commands.config_warnings import retention_warnings
+
+    report(Info(f"starting {describe_cluster(config)}"))
+    take_data(config, path, fresh=fresh)
+    for warning in retention_warnings(config):
+        report(warning)
+
+
 def in_container() -> bool:
     return any(name in os.environ for name in CONTAINER_VARIABLES) or any(map(os.path.exists, CONTAINER_FILES))
 
@@ -265,6 +277,7 @@ async def _up(site: LocalUplink, signals: SignalHandlers, fresh: bool, path: str
     config, begun_s = site.config, time.monotonic()
     check_page(config)
     keep_ray_lean()
+    prepare = partial(prepare_start, config, path, fresh)
     irreplaceable: list[str] = []
 
     def report_child(line: str) -> None:
@@ -273,7 +286,7 @@ async def _up(site: LocalUplink, signals: SignalHandlers, fresh: bool, path: str
             irreplaceable.append(line)
 
     async with (
-        launch(config, fresh=fresh, say=report, awaited=site.receivers) as broker,
+        launch(config, fresh=fresh, say=report, awaited=site.receivers, prepare=prepare) as broker,
         contextlib.AsyncExitStack() as stack,
     ):
         signals.arm()
@@ -309,7 +322,8 @@ async def _up_detached(
     if config.web.enabled:
         check_files(config)
     try:
-        broker = await start_or_attach(config, fresh=fresh, say=report, replace=replaces)
+        prepare = partial(prepare_start, config, file.path, fresh)
+        broker = await start_or_attach(config, fresh=fresh, say=report, replace=replaces, prepare=prepare)
     except NotRunning:
         if detach:
             raise

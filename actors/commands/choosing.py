@@ -3,21 +3,27 @@
 An explicit option wins, then KITTIWAKE_URL or KITTIWAKE_CONFIG, then the cluster that runs on this machine. If several
 run, the command uses the one at KITTIWAKE_URL, or else the one with the default data directory or address, and lists
 the others on stderr. If the choice is still ambiguous, the command lists the clusters and fails.
+
+A command that changes the cluster names it on stderr, and fails if the data directory is another cluster's.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Callable
 from pathlib import Path
 
 import click
+from msgspec.structs import replace
 
+from actors.commands.changing import is_changing
 from actors.startup.addresses import client_addresses
+from actors.startup.owners import ForeignDataError, check_data_directory, describe_cluster, recorded_owner
 from actors.startup.run_files import Running, running, running_at
 from actors.startup.starting import starting
 from cluster.client.address import DEFAULT_URL, URL_VARIABLE, has_tls, join_url, parse_address, parse_url
-from cluster.config import Config, directory_warning, load_config
+from cluster.config import Config, directory_warning, load_config, read_yaml
 from cluster.errors import ConfigError, KittiwakeError
 
 CONFIG_VARIABLE = "KITTIWAKE_CONFIG"
@@ -48,7 +54,7 @@ def chosen_config(path: str | None, *, surely: bool = True, guarded: bool = True
     """
     given = given_config(path)
     if given is not None:
-        return named_config(given, guarded=guarded)
+        return named(named_config(given, guarded=guarded)) if surely else named_config(given, guarded=guarded)
     clusters = running()
     try:
         chosen = choose(clusters, "--config NAME", _default_directory, _default_address)
@@ -57,10 +63,27 @@ def chosen_config(path: str | None, *, surely: bool = True, guarded: bool = True
             raise
         chosen = None
     if chosen is None:
-        return load_config(None)
+        return named(default_config()) if surely else default_config()
     if surely:
+        named(chosen.config)
         _name_others(chosen, [f"--config {spelling(other, clusters)}" for other in clusters if other is not chosen])
     return chosen.config
+
+
+def default_config() -> Config:
+    """Return the default settings, with the name of the cluster that has last used the default data directory."""
+    config = load_config(None)
+    with contextlib.suppress(OSError):
+        if (owner := recorded_owner(config.directory)) is not None:
+            return replace(config, name=owner.name)
+    return config
+
+
+def named(config: Config) -> Config:
+    """Print the cluster's name if the command is going to change the cluster, and return `config`."""
+    if is_changing():
+        _report(describe_cluster(config))
+    return config
 
 
 def chosen_url() -> str:
@@ -91,6 +114,8 @@ def named_config(given: str, *, guarded: bool = True) -> Config:
     """
     path = Path(given).expanduser()
     if path.is_file():
+        if read_yaml(path) is None and (cluster := started_with(path)) is not None:
+            return cluster.config  # the file has been emptied, and the defaults would select another cluster
         return file_config(path, guarded=guarded)
     clusters = running()
     if path.is_dir():
@@ -98,19 +123,33 @@ def named_config(given: str, *, guarded: bool = True) -> Config:
         if cluster is None:
             raise click.BadParameter(f"{given} is a folder in which no cluster runs{these_run(clusters)}")
         return cluster.config
-    named = [one for one in clusters if one.run.name == given]
-    if len(named) > 1:
-        raise KittiwakeError(f"several clusters are called {given!r}{these_run(named)}")
-    if not named and not path.exists():
+    called = [one for one in clusters if one.run.name == given]
+    if len(called) > 1:
+        raise KittiwakeError(f"several clusters are called {given!r}{these_run(called)}")
+    if not called and not path.exists():
         raise ConfigError(f"{given}: there is no such file, and no cluster of this name runs{these_run(clusters)}")
-    return named[0].config if named else load_config(given)
+    return called[0].config if called else load_config(given)
 
 
 def file_config(path: str | Path | None, directory: Path | None = None, *, guarded: bool = True) -> Config:
-    """Load a configuration file, and warn if its data directory is ambiguous, unless --directory overrides that."""
-    config = load_config(path, guarded=guarded)
-    if path is not None and directory is None and (warning := directory_warning(path)):
+    """Load a configuration file, and check that its data directory is its own, unless --directory overrides that.
+
+    Raises:
+        ConfigError: The file is invalid.
+        ForeignDataError: The command would change another cluster. One that only reads gets a warning.
+    """
+    config = default_config() if path is None else load_config(path, guarded=guarded)
+    if path is None or directory is not None:
+        return config
+    if warning := directory_warning(path):
         _report(warning)
+    try:
+        with contextlib.suppress(PermissionError):  # the command may not need the directory
+            check_data_directory(config, path)
+    except ForeignDataError as error:
+        if is_changing():
+            raise
+        _report(str(error))
     return config
 
 
@@ -137,6 +176,12 @@ def running_in(directory: Path, found: list[Running]) -> Running | None:
     """Return the running cluster that uses this data directory, resolving symbolic links."""
     listed = (one for one in found if one.config.directory.resolve() == directory.resolve())
     return next(listed, None) or running_at(directory.absolute())
+
+
+def started_with(path: Path) -> Running | None:
+    """Return the running cluster that was started with this configuration file, unless there are several."""
+    found = [one for one in running() if one.run.file and Path(one.run.file.path or "").resolve() == path.resolve()]
+    return found[0] if len(found) == 1 else None
 
 
 def spelling(one: Running, found: list[Running]) -> str:

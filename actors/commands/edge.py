@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import sys
 import time
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -15,7 +16,7 @@ import msgspec
 from click.core import ParameterSource
 from msgspec.structs import replace
 
-from actors.commands.choosing import chosen_config, given_config
+from actors.commands.choosing import chosen_config, given_config, named
 from actors.commands.duration import DurationType
 from actors.commands.failures import CommandFailure, Interrupted
 from actors.commands.options import cluster_option, json_option
@@ -134,7 +135,7 @@ def run_edge(
 
 
 async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
-    from actors.commands.broker import access_warnings, short_path
+    from actors.commands.broker import access_warnings, prepare_start, short_path
     from actors.commands.config_warnings import start_warnings
     from actors.commands.status import mqtt_line
     from actors.edge.broker import single_process_broker
@@ -147,7 +148,12 @@ async def _serve(site: LocalUplink, fresh: bool, file: ConfigFile) -> None:
     config = site.config
     async with contextlib.AsyncExitStack() as stack:
         started = single_process_broker(
-            config, fresh=fresh, report=report, more_series=site.series, awaited=site.receivers
+            config,
+            fresh=fresh,
+            report=report,
+            more_series=site.series,
+            awaited=site.receivers,
+            prepare=partial(prepare_start, config, file.path, fresh),
         )
         broker = await stack.enter_async_context(started)
         broker.service_files = ServiceFiles().needed
@@ -178,6 +184,8 @@ def _uplink_directory(config_path: str | None) -> Path:
 
     found = [] if given_config(config_path) else [one.config.directory for one in running()] or listed_directories()
     edges = [directory for directory in found if (directory / SOCKET_FILE).exists()]
+    if len(edges) == 1 and (cluster := running_at(edges[0])) is not None:
+        named(cluster.config)
     return edges[0] if len(edges) == 1 else chosen_config(config_path).directory
 
 
@@ -269,7 +277,7 @@ def check(file: str, reading: str | None, topic: str | None) -> None:
     kittiwake edge check edge.yaml '{"kind": "air", "no2": 41.5, "name": "Ana"}'
     kittiwake edge check edge.yaml 2349 --topic home/meter/power
     """
-    from actors.commands.config_warnings import config_warnings
+    from actors.commands.config_warnings import config_warnings, retention_warnings
     from actors.commands.restart_notes import defined_conditions
     from actors.edge.control import reading_document
     from actors.edge.settings import load_edge_settings
@@ -285,7 +293,7 @@ def check(file: str, reading: str | None, topic: str | None) -> None:
     privacy = site.rules.compiled(site.privacy_compiler(b""))
     if privacy is None or site.rules.problems():
         raise CommandFailure(site.rules.error or "\n".join(site.rules.problems()))
-    for warning in config_warnings(site, defined_conditions(site.config)):
+    for warning in config_warnings(site, defined_conditions(site.config)) + retention_warnings(site.config):
         click.echo(f"warning: {warning}", err=True)
     if reading is None:
         click.echo(f"{file} is valid")

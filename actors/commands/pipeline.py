@@ -18,7 +18,7 @@ from actors.commands.running import run
 from actors.monitoring.text_table import table
 from actors.process.streams import guard_streams
 from cluster.config import Config
-from cluster.config.pipeline import REJECTED_SUFFIX
+from cluster.config.pipeline import ERASED, REJECTED_SUFFIX
 from cluster.errors import KittiwakeError
 from cluster.health.pipeline_status import PipelineReport, TableStatus
 from cluster.health.verdict import faults_of, pipeline_flows, verdict_lines
@@ -153,10 +153,11 @@ def rebuild(name: str, config_path: str | None, discard_history: bool, cancel: b
     \b
     kittiwake pipeline rebuild air
     """
-    from actors.pipeline.places import log_of, settings_of
+    from actors.pipeline.places import log_of, own_lake, settings_of
     from cluster.spark.pipeline.rebuilding import request_rebuild
 
     config = chosen_config(config_path)
+    own_lake(config)
     request_rebuild(log_of(config), settings_of(config), name, discard_history=discard_history, cancel=cancel)
     if cancel:
         click.echo(f"table {name} is no longer to be rebuilt")
@@ -180,8 +181,7 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
     \b
     kittiwake pipeline erase anna
     """
-    from actors.pipeline.places import settings_of
-    from cluster.output.disk import open_disk
+    from actors.pipeline.places import own_lake, settings_of
     from cluster.spark.pipeline import delta, erasing, state
     from cluster.spark.retention import RETENTIONS
 
@@ -190,7 +190,7 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
     key_names, *other_keys = [keys] if keys else {one.keys for one in settings.tables.values()}
     if other_keys or not device:
         raise CommandFailure("the tables have different keys; choose one with --key" if device else "DEVICE is empty")
-    lake = open_disk(settings.to)
+    lake = own_lake(config)
     request = erasing.request_erasure(lake, state.Erasure(device, key_names, time.time_ns() // 1000))
     click.echo(f"erasing {device}; after Ctrl-C, run this command again", err=True)
     open_table = partial(delta.Table, lake)
@@ -225,7 +225,7 @@ def erase(device: str, config_path: str | None, keys: tuple[str, ...]) -> None:
         "the matched output: " + (f"up to {duration_text(age_s * 1.25)}" if age_s else "no limit of age is set"),
         "retained messages, queues of sessions, the web page's history: until they are replaced, delivered or expire",
         "backups, sinks, linked brokers, subscribers, versions of an S3 bucket: until you delete them there",
-        f"its name, in {erasing.ERASED}/ and the tables' state: always, to keep these readings out",
+        f"its name, in {ERASED}/ and the tables' state: always, to keep these readings out",
     ]
     click.echo("\n  ".join(["later readings of the device are loaded as usual; copies may remain in", *copies]))
     if failures:

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import click
 
-from actors.commands.choosing import chosen_config, given_config, given_file
+from actors.commands.choosing import chosen_config, given_file, named, started_with
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
-from actors.startup.run_files import running, running_at
-from cluster.config import Config
+from actors.startup.run_files import running_at
+from cluster.config import Config, load_config
 from cluster.errors import ConfigError
 
 
@@ -50,12 +50,11 @@ def reload(ctx: click.Context, config_path: str | None, as_json: bool) -> None:
 
 def _cluster_of(config_path: str | None) -> Config:
     """Return the selected cluster. A file selects the cluster that was started with it, even with --directory."""
-    cluster, given = chosen_config(config_path), given_config(config_path)
-    if given is None or cluster.is_detached:
-        return cluster
-    path = Path(given).expanduser().resolve()
-    started = [one for one in running() if one.run.file and Path(one.run.file.path or "").resolve() == path]
-    return started[0].config if len(started) == 1 else cluster
+    given = given_file(config_path)
+    started = None if given is None else started_with(Path(given).expanduser())
+    if started is None or load_config(Path(str(given)).expanduser()).is_detached:
+        return chosen_config(config_path)
+    return named(started.config)
 
 
 def file_of(cluster: Config, config_path: str | None) -> str | None:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import time
+from pathlib import Path
 from typing import Any
 
 import click
 import msgspec
 
-from actors.commands.choosing import chosen_config, given_file, named_config
+from actors.commands.choosing import chosen_config, file_config, given_file, named
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, json_option
 from actors.commands.running import run
@@ -128,7 +129,7 @@ def reload(config_path: str | None) -> None:
     path = given_file(config_path)
     if path is None:
         raise click.UsageError("name the configuration file with --config FILE")
-    config = named_config(path)
+    config = named(file_config(Path(path).expanduser()))
     admin = open_admin(config)
     revision = request_reload(config, config.sinks)
     has_started = run(lambda _: wait_for_start(admin, revision))

@@ -8,10 +8,12 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from actors.commands.choosing import file_config, given_config
+from actors.commands.choosing import file_config, given_config, named
 from actors.commands.dead_letters import print_letters
 from actors.commands.failures import CommandFailure
 from actors.commands.options import cluster_option, config_option
+from actors.startup.owners import recorded_owner
+from cluster.config import Config, StoreSettings
 
 
 @click.group(short_help="Move data to PostgreSQL, or undo an upgrade.")
@@ -23,6 +25,16 @@ def store() -> None:
     kittiwake store rollback --config cluster.yaml
     kittiwake store dead-letters
     """
+
+
+def _config(config_path: str | None, directory: Path | None) -> Config:
+    """Return the configuration, and name the cluster that the command changes, which --directory may select."""
+    config = file_config(given_config(config_path), directory)
+    if directory is None:
+        named(config)
+    elif (owner := recorded_owner(directory)) is not None:  # a link's directory has none
+        named(replace(config, name=owner.name, data_directory=str(directory), store=StoreSettings()))
+    return config
 
 
 @store.command("import", short_help="Copy a stopped cluster's data directory to PostgreSQL.")
@@ -50,7 +62,7 @@ def import_(config_path: str | None, directory: Path | None, output_folder: Path
     kittiwake store import --config cluster.yaml
     kittiwake store import --config cluster.yaml --directory /backup/city
     """
-    config = file_config(given_config(config_path), directory)
+    config = _config(config_path, directory)
     if config.store.url is None:
         raise CommandFailure("store.url is not set; add it to the configuration file, and name that file with --config")
     if directory is not None:
@@ -104,7 +116,7 @@ def rollback(config_path: str | None, directory: Path | None, discard: bool, yes
         if not yes:
             click.confirm(f"Discard all changes to {lost} since {record.time}?", abort=True, err=True)
 
-    config, record = file_config(given_config(config_path), directory), None
+    config, record = _config(config_path, directory), None
     if directory is not None or config.store.url is None:
         place = str(directory := directory or config.directory)
         if discard:
@@ -140,7 +152,7 @@ def checkpoint(config_path: str | None, directory: Path | None) -> None:
     """
     from actors.backup.checkpoint import checkpoint_directory, checkpoint_store
 
-    config = file_config(given_config(config_path), directory)
+    config = _config(config_path, directory)
     if directory is not None or config.store.url is None:
         checkpoint_directory(directory := directory or config.directory)
     else:

@@ -17,6 +17,7 @@ from actors.commands.choosing import running_in
 from actors.commands.failures import CommandFailure
 from actors.startup.run_files import running
 from actors.startup.run_record import DEAD_S, has_coordinator, read_record
+from actors.storage.lease import read_lease
 from actors.storage.shared_store import open_store
 from actors.storage.stored_users import (
     SOURCE,
@@ -118,13 +119,15 @@ async def change_stored(
             advice = f"change users with {store_release(found)}, or stop it first"
             raise KittiwakeError(f"the cluster runs an older release; {advice}")
         stored = change_users(store, validated)
+        is_elsewhere = admin is None and bool(read_lease(store.postgres).run)
         _show(secret)
         if secret is not None and user is not None and user == config.web.user:
             store.documents.put(WEB_SECRET, secret.encode())
     document, damage = stored.parse()
     _warn(damage, document)
     if admin is None:
-        click.echo("written to the store; it takes effect when the cluster starts", err=True)
+        elsewhere = ", or within seconds if it runs on another machine" * is_elsewhere
+        click.echo(f"written to the store; it takes effect when the cluster starts{elsewhere}", err=True)
         return
     try:
         state = await admin.users(encode(document), failed="\n".join(damage), revision=stored.revision)
@@ -189,7 +192,10 @@ def admin_for(config: Config) -> Admin | None:
         with open_store(config) as store:
             record = read_record(store)
         return None if record is None else open_admin(config)
-    one = running_in(config.directory, running())
+    clusters = running()
+    one = running_in(config.directory, clusters)
+    if one is None and config.store.url is not None:  # the store and the name identify it, whatever the directory
+        one = next((one for one in clusters if (one.run.name, one.config.store) == (config.name, config.store)), None)
     return None if one is None else admin_of(one.run, config=one.config)
 
 

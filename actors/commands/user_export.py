@@ -16,8 +16,8 @@ from actors.storage.shared_store import open_store
 from actors.storage.stored_users import StoredUsers, adopt_local_users
 from cluster.config import Config
 
-HEADER = "# Exported from revision {}. Keep this line: `kittiwake user apply` uses it to detect concurrent changes.\n"
-_HEADER = re.compile(r"# Exported from revision (\d{1,18})\..*\n")
+HEADER = "# Exported from revision {}. Cluster: {}. Keep this line, which `kittiwake user apply` checks.\n"
+_HEADER = re.compile(r"# Exported from revision (\d{1,18})\.(?: Cluster: ([a-z0-9-]+)\.)?.*\n")
 
 
 @click.command(short_help="Print the users file in the store.")
@@ -32,7 +32,7 @@ def export(config_path: str | None) -> None:
     config = _config_with_store(config_path)
     with open_store(config) as store:
         stored = adopt_local_users(store, config, lambda line: click.echo(f"kittiwake: {line}", err=True))
-    click.echo(HEADER.format(stored.revision) + or_template(stored.text), nl=False)
+    click.echo(HEADER.format(stored.revision, config.name) + or_template(stored.text), nl=False)
 
 
 @click.command(short_help="Replace the users file in the store.")
@@ -43,7 +43,7 @@ def apply(file: Path, force: bool, config_path: str | None) -> None:
     """Replace the users and roles of a cluster with `store.url` by those in FILE, with immediate effect.
 
     The files that FILE refers to, such as token signing keys, are copied to the store too. The command fails if
-    the users have changed since FILE was exported.
+    the users have changed since FILE was exported, or if FILE was exported from another cluster.
     """
     config = _config_with_store(config_path)
     try:
@@ -51,6 +51,10 @@ def apply(file: Path, force: bool, config_path: str | None) -> None:
     except UnicodeError as error:
         raise CommandFailure(f"{file} is not UTF-8 text") from error
     header = _HEADER.match(text)
+    if header and header[2] not in (None, config.name) and not force:
+        raise CommandFailure(
+            f"{file} has the users of cluster {header[2]!r}; --force puts them in place of those of {config.name!r}"
+        )
 
     def replaced(stored: StoredUsers) -> StoredUsers:
         after, damage = stored.with_file(file.absolute(), text)  # with the header, so that line numbers are right

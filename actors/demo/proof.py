@@ -21,6 +21,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -129,6 +130,7 @@ async def demo(
         open_page: Called with the web page's URL.
     """
     from actors.launch import launch
+    from actors.startup.owners import take_output
     from actors.web.child import web_child
     from actors.web.listening import check_page
 
@@ -157,7 +159,8 @@ async def demo(
                 if open_page is not None:
                     open_page(page.url + demo_city.FIRST_VIEW)
             show("starting the cluster")
-            broker = await stack.enter_async_context(launch(config, fresh=True, say=show))
+            prepare = partial(take_output, config)
+            broker = await stack.enter_async_context(launch(config, fresh=True, say=show, prepare=prepare))
             arm_signals()  # starting Ray has replaced the SIGTERM handler
             if page is not None:
                 page.announce(matchers=config.layers.matchers)

@@ -162,6 +162,7 @@ async def single_process_broker(
     report: Callable[[str], None] = log.warning,
     more_series: Callable[[], Iterator[Series]] = lambda: iter(()),
     awaited: Sequence[str] = (),
+    prepare: Callable[[], None] = lambda: None,
 ) -> AsyncIterator[SingleProcessBroker]:
     """Start a broker on the running event loop. It resumes from the data directory. Leaving the context stops it.
 
@@ -170,6 +171,7 @@ async def single_process_broker(
         report: Receives messages about the users file.
         more_series: Returns metrics to serve together with the coordinator's.
         awaited: The receivers that the caller will run, for which publishers wait (`coordinator/start_gate.py`).
+        prepare: Called once nothing is in the way of the start, and before any data are changed.
 
     Raises:
         ConfigError: The configuration needs Ray, or the users file or the ports are invalid.
@@ -187,6 +189,7 @@ async def single_process_broker(
             raise KittiwakeError(f"{config.directory}: the coordinator of another cluster runs there")
         stack.callback(lock.release)
         stack.callback(remove_run_file, config)
+        await asyncio.to_thread(prepare)
         if not fresh:
             await asyncio.to_thread(replace_damaged_state, config.directory)
         store = stack.enter_context(contextlib.closing(CoordinatorStore(store_path(config.directory), fresh=fresh)))

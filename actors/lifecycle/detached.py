@@ -58,13 +58,21 @@ LAST_STEPS_S = 80.0
 """How long a stopping coordinator may take after it has released its lease, mainly to seal the matched output."""
 
 
-async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], None], replace: bool = False) -> Broker:
+async def start_or_attach(
+    config: Config,
+    *,
+    fresh: bool,
+    say: Callable[[str], None],
+    replace: bool = False,
+    prepare: Callable[[], None] = lambda: None,
+) -> Broker:
     """Start the cluster unless it is running, and return once it serves. The caller's exit does not affect it.
 
     Args:
         fresh: Discard the state of an earlier cluster.
         say: Receives progress messages and warnings, from any thread.
         replace: Take over from the running cluster, if that is on another Ray.
+        prepare: Called before any data are changed, unless the command only attaches.
 
     Raises:
         KittiwakeError: The store or Ray is unusable, the cluster did not start, or `fresh` is set and it is running.
@@ -79,7 +87,11 @@ async def start_or_attach(config: Config, *, fresh: bool, say: Callable[[str], N
                 check_imported(store, config, fresh=fresh)
                 check_stored_users(store, config, say)
                 progress.step("looking for a running coordinator")
-                run = await _running(store, DEAD_S) or await _start(store, config, policy, fresh, progress, say)
+                run = await _running(store, DEAD_S)
+                if run is None or replace:
+                    await check_start(config)
+                    await asyncio.to_thread(prepare)
+                run = run or await _start(store, config, policy, fresh, progress, say)
                 if replace and run is not None and await _replace(store, config, policy, run, progress, say):
                     run = None
         if run is not None:  # the cluster was running already, and has not been replaced
@@ -123,7 +135,6 @@ async def _start(
     say: Callable[[str], None],
 ) -> RunFile | None:
     """Start the cluster and return None, or return the record of a cluster that Ray has revived meanwhile."""
-    await check_start(config)
     join_output(config).close()  # fail early if the output is unusable
     progress.step("connecting to Ray")
     async with _connected(config) as ray:
@@ -183,7 +194,6 @@ async def _replace(
         if read_lease(store.postgres).node in {node["NodeID"] for node in await asyncio.to_thread(ray.nodes)}:
             say(f"nothing is replaced, because the cluster already runs on the Ray at {config.ray.address}")
             return False
-        await check_start(config)
         await check_budgets(config, old)
         for line in await asyncio.to_thread(format_report, config):
             say(Info(line))

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Literal
 
 from actors.pipeline.loader import RETRY_S, describe
+from actors.pipeline.places import own_lake
 from cluster.config import Config
 from cluster.config.pipeline import aggregate_name
 from cluster.health.pipeline_status import ExportStatus
@@ -72,6 +73,7 @@ class Exporter:
         return True
 
     def _open(self) -> Callable[[str], None]:
+        own_lake(self.config)
         if self._to == "postgres":
             from actors.pipeline.postgres import PostgresCopy
 

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from actors.pipeline.places import log_of, s3_keys, settings_of, table_statuses
+from actors.pipeline.places import log_of, own_lake, s3_keys, settings_of, table_statuses
 from actors.process.extras import EXTRA_OF, missing_extra
 from cluster.config import Config
 from cluster.errors import KittiwakeError
@@ -66,6 +66,8 @@ class Loader:
         spark = None
         while True:
             try:
+                if spark is None:
+                    own_lake(self.config)
                 self._report.tables = table_statuses(self.config)  # the lag is known even if Spark does not start
                 spark = spark or self._start_spark()
                 self._run_rounds(spark)

@@ -1,6 +1,7 @@
 """Helpers for starting a cluster and for finding the running ones.
 
 obstacles      checks ports, folders and certificates before a start
+owners         records whose the data directory, the output and the lake are
 local_ray      starts Ray on loopback
 ray_folder     that Ray's private folder for sockets and logs
 ray_needs      what that Ray needs in order to start another process

@@ -11,6 +11,7 @@ from msgspec import Meta, field, structs
 from cluster.config.base import File, Settings
 
 TABLES_MAX = 100
+ERASED = "_erased"  # the lake's folder of the requests to erase a device, whose file names start with a digit
 REJECTED_SUFFIX = "_rejected"
 
 Period = Literal["1m", "2m", "5m", "10m", "15m", "20m", "30m", "1h", "2h", "3h", "4h", "6h", "8h", "12h", "1d"]

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from pyspark.sql import Column, DataFrame, SparkSession
 from pyspark.sql import functions as F
 
-from cluster.config.pipeline import PERIODS, REJECTED_SUFFIX, aggregate_name
+from cluster.config.pipeline import ERASED, PERIODS, REJECTED_SUFFIX, aggregate_name
 from cluster.output.disk import Disk, write_whole
 from cluster.spark.attributes import any_of
 from cluster.spark.devices import device_name
@@ -28,7 +28,6 @@ from cluster.spark.pipeline.state import Erasure, State, with_changes
 from cluster.spark.pipeline.tuning import tune
 from cluster.spark.storage import SparkStorage
 
-ERASED = "_erased"  # the folder of the requests, whose file names start with a digit
 _STORED_ROW = f"{KEPT}row"  # a column that carries the table's row unchanged through `restored`
 
 

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import getpass
 import json
 import shutil
 import subprocess
+import tempfile
 
 import pytest
 
+from actors.pipeline.places import own_lake
 from bench.common.brokers import KITTIWAKE
+from cluster.config import load_config
 from tests.support.brokers.edge_commands import write
 from tests.support.clients.cli import kittiwake
 
@@ -22,15 +26,31 @@ def configured(folder, **keys):
 
 
 @contextlib.contextmanager
-def edge(path, *options):
+def edge(path, *options, log=None):
     """Run `kittiwake edge` in the working directory, and yield its process once it serves."""
-    with subprocess.Popen([*KITTIWAKE, "edge", path, *options], stdout=subprocess.PIPE) as process:
+    with subprocess.Popen([*KITTIWAKE, "edge", path, *options], stdout=subprocess.PIPE, stderr=log) as process:
         try:
             assert process.stdout is not None
             assert process.stdout.readline()
             yield process
         finally:
             process.terminate()
+
+
+def refusal(*words, command="edge"):
+    """Return the error of a broker that does not start."""
+    result = subprocess.run([*KITTIWAKE, command, *words], capture_output=True, text=True, timeout=60)
+    assert (result.returncode, result.stdout) == (1, "")
+    return result.stderr
+
+
+def start_log(path, *options):
+    """Start and stop a broker, and return its log."""
+    with tempfile.TemporaryFile("w+") as log:
+        with edge(path, *options, log=log):
+            pass
+        log.seek(0)
+        return log.read()
 
 
 def selected(path):
@@ -61,6 +81,8 @@ def test_the_data_beside_the_file_come_before_those_in_the_working_directory(two
 
 def test_the_data_in_the_working_directory_are_used_with_a_warning_and_discarded_only_by_name(two, tmp_path):
     data = tmp_path / "one" / "data"
+    assert "holds the data of cluster 'one'" in refusal(two)
+    (data / "owner.json").unlink()  # as an earlier release leaves it
     for words in (["status", "--config"], ["config", "check"], ["store", "checkpoint", "--config"]):
         assert f"using the data in {data}" in kittiwake(*words, two).stderr
     for command in (["edge"], ["up", "--detach"]):  # neither would start Ray
@@ -115,3 +137,75 @@ def test_a_run_file_without_an_absolute_directory_is_trusted(tmp_path, monkeypat
         shutil.copytree(tmp_path / "live", tmp_path / "trial")
         monkeypatch.chdir(tmp_path / "trial")
         assert selected(live) == "live"
+
+
+def contents(folder):
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def test_a_second_file_neither_stops_nor_erases_nor_edits_the_cluster_in_its_directory(tmp_path):
+    live, trial = (configured(tmp_path / name, data_directory=str(tmp_path / "data")) for name in ("live", "trial"))
+    changes = (["stop"], ["reload"], ["user", "add", "ana", "--role", "operator"], ["store", "rollback", "--discard"])
+
+    def check_commands():
+        for words in changes:
+            result = kittiwake(*words, "--config", trial)
+            assert (result.exit_code, "holds the data of cluster 'live'" in result.stderr) == (1, True)
+
+    with edge(live) as process:
+        check_commands()
+        assert "holds the data of cluster 'live'" in kittiwake("status", "--config", trial).stderr
+        assert (selected(trial), process.poll()) == ("live", None)
+    before = contents(tmp_path / "data")
+    check_commands()
+    assert "holds the data of cluster 'live'" in refusal(trial)
+    assert "holds the data of cluster 'live'" in refusal("--config", trial, "--fresh", command="up")
+    assert contents(tmp_path / "data") == before
+    erasing = f"--fresh, run by {getpass.getuser()}, erases cluster 'live', data in {tmp_path / 'data'}: the durable"
+    assert erasing in start_log(live, "--fresh")
+
+
+def test_a_copy_keeps_out_of_the_output_and_the_lake_and_the_original_is_renamed_and_moved(tmp_path):
+    shared = {"output": {"path": f"file://{tmp_path}/log"}, "pipeline": {"to": f"{tmp_path}/lake", "supervised": False}}
+    with edge(live := configured(tmp_path / "live", **shared)):
+        own_lake(load_config(live))  # as the pipeline's process does
+        subprocess.run(["cp", "-a", tmp_path / "live", tmp_path / "trial"], check=True)
+        assert "belongs to cluster 'live'" in refusal(str(tmp_path / "trial/edge.yaml"))
+    before = contents(tmp_path / "log") | contents(tmp_path / "lake")
+    trial = configured(tmp_path / "trial", **shared)
+    assert "belongs to cluster 'live'" in refusal(trial)
+    for words in (["erase", "anna"], ["rebuild", "readings", "--discard-history"]):
+        assert "choose another pipeline.to" in kittiwake("pipeline", *words, "--config", trial).stderr
+    assert contents(tmp_path / "log") | contents(tmp_path / "lake") == before
+    (tmp_path / "live").rename(tmp_path / "city")
+    log = start_log(city := configured(tmp_path / "city", **shared))
+    assert "starting cluster 'city'" in log
+    assert "continues with the data of 'live'" in log
+    own_lake(load_config(city))
+    assert "belongs to cluster 'city'" in refusal(trial)
+
+
+def test_changes_name_their_cluster_on_stderr(tmp_path):
+    with edge(live := configured(tmp_path / "live")):
+        line = f"kittiwake: cluster 'live', data in {tmp_path / 'live/data'}\n"
+        for words in ("reload --json", "abort", "condition remove x", "sink prune", "user add ana --role operator"):
+            for options in ([], ["--config", live]):
+                result = kittiwake(*words.split(), *options)
+                assert (result.stderr.count(line), line in result.stdout) == (1, False), words
+        assert line not in kittiwake("user", "list").stderr
+
+
+def test_an_emptied_file_still_selects_its_cluster_and_is_not_backed_up(tmp_path):
+    with edge(live := configured(tmp_path / "live")):
+        (tmp_path / "live/edge.yaml").write_text("")
+        assert "is empty" in kittiwake("backup", str(tmp_path / "b.zip"), "--config", live).stderr
+    assert kittiwake("restore", str(tmp_path / "b.zip"), "--directory", str(tmp_path / "new")).exit_code == 0
+    assert load_config(tmp_path / "new/broker.yaml").name == "live"
+
+
+def test_an_implausible_retention_is_reported_before_the_start(tmp_path):
+    live = configured(tmp_path / "live", output={"path": "output", "retention_age_s": "6m"})
+    warning = "output.retention_age_s: it keeps only 6 min"
+    assert warning in kittiwake("config", "check", live).stderr
+    log = start_log(live)
+    assert log.index(warning) < log.index("ready on")

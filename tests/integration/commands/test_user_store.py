@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -12,6 +13,9 @@ import pytest
 from msgspec.structs import replace
 
 from actors.clients.service_login import read_secret
+from actors.commands.user_change import admin_for
+from actors.startup.owners import ForeignDataError, take_data
+from actors.startup.run_files import RunFile, remove_run_file, write_run_file
 from actors.storage import shared_store
 from actors.storage.database import StoreError
 from actors.storage.shared_store import cached_document, open_store, read_document
@@ -155,3 +159,34 @@ def test_an_idle_web_process_waits_for_a_slow_store_instead_of_using_old_users(m
     assert cached_document(Config(), "users") == b"with anna"
     now_s += 3600
     assert cached_document(Config(), "users") == b"without anna"
+
+
+def test_the_export_of_another_cluster_is_applied_only_by_force(one, other, tmp_path):
+    other.path.write_text(other.path.read_text().replace("name: city", "name: trial"))
+    for machine, user in ((one, "anna"), (other, "bob")):  # both are then at the same revision
+        assert machine.run("user", "add", user, "--role", "operator").exit_code == 0
+    (file := tmp_path / "edited.yaml").write_text(other.run("user", "export").stdout)
+    assert "has the users of cluster 'trial'" in one.run("user", "apply", str(file)).stderr
+    assert list(one.users().users) == ["anna"]
+    file.write_text(file.read_text().replace(" Cluster: trial.", ""))  # as an earlier release exports it
+    assert "cluster 'city', data in the store" in one.run("user", "apply", str(file)).stderr
+    assert list(one.users().users) == ["bob"]
+
+
+def test_a_cluster_keeps_its_output_when_it_moves_to_a_store_and_to_other_machines(tmp_path, store_url):
+    output = f"output: {{path: 'file://{tmp_path}/log'}}\n"
+    one, other = (Machine(tmp_path / name, store_url, output) for name in ("one", "other"))
+    take_data(replace(one.config, store=StoreSettings()), None)
+    for machine in (one, other, one):
+        take_data(machine.config, str(machine.path))
+    with pytest.raises(ForeignDataError, match="belongs to cluster 'city'"):
+        take_data(replace(other.config, name="trial"), str(other.path))
+
+
+def test_a_running_cluster_is_found_by_its_name_and_store(one, other):
+    write_run_file(one.config, RunFile("city", os.getpid(), "127.0.0.1", unused_port(), "00", []))
+    try:
+        assert admin_for(other.config) is not None
+        assert admin_for(replace(other.config, name="trial")) is None
+    finally:
+        remove_run_file(one.config)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 
 import pytest
@@ -17,6 +18,11 @@ def kittiwake(*arguments: str, stdin: str | bytes | None = None) -> Result:
     result = CliRunner().invoke(main, arguments, input=stdin, catch_exceptions=False)
     assert "Traceback" not in result.output
     return result
+
+
+def without_name(stderr: str) -> str:
+    """Remove the first line of a command that changes a cluster, which names the cluster."""
+    return re.sub(r"\Akittiwake: cluster '[a-z0-9-]+', data in .*\n", "", stderr)
 
 
 @pytest.fixture

@@ -106,11 +106,14 @@ def test_what_is_given_goes_first(
 def test_of_several_the_usual_one_is_meant_and_the_others_are_named(
     start: Start, asked: list[str], broker: FakeBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    start("local", 7400, "home/.local/state/kittiwake/local")
+    usual = start("local", 7400, "home/.local/state/kittiwake/local")
     start("lab", 7500)
     result = abort()
     assert asked == ["local"]
-    assert result.stderr == "kittiwake: this is cluster 'local'; others run here: --config lab\n"
+    assert result.stderr.splitlines() == [
+        f"kittiwake: cluster 'local', data in {usual.directory}",
+        "kittiwake: this is cluster 'local'; others run here: --config lab",
+    ]
     assert json.loads(result.stdout) == {}
     assert "others run here: --url kittiwake://127.0.0.1:7500" in kittiwake("pub", stdin='{"a": 1}').stderr
     monkeypatch.setenv("KITTIWAKE_URL", "kittiwake://localhost:7500")

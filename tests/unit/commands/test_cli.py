@@ -36,7 +36,17 @@ from actors.process.extras import EXTRA_OF, missing_extra
 from cluster.errors import ConnectionLostError, FilterError, KittiwakeError
 from cluster.helpers.quantities import duration_text, size_text
 from cluster.readings.times import Times
-from tests.support.clients.cli import ABORTED, LOST, OPERATION, RUNNING, STATUS, broker, interrupt, kittiwake
+from tests.support.clients.cli import (
+    ABORTED,
+    LOST,
+    OPERATION,
+    RUNNING,
+    STATUS,
+    broker,
+    interrupt,
+    kittiwake,
+    without_name,
+)
 from tests.support.clients.fake_broker import FakeBroker
 
 __all__ = ["broker"]
@@ -752,7 +762,7 @@ def test_scale_waits_and_reports_what_was_done(admin: FakeAdmin) -> None:
     assert result.exit_code == 0
     assert admin.asked == [("scale", {"matchers": 3, "exit_points": 2, "strategy": None, "wait": False}), ("wait", 3)]
     assert result.stdout.splitlines() == [DONE_LINE]
-    assert result.stderr.splitlines() == ["kittiwake: operation 3: matcher +2 +3 -1, exit point +1"]
+    assert without_name(result.stderr) == "kittiwake: operation 3: matcher +2 +3 -1, exit point +1\n"
     assert json.loads(kittiwake("scale", "matchers=3", "--json").stdout) == OPERATION
 
 
@@ -850,7 +860,7 @@ def test_a_refusal_is_reported_with_the_coordinators_message(admin: FakeAdmin) -
     admin.refusal = "matcher 9 is not in the cluster; its slots are 0, 1"
     result = kittiwake("replace", "matcher", "9")
     assert result.exit_code == 1
-    assert result.stderr == "Error: matcher 9 is not in the cluster; its slots are 0, 1\n"
+    assert without_name(result.stderr) == "Error: matcher 9 is not in the cluster; its slots are 0, 1\n"
     for words in (["door", "9"], ["matcher"], ["matcher", "-"], ["9"], ["matcher", "two"]):
         assert kittiwake("replace", *words).exit_code == 2, words
 
@@ -880,7 +890,7 @@ def test_without_a_cluster_there_is_nothing_to_scale(command: list[str], tmp_pat
     config.write_text(f"name: absent\ndata_directory: {tmp_path / 'data'}\n")
     result = kittiwake(*command, "--config", str(config))
     assert result.exit_code == 1
-    assert result.stderr.startswith("Error: no cluster 'absent' runs here, with data in ")
+    assert without_name(result.stderr).startswith("Error: no cluster 'absent' runs here, with data in ")
     assert result.stderr.endswith(" (`kittiwake up` starts one)\n")
 
 

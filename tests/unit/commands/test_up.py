@@ -65,7 +65,7 @@ class Launched:
 
     @asynccontextmanager
     async def _launch(
-        self, config: Config, *, fresh: bool, say: Callable[[str], None], awaited: list[str]
+        self, config: Config, *, fresh: bool, say: Callable[[str], None], awaited: list[str], prepare: object
     ) -> AsyncIterator[Broker]:
         self.configs.append(config)
         say("loading matcher 0")

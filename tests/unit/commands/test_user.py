@@ -16,6 +16,7 @@ from actors.storage.users_file import locked, write_users
 from cluster.messages import Definition
 from cluster.users.document import User, decode, read_users
 from cluster.users.secrets import parse_secret
+from tests.support.clients.cli import without_name
 from tests.support.users.cluster import UserCluster
 from tests.support.users.tokens import keys, public
 from tests.unit.commands.user_support import path, user
@@ -39,7 +40,7 @@ def one(path: Path, name: str) -> User:
 def test_the_first_user_comes_with_a_file_that_has_roles(path: Path) -> None:
     assert "`kittiwake user add NAME --role ROLE` makes" in user("list").stderr
     result = user("add", "anna")
-    assert (result.exit_code, result.stderr) == (
+    assert (result.exit_code, without_name(result.stderr)) == (
         1,
         "Error: which role? A new file has operator, publisher, subscriber, edge, link\n",
     )

@@ -28,6 +28,7 @@ from cluster.errors import KittiwakeError
 from cluster.messages import COORDINATOR_PEER, Node, Nodes, OperatorRequest, Persist, Send, Spawn, Tick, Witnesses
 from cluster.testing import LocalCluster
 from tests.support.autoscaling import policy, seen
+from tests.support.clients.cli import without_name
 from tests.support.cluster.crashes import crash_peer, restart_coordinator_of
 from tests.support.conversation import conversation
 from tests.support.selection import slow
@@ -409,7 +410,9 @@ def test_the_command_shows_progress_and_exits_with_1_if_the_drain_is_undone(monk
     monkeypatch.setattr(actors.commands.drain, "ask", ask)
     result = CliRunner().invoke(main, ["drain", "ip-b"])
     assert (result.exit_code, result.stdout) == (0, "ip-b is drained and can be switched off\n")
-    assert result.stderr.startswith("kittiwake: draining ip-b: 4 slices and 0 clients left; waiting for operation 1")
+    assert without_name(result.stderr).startswith(
+        "kittiwake: draining ip-b: 4 slices and 0 clients left; waiting for operation 1"
+    )
     result = CliRunner().invoke(main, ["drain", "ip-b", "--config", "undone", "--json"])
     assert (result.exit_code, json.loads(result.stdout)[0]["state"]) == (1, "in service")
 

@@ -194,7 +194,7 @@ async def test_refused_readings_are_listed_and_retried(tmp_path):
             await status_when(path, lambda one: one["up"]["refused"])
             assert "publishes only n > 1" in json.loads((await ask(path, "refused")).output)["reason"]
             assert (await ask(path, "status")).exit_code == 1
-            assert (await ask(path, "refused", "--retry")).output == "1 reading queued again\n"
+            assert (await ask(path, "refused", "--retry")).stdout == "1 reading queued again\n"
 
 
 def test_check_shows_what_would_leave():

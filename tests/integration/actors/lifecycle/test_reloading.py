@@ -32,6 +32,7 @@ from cluster.config import load_config
 from cluster.config.changes import differing
 from cluster.coordinator.machine import Coordinator
 from cluster.errors import ConfigError, KittiwakeError
+from tests.support.clients.cli import without_name
 from tests.support.conversation import conversation
 from tests.support.selection import slow
 from tests.support.waiting import until
@@ -63,7 +64,7 @@ def write(path, **sections):
 async def kittiwake(*words, code=0):
     result = await asyncio.to_thread(CliRunner().invoke, main, list(map(str, words)), catch_exceptions=False)
     assert result.exit_code == code, result.output
-    return result.output
+    return without_name(result.output)
 
 
 @contextlib.asynccontextmanager

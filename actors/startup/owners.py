@@ -1,0 +1,255 @@
+"""Records which cluster owns a data directory, a matched output and a lake, and keeps other clusters out of them.
+
+    owner.json               in the data directory; with a store also a document there
+    _kittiwake/owner.json    in the matched output
+    _owner/owner.json        in the lake
+
+Data without a readable record are adopted. The hard case is to tell a renamed or moved cluster from a second one, which
+a name cannot do, and which an id cannot do for a copy. The difference is whether the recorded owner *is still there*:
+
+* A data directory is another's while that cluster runs in it, or while its configuration file still names it.
+* An output or a lake belongs to an id, which stays with the data directory or the store, also in a backup and after
+  `--fresh`. A copy with another name gets a new id. A copy with the same name may continue for a stopped original.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import getpass
+import logging
+import os
+import secrets
+import socket
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec.structs import replace
+
+from actors.startup.run_files import is_process, running_at
+from cluster.config import Config, load_config
+from cluster.config.sections import DATA_FILE
+from cluster.errors import ConfigError, KittiwakeError
+from cluster.helpers.files import replace_file
+
+if TYPE_CHECKING:
+    from cluster.output.disk import Disk
+
+log = logging.getLogger("kittiwake")
+OWNER_FILE = "owner.json"
+LAKE_FOLDER = "_owner"
+
+
+class ForeignDataError(KittiwakeError):
+    """The configuration names data that belong to another cluster."""
+
+
+class Owner(msgspec.Struct, frozen=True):
+    name: str
+    id: str = ""
+    """Empty for a cluster that this release has not started yet."""
+    host: str = ""
+    """The machine's name, or the server and database of the store."""
+    directory: str = ""
+    """The real path of the data directory. Empty for a store."""
+    inode: int = 0
+    """The directory's inode, which identifies a volume in containers with changing host names."""
+    file: str | None = None
+    """The real path of the configuration file of the last start, if it had one."""
+    file_directory: str | None = None
+    """The data directory in that file, which `--directory` may have overridden."""
+
+
+def recorded_owner(directory: Path) -> Owner | None:
+    """Return the owner that a data directory records. Raises PermissionError."""
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError, msgspec.DecodeError):
+        return msgspec.json.decode((directory / OWNER_FILE).read_bytes(), type=Owner)
+    return None
+
+
+def check_data_directory(config: Config, path: str | Path | None, *, fresh: bool = False) -> None:
+    """Raise ForeignDataError if the data directory in the configuration file `path` is another cluster's.
+
+    Args:
+        fresh: The caller will erase the data, so a mere doubt suffices.
+    """
+    directory, file = config.directory, path and os.path.realpath(path)
+    owner, cluster = recorded_owner(directory), running_at(directory.absolute())
+    is_moved = owner is not None and owner.directory != os.path.realpath(directory)  # or copied
+    if cluster is not None and is_process(cluster.run):  # its release may keep no record
+        started = cluster.run.file and cluster.run.file.path
+        if cluster.run.name == config.name or is_moved or (started and os.path.realpath(started) == file):
+            return
+        name, reason = cluster.run.name, "which is running"
+    elif owner is None or is_moved or owner.name == config.name or (file and file == owner.file):
+        return
+    elif _is_configured(owner):
+        name, reason = owner.name, f"which {owner.file} configures. To rename that cluster, edit or move that file"
+    elif fresh and config.store.url is None:
+        name, reason = owner.name, "which --fresh would erase. To rename that cluster, start once without --fresh"
+    else:
+        return
+    raise ForeignDataError(
+        f"{directory} holds the data of cluster {name!r}, {reason}. "
+        f"Cluster {config.name!r} needs a data_directory of its own"
+    )
+
+
+def _is_configured(owner: Owner) -> bool:
+    """Return whether the owner's configuration file still has its name and its data directory."""
+    if owner.file is None or not os.path.exists(owner.file):
+        return False
+    try:
+        config = load_config(owner.file, guarded=False)
+    except ConfigError:  # it may be in the middle of an edit
+        return True
+    return config.name == owner.name and os.path.realpath(config.directory) in (owner.directory, owner.file_directory)
+
+
+def take_data(config: Config, path: str | None, *, fresh: bool = False) -> None:
+    """Record a starting cluster as the owner of its data directory and its output, and log what `fresh` will erase.
+
+    Raises:
+        ForeignDataError: One of them is another cluster's.
+        OutputError, StoreError: The output or the store is unusable.
+    """
+    check_data_directory(config, path, fresh=fresh)
+    former = recorded_owner(config.directory)
+    local = _local_owner(config, path and os.path.realpath(path))
+    local = replace(local, id=local.id or secrets.token_hex(8))
+    owner = _with_store(config, local)
+    if config.output.path is not None:
+        _take_output(config, owner)
+    if not config.is_detached:  # there, the directory is only a cache
+        if former is not None and former.name != config.name:
+            log.warning("cluster %r continues with the data of %r in %s", config.name, former.name, config.directory)
+        if local != former:
+            replace_file(config.directory / OWNER_FILE, msgspec.json.encode(local))
+    if fresh and (config.store.url is not None or (config.directory / DATA_FILE).exists()):
+        erased = "the durable sessions and their queues, retained messages, and conditions and sizes set at run time"
+        log.warning("--fresh, run by %s, erases %s: %s", _account(), describe_cluster(config), erased)
+
+
+def take_output(config: Config) -> None:
+    """Like `take_data` for the output alone. A cluster without an id, such as the demo's, leaves no record."""
+    if config.output.path is not None:
+        _take_output(config, _with_store(config, _local_owner(config, None)))
+
+
+def take_lake(config: Config, lake: Disk) -> None:
+    """Record the cluster as the owner of its pipeline's tables. Raises ForeignDataError, OSError or StoreError."""
+    _take(lake, LAKE_FOLDER, _with_store(config, _local_owner(config, None)), config, "pipeline.to")
+
+
+def describe_cluster(config: Config) -> str:
+    """Return a phrase such as `cluster 'live', data in /srv/live`."""
+    return f"cluster {config.name!r}, data in {config.directory if config.store.url is None else 'the store'}"
+
+
+def _account() -> str:
+    name = f"uid {os.getuid()}"
+    with contextlib.suppress(KeyError, OSError):  # a container's account may have no name
+        name = getpass.getuser()
+    return name + (f" (sudo by {caller})" if (caller := os.environ.get("SUDO_USER")) else "")
+
+
+def _local_owner(config: Config, file: str | None) -> Owner:
+    """Return the record that the data directory has once the cluster runs in it."""
+    directory, former = config.directory, recorded_owner(config.directory)
+    inode = directory.stat().st_ino if directory.exists() else 0
+    named = file and os.path.realpath(load_config(file, guarded=False).directory)
+    owner = Owner(config.name, "", socket.gethostname(), os.path.realpath(directory), inode, file, named)
+    if former is None:
+        return owner
+    if former.host == owner.host:
+        is_copy = _is_elsewhere(former, owner) and not (file and file == former.file)
+    else:  # the original cannot be seen from here
+        is_copy = (former.directory, former.inode) != (owner.directory, inode)
+    return owner if is_copy and former.name != owner.name else replace(owner, id=former.id)
+
+
+def _with_store(config: Config, local: Owner) -> Owner:
+    """Return the owner that the store records, if there is one. An imported cluster keeps its directory's id."""
+    if config.store.url is None:
+        return local
+    from actors.storage.shared_store import open_store
+
+    former = recorded_owner(config.directory)
+    first = Owner(config.name, local.id if former and former.name == config.name else secrets.token_hex(8))
+    with open_store(config) as store:
+        stored = store.documents.setdefault(OWNER_FILE, msgspec.json.encode(first))
+        return replace(msgspec.json.decode(stored, type=Owner), host=store.postgres.name)
+
+
+def _take_output(config: Config, owner: Owner) -> None:
+    from cluster.output.disk import LocalDisk
+    from cluster.output.errors import OutputError
+    from cluster.output.manifest import FOLDER, STORE_MARKER
+
+    try:
+        if config.output_folder is not None:
+            disk: Disk = LocalDisk(config.output_folder)
+        else:
+            from actors.storage.output_storage import output_places  # needs pyarrow
+
+            disk = output_places(config)[0]
+        name = disk.read(STORE_MARKER).decode(errors="replace") if disk.size(STORE_MARKER) >= 0 else None
+        if name is not None and (config.store.url is None or name != config.name):
+            raise ForeignDataError(
+                f"{disk} is the matched output of cluster {name!r}, which has a store: "
+                "use a configuration with its name and store.url, or choose another output.path"
+            )
+        _take(disk, FOLDER, owner, config, "output.path")
+    except OSError as error:
+        if config.store.url is None:
+            raise OutputError(error.strerror or str(error), file=f"output.path {config.output.path}") from error
+        # Such a cluster starts without object storage, but only if it has written there before.
+        log.warning("cannot check the owner of output.path: %s", error)
+
+
+def _take(disk: Disk, folder: str, owner: Owner, config: Config, setting: str) -> None:
+    from cluster.output.disk import LocalDisk, write_whole
+
+    path, found = f"{folder}/{OWNER_FILE}", None
+    owner = replace(owner, inode=0, file=None, file_directory=None)
+    with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
+        found = msgspec.json.decode(disk.read(path), type=Owner)
+    is_inside = isinstance(disk, LocalDisk) and disk.root.resolve().is_relative_to(config.directory.resolve())
+    if found is not None and not is_inside and not _continues(owner, found):
+        place = f"{found.directory} on {found.host}" if found.directory else found.host
+        raise ForeignDataError(
+            f"{disk} belongs to cluster {found.name!r}, with data in {place}: choose another {setting}. "
+            f"If that cluster will never run again, delete {path} there"
+        )
+    if found == owner or not owner.id:
+        return
+    if isinstance(disk, LocalDisk):  # `write_whole` loads pyarrow, which the launcher does without
+        (disk.root / folder).mkdir(mode=0o700, parents=True, exist_ok=True)
+        replace_file(disk.root / path, msgspec.json.encode(owner), mode=0o644, keeps_owner=True)
+    else:
+        write_whole(disk, folder, OWNER_FILE, msgspec.json.encode(owner))
+
+
+def _continues(owner: Owner, found: Owner) -> bool:
+    """Return whether `owner` is the cluster that an output or a lake records as `found`, or its successor."""
+    has_name = owner.name == found.name
+    if _is_elsewhere(found, owner):
+        original = Path(found.directory)
+        if owner.id != found.id or running_at(original) is not None:
+            return False
+        return has_name or not _is_configured(recorded_owner(original) or found)
+    if owner.id == found.id:
+        return has_name or bool(found.directory)  # in a store, another name is another schema
+    # It has lost its data directory, or it is a command on a machine without one.
+    return has_name and (owner.host == found.host or not owner.id)
+
+
+def _is_elsewhere(recorded: Owner, owner: Owner) -> bool:
+    """Return whether a recorded cluster still has its data on this machine, in another directory than `owner`."""
+    if recorded.host != owner.host or recorded.directory in ("", owner.directory):
+        return False
+    try:
+        there = recorded_owner(Path(recorded.directory))
+    except PermissionError:
+        return True
+    return there is not None and there.id == recorded.id and os.path.realpath(recorded.directory) != owner.directory

@@ -1,0 +1,149 @@
+"""A renamed, moved or restored cluster keeps its data, and a second cluster does not get them."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import socket
+
+import pytest
+
+from actors.backup.making import make_backup
+from actors.backup.restoring import restore_backup
+from actors.pipeline.loader import Loader
+from actors.pipeline.places import own_lake
+from actors.startup.owners import ForeignDataError, take_data, take_output
+from actors.storage.store import CoordinatorStore
+from cluster.config import config_from, load_config
+from tests.support.clients.cli import kittiwake
+
+
+@pytest.fixture
+def start(tmp_path):
+    """Return a function that writes a configuration with the one shared output and lake, and takes its data."""
+
+    def take(file, name, directory="data", *, fresh=False, shares=True):
+        path = tmp_path / file
+        shared = {"output": {"path": f"file://{tmp_path}/log"}, "pipeline": {"to": f"{tmp_path}/lake"}}
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(json.dumps({"name": name, "data_directory": directory} | (shared if shares else {})))
+        config = load_config(path)
+        config.directory.mkdir(exist_ok=True)
+        take_data(config, str(path), fresh=fresh)
+        if shares:
+            own_lake(config)
+        return config
+
+    return take
+
+
+@pytest.fixture
+def live(start):
+    return start("live/a.yaml", "live")
+
+
+@pytest.mark.parametrize("fresh", [False, True])
+def test_a_cluster_is_renamed_in_its_file(start, live, fresh):
+    start("live/a.yaml", "city", fresh=fresh)
+
+
+@pytest.mark.parametrize("name", ["live", "city"])
+def test_a_cluster_is_moved(start, live, tmp_path, name):
+    (tmp_path / "live").rename(tmp_path / "new")
+    start("new/a.yaml", name)
+
+
+@pytest.mark.parametrize("name", ["live", "city"])
+def test_a_cluster_is_moved_by_copying_its_data(start, live, tmp_path, name):
+    shutil.copytree(live.directory, tmp_path / "live/disk")
+    start("live/a.yaml", name, "disk")
+
+
+def test_a_cluster_is_renamed_in_a_new_container_or_moved_to_another_machine(start, live, tmp_path, monkeypatch):
+    monkeypatch.setattr(socket, "gethostname", lambda: "second")
+    start("live/a.yaml", "city")
+    monkeypatch.setattr(socket, "gethostname", lambda: "third")
+    shutil.copytree(tmp_path / "live", tmp_path / "new")
+    with pytest.raises(ForeignDataError, match="cluster 'city'"):
+        start("new/a.yaml", "trial")
+    start("new/a.yaml", "city")
+
+
+def test_a_cluster_that_has_lost_its_directory_continues_its_output(start, live):
+    shutil.rmtree(live.directory)
+    with pytest.raises(ForeignDataError):
+        start("live/a.yaml", "trial")
+    start("live/a.yaml", "live")
+
+
+def test_a_restored_cluster_returns_to_its_output_on_another_machine(start, live, tmp_path, monkeypatch):
+    CoordinatorStore(live.directory / "coordinator.db").close()
+    make_backup(live, tmp_path / "live/a.yaml", tmp_path / "b.zip", with_output=False)
+    restore_backup(tmp_path / "b.zip", tmp_path / "new")
+    monkeypatch.setattr(socket, "gethostname", lambda: "second")
+    start("new/broker.yaml", "live", ".")
+
+
+@pytest.mark.parametrize("host", [None, "second"])
+@pytest.mark.parametrize("name", ["live", "trial"])
+def test_a_copied_configuration_gets_no_output(start, live, monkeypatch, name, host):
+    if host:
+        monkeypatch.setattr(socket, "gethostname", lambda: host)
+    with pytest.raises(ForeignDataError, match=r"belongs to cluster 'live'.*output\.path"):
+        start("trial/a.yaml", name)
+
+
+def test_a_renamed_copy_gets_no_output_even_if_the_original_is_away(start, live, tmp_path):
+    shutil.copytree(tmp_path / "live", tmp_path / "trial")
+    start("trial/a.yaml", "trial", shares=False)
+    (tmp_path / "live").rename(tmp_path / "away")
+    with pytest.raises(ForeignDataError):
+        start("trial/a.yaml", "trial")
+
+
+def test_a_file_that_is_gone_allows_a_rename_but_no_erasure(start, live, tmp_path):
+    with pytest.raises(ForeignDataError, match="configures"):
+        start("live/b.yaml", "city")
+    (tmp_path / "live/a.yaml").unlink()
+    with pytest.raises(ForeignDataError, match="start once without --fresh"):
+        start("live/b.yaml", "city", fresh=True)
+    start("live/b.yaml", "city")
+
+
+@pytest.mark.parametrize("content", [None, "{"])
+def test_data_without_a_readable_record_are_adopted(start, live, tmp_path, content):
+    records = list(tmp_path.rglob("owner.json"))
+    assert len(records) == 3
+    for record in records:
+        record.unlink() if content is None else record.write_text(content)
+    start("live/b.yaml", "city")
+    assert {json.loads(record.read_text())["name"] for record in records} == {"city"}
+
+
+def test_the_output_of_an_earlier_cluster_with_a_store_is_not_adopted(start, tmp_path):
+    (tmp_path / "log/_kittiwake").mkdir(parents=True)
+    (tmp_path / "log/_kittiwake/store").write_text("live")
+    with pytest.raises(ForeignDataError, match="'live', which has a store"):
+        start("trial/a.yaml", "trial")
+    assert not list(tmp_path.rglob("owner.json"))
+
+
+def test_neither_a_demo_nor_a_pipeline_starts_on_the_data_of_another_cluster(live, tmp_path, monkeypatch):
+    places = {"output": {"path": live.output.path}, "pipeline": {"to": f"{tmp_path}/lake"}}
+    trial = config_from({"name": "live", "data_directory": str(tmp_path / "trial"), **places})
+    with pytest.raises(ForeignDataError):
+        take_output(trial)
+    loader = Loader(trial, lambda: None)
+    monkeypatch.setattr(loader, "_pause_after_failure", lambda: next(iter(())))
+    with pytest.raises(StopIteration):
+        loader.run()
+    assert "choose another pipeline.to" in loader.report().error
+
+
+def test_a_command_without_a_file_names_the_owner_of_the_default_directory(start, tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    load_config(None).directory.mkdir(parents=True)
+    start("a.yaml", "live", str(load_config(None).directory), shares=False)
+    assert "cluster 'live', data in" in kittiwake("user", "add", "ana", "--role", "operator").stderr
+    with pytest.raises(ForeignDataError):
+        take_data(load_config(None), None)
