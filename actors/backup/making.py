@@ -19,7 +19,8 @@ import yaml
 
 from actors.backup.archive import CONFIG_FILE, ArchiveWriter, BackupContents, BackupError, open_archive
 from actors.backup.databases import copy_databases, databases_in
-from actors.backup.references import OUTPUT_FOLDER, ReferencedFiles
+from actors.backup.references import LAKE_FOLDER, OUTPUT_FOLDER, ReferencedFiles
+from actors.startup.owners import OWNER_FILE
 from actors.storage.commit_records import read_record
 from actors.storage.damage import plain_files, read_checked
 from actors.storage.database import DamagedFile
@@ -29,11 +30,12 @@ from actors.storage.start_check import check_copies, database_records
 from actors.storage.store import AUTOSCALER_FILE
 from actors.storage.stored_users import WEB_SECRET
 from actors.uplink import outbox_file
-from cluster.config import USERS_FILE, Config, load_config
+from cluster.config import USERS_FILE, Config, load_config, read_yaml
+from cluster.config.pipeline import ERASED
 from cluster.errors import ConfigError
 from cluster.helpers.files import sync_file, sync_folder
 
-SMALL_FILES: Final = (AUTOSCALER_FILE, "privacy.salt", NGSI_KEY, WEB_SECRET)
+SMALL_FILES: Final = (AUTOSCALER_FILE, "privacy.salt", NGSI_KEY, WEB_SECRET, OWNER_FILE)
 """The files of a data directory that are replaced as a whole. A store has them as documents."""
 
 
@@ -99,6 +101,7 @@ def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, fol
         notes.append("the matched output was left out")
     if config.pipeline is not None:
         notes.append("the pipeline's tables were left out; a restored cluster builds new ones from its matched output")
+        _add_erasures(archive, config, notes)
     time = datetime.now(UTC).isoformat(timespec="seconds")
     if config.store.url is None:
         directory, users = config.directory, config.users_file.absolute()
@@ -133,9 +136,26 @@ def _write(archive: ArchiveWriter, config: Config, config_path: Path | None, fol
     archive.finish(config.name, time, notes)
 
 
+def _add_erasures(archive: ArchiveWriter, config: Config, notes: list[str]) -> None:
+    """Add the requests to erase devices, without which the new tables would load the erased readings again."""
+    try:
+        from actors.pipeline.places import settings_of
+        from cluster.output.disk import open_disk
+
+        lake = open_disk(settings_of(config).to)
+        requests = {name: lake.read(f"{ERASED}/{name}") for name in lake.names(ERASED) if name[0].isdigit()}
+    except (OSError, ValueError, ImportError) as error:  # this must not cost the night's backup
+        notes.append(f"the record of erased devices was left out, so erase them again after a restore: {error}")
+        return
+    for name, content in requests.items():
+        archive.add(f"{LAKE_FOLDER}/{ERASED}/{name}", [content])
+
+
 def _config_text(config: Config, path: Path | None, notes: list[str]) -> bytes:
     if path is not None:
         try:
+            if read_yaml(path) is None:
+                raise ConfigError(f"{path} is empty")
             load_config(path, guarded=False)
             return path.read_bytes()
         except ConfigError as error:

@@ -24,12 +24,13 @@ from cluster.helpers.yaml_lines import MERGE, decoded_yaml
 from cluster.users.editing import LOADER
 
 OUTPUT_FOLDER: Final = "output"
+LAKE_FOLDER: Final = "lake"
 _RESTORED: Final[dict[str, str | bool | None]] = {
     "users": USERS_FILE,
     "output/path": OUTPUT_FOLDER,
     **dict.fromkeys(("output/endpoint", "output/region", "output/credentials_file", "store/url", "ray/address")),
     "ray/grow": False,
-    "pipeline/to": "lake",
+    "pipeline/to": LAKE_FOLDER,
     **dict.fromkeys(("pipeline/endpoint", "pipeline/region", "pipeline/credentials_file", "pipeline/spark")),
 }
 """The settings that keep a restored cluster away from the original's users, output, tables, store and machines."""
@@ -42,6 +43,7 @@ _CONFIG_PATHS: Final = re.compile(
 )
 """Matches the keys of a configuration, joined by slashes, whose value is a file. The users are added apart."""
 _KAFKA_PATHS: Final = re.compile(f"sinks/[^/]*/kafka/options/({'|'.join(KAFKA_FILES)})")
+_URL_FILES: Final = re.compile(r"\b(passfile|ssl(?:rootcert|cert|key|crl))=(?!system\b)")  # parameters of libpq
 _USERS_PATHS: Final = re.compile(r"tokens/keys|hook/ca")
 _POLICY_PATHS: Final = re.compile(r"(\w+/)*interest")
 _ANCHOR: Final = re.compile(r"(&\S+\s+)?")  # a value's YAML anchor, which an edit keeps for its aliases
@@ -69,6 +71,9 @@ class ReferencedFiles:
                 if keys == "metrics/token_file" or keys.endswith("/client_crl"):
                     value = str(found_file(source.parent, value))
                 value = "files/" + self._add(source, value, _POLICY_PATHS if keys == "autoscaler" else None)
+            elif keys not in _RESTORED and keys.endswith("/url"):
+                for name in _URL_FILES.findall(value):
+                    self._notes.append(f"the file that {name} names in {keys.replace('/', '.')} was left out")
             return _RESTORED.get(keys, value)
 
         return rewritten(text, source, new_value)
@@ -105,15 +110,15 @@ class ReferencedFiles:
         return self._names[path]
 
 
-def with_data_directory(text: bytes, directory: Path) -> bytes:
-    """Return the text of a configuration with this `data_directory`, which also holds its users and its output."""
+def with_data_directory(text: bytes) -> bytes:
+    """Return the text of a configuration whose own folder holds its data, users and output, wherever it is moved."""
     source = Path("the backup's configuration")
     # An edited backup could name another cluster's output or store, whose data retention would then delete.
     text = rewritten(text, source, _RESTORED.get)
     decoded, root = _parsed(text, source)
     if any(keys == "data_directory" for keys, _ in _scalars(root, "")):
-        return rewritten(text, source, lambda keys, old: str(directory) if keys == "data_directory" else old)
-    entry = f"data_directory: {_quoted(str(directory))}"
+        return rewritten(text, source, lambda keys, old: "." if keys == "data_directory" else old)
+    entry = 'data_directory: "."'
     if not isinstance(root, yaml.MappingNode) or not root.value:
         return f"{entry}\n".encode()
     first = root.value[0][0].start_mark  # the position of the first key

@@ -105,7 +105,7 @@ def _extract(archive: ArchiveReader, staging: Path, directory: Path) -> None:
             folders.add(staging / parent)
         chunks = archive.chunks(name)
         with open(staging / name, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as copy:
-            copy.writelines([with_data_directory(b"".join(chunks), directory)] if name == CONFIG_FILE else chunks)
+            copy.writelines([with_data_directory(b"".join(chunks))] if name == CONFIG_FILE else chunks)
             copy.flush()
             sync_file(copy.fileno())
     for folder in folders:

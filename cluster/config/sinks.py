@@ -130,7 +130,12 @@ class PostgresSink(Settings, frozen=True):
     payload: bool = False
 
 
-KAFKA_FILES = tuple(f"ssl.{name}.location" for name in ("ca", "certificate", "key", "keystore", "crl"))
+KAFKA_FILES = (
+    *(f"ssl.{name}.location" for name in ("ca", "certificate", "key", "keystore", "crl")),
+    "https.ca.location",
+    "sasl.kerberos.keytab",
+    "sasl.oauthbearer.assertion.private.key.file",
+)
 """The Kafka options that name a file. `ssl.ca.location` can also be a folder, or the word `probe`."""
 
 

@@ -221,7 +221,7 @@ def test_revocation_lists_and_kafka_files_are_found_and_restored(tmp_path, monke
 
 @pytest.mark.parametrize("text", ["", "{}", "{name: a}", "---\n  name: a\n", "data_directory: old # ours\nname: a\n"])
 def test_the_data_directory_is_set_in_any_layout(tmp_path, text):
-    (tmp_path / "a.yaml").write_bytes(with_data_directory(text.encode(), tmp_path))
+    (tmp_path / "a.yaml").write_bytes(with_data_directory(text.encode()))
     assert load_config(tmp_path / "a.yaml").directory == tmp_path
 
 
@@ -298,7 +298,7 @@ def test_force_replaces_nothing_but_an_archive(backup, tmp_path):
 
 
 def test_an_edited_backup_cannot_name_another_output(tmp_path):
-    (tmp_path / "a.yaml").write_bytes(with_data_directory(b"output: {path: /srv/other}", tmp_path))
+    (tmp_path / "a.yaml").write_bytes(with_data_directory(b"output: {path: /srv/other}"))
     assert load_config(tmp_path / "a.yaml").output.path == "output"
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from datetime import UTC, datetime
-from pathlib import Path
 from types import SimpleNamespace
 
 import psycopg
@@ -72,7 +71,7 @@ def test_config_check_warns_of_what_can_never_work(tmp_path):
 
 def test_a_restored_cluster_does_not_write_to_the_original_tables():
     text = b"pipeline: {to: 's3://bucket/lake', region: eu, spark: 'sc://host:1'}"
-    restored = config_from(yaml.safe_load(with_data_directory(text, Path("/data")))).pipeline
+    restored = config_from(yaml.safe_load(with_data_directory(text))).pipeline
     assert (restored.to, restored.region, restored.spark) == ("lake", None, None)
 
 
