@@ -31,6 +31,7 @@ from cluster.config.changes import (
     PAYLOAD_KEYS,
     PIPELINE_TABLES,
     POLICY,
+    default_keys,
     differing,
     fingerprints,
     is_certificate,
@@ -158,7 +159,8 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
         "rebalancing.clients_per_s": config.rebalancing.clients_per_s == pace
         or (pace, config.rebalancing.clients_per_s) == (FORMER_PACE, RebalancingSettings().clients_per_s),
     }
-    edited = [key for key in differing(former, written) if not is_only_new_default.get(key)]
+    defaults = {*default_keys(config), *default_keys(load_edge_settings(path))}
+    edited = [key for key in differing(former, written, defaults) if not is_only_new_default.get(key)]
     has_uplink = run.file is not None and run.file.has_uplink
     has_other_listeners = any(key.startswith("mqtt.listeners") and not is_certificate(key) for key in edited)
 
@@ -174,7 +176,7 @@ def _plan(run: RunFile, cluster: Config, running: dict[str, str], path: str) -> 
         is_compiled = key in PAYLOAD_KEYS or (key.startswith("conditions.") and key in former)
         return is_live(key) and key != POLICY and not (has_uplink and is_compiled)
 
-    changed = differing(running, wanted)
+    changed = differing(running, wanted, defaults)
     # The device table is not in the file.
     edited += [key for key in changed if key in PAYLOAD_KEYS and key not in edited]
     return Plan(config, list(filter(can_apply, changed)), [key for key in edited if not can_apply(key)])

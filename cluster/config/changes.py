@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 import msgspec
 
 from cluster.config.documents import path_of
-from cluster.config.sections import Config, FoldingSettings, ProcessSettings, RebalancingSettings, Transitions
+from cluster.config.sections import Config
 
 LIVE_LIMITS = {
     "client_limits": ("connections", "waiting_clients", "subscriptions", "sources", "cluster_sources"),
@@ -37,19 +37,6 @@ POLICY = "the scaling policy"
 """The key under which the whole policy is stored among the changes. It is no part of `Config`."""
 _WEB_SOCKET = ("web.enabled", "web.host", "web.port")
 _CERTIFICATE = re.compile(r"(client_port|mqtt\.listeners\[\d+\])\.tls\.\w+")
-_LATER_DEFAULTS = [
-    ("pipeline", None),
-    ("device_key", None),
-    ("hide_empty", False),
-    ("client_limits.worst_case_steps", None),
-    ("durable.await_readers", True),
-    ("mqtt.persistent_policy", "drop_oldest"),
-    ("transitions.wave_floor_bytes", Transitions().wave_floor_bytes),
-    ("folding.divide_keys", FoldingSettings().divide_keys),
-    *((f"processes.{name}", value) for name, value in msgspec.structs.asdict(ProcessSettings()).items()),
-    *((f"rebalancing.{name}", value) for name, value in msgspec.structs.asdict(RebalancingSettings()).items()),
-]
-"""Keys that a running cluster of an earlier release lacks, with the values that count as no change."""
 _FORMER_DEFAULTS = {
     "client_limits": {"connections": 50_000},
     "durable": {"sessions": 1000, "queue_messages": 10_000, "queue_bytes": 16 << 20, "total_bytes": 512 << 20},
@@ -75,7 +62,7 @@ def values_by_key(document: Mapping[str, Any]) -> dict[str, Any]:
                 yield from flatten(f"{key}.{name}", inner, 0)
         elif key == "mqtt.devices" and isinstance(value, dict):  # an earlier release has no `second_key`
             yield key, {name: inner for name, inner in value.items() if inner or name != "second_key"}
-        elif (key, value) not in _LATER_DEFAULTS:
+        else:
             yield key, value
 
     return dict(one for key, value in document.items() for one in flatten(key, value, 1))
@@ -101,9 +88,26 @@ def with_current_defaults(running: dict[str, str]) -> dict[str, str]:
     return running | {key: current[key] for key in (*unchanged, "durable.session_bytes")}
 
 
-def differing(one: Fingerprints, other: Fingerprints) -> list[str]:
-    """Return the keys that were changed, added or removed."""
-    return [key for key in {**one, **other} if one.get(key) != other.get(key)]
+def default_keys(settings: msgspec.Struct, prefix: str = "") -> Iterator[str]:
+    """Yield the keys that have their default values, at every depth."""
+    for field in msgspec.structs.fields(settings):
+        key, value = prefix + field.encode_name, getattr(settings, field.name)
+        # A listener's port counts as chosen, so that a new listener is a change even if it has only defaults.
+        is_default = value == (field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory())
+        if is_default and not key.endswith("].port"):
+            yield key
+        if isinstance(value, msgspec.Struct):
+            yield from default_keys(value, f"{key}.")
+        for index, listener in enumerate(value) if key == "mqtt.listeners" else ():
+            yield from default_keys(listener, f"{key}[{index}].")
+
+
+def differing(old: Fingerprints, new: Fingerprints, defaults: Collection[str] = ()) -> list[str]:
+    """Return the keys that were changed, added or removed.
+
+    A key in `defaults` is no change if `old` lacks it, as a cluster of an earlier release lacks the later settings.
+    """
+    return [key for key in {**old, **new} if old.get(key) != new.get(key) and (key in old or key not in defaults)]
 
 
 def is_certificate(key: str) -> bool:

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from actors.lifecycle.reloading import _plan
-from actors.startup.run_files import RunFile
+from actors.startup.run_files import ConfigFile, RunFile
 from cluster.config import load_config
 from cluster.config.changes import fingerprints
 from cluster.readings.devices import with_devices
@@ -44,3 +44,24 @@ def test_the_former_default_pace_is_no_change(tmp_path, monkeypatch, pace, resta
     settings["rebalancing"]["clients_per_s"] = 500
     run = RunFile(config.name, 1, "", 0, "", [], settings=settings)
     assert _plan(run, config, fingerprints(settings), str(path)).restart == restart
+
+
+def changes_for(tmp_path, text, running):
+    (path := tmp_path / "c.yaml").write_text(text)
+    config = load_config(path)
+    run = RunFile(config.name, 1, "", 0, "", [], file=ConfigFile(str(path), running))
+    plan = _plan(run, config, running, str(path))
+    return plan.live + plan.restart
+
+
+def test_a_key_that_the_cluster_lacks_is_a_change_only_if_the_file_sets_it(tmp_path, monkeypatch):
+    monkeypatch.setattr("actors.lifecycle.reloading.reloaded_sinks", lambda _: None)
+    text = "{mqtt: {topic_aliases: 5, listeners: [{port: 1884}]}, client_port: {tls: {certificate: a, key: b}}}"
+    (tmp_path / "c.yaml").write_text(text)
+    chosen = {"mqtt.topic_aliases", "mqtt.listeners[0].port", "client_port.tls.certificate", "client_port.tls.key"}
+    assert set(changes_for(tmp_path, text, {})) - {"data_directory"} == chosen
+
+
+def test_a_new_listener_with_only_defaults_is_a_change(tmp_path, monkeypatch):
+    monkeypatch.setattr("actors.lifecycle.reloading.reloaded_sinks", lambda _: None)
+    assert "mqtt.listeners[0].port" in changes_for(tmp_path, "mqtt: {listeners: [{}]}", {})

@@ -7,7 +7,7 @@ import pytest
 
 from actors.runtime.transport import FRAME_BYTES
 from cluster.config import Config, Durable, Flow, FoldingSettings, config_from
-from cluster.config.changes import differing, fingerprints, with_current_defaults
+from cluster.config.changes import default_keys, differing, fingerprints, with_current_defaults
 from cluster.connection_point.rules import runner
 from cluster.errors import ConnectionLostError
 from cluster.mqtt.packets import ConnackPacket, PublishPacket
@@ -108,7 +108,10 @@ def test_only_its_own_settings_differ_for_a_running_cluster_of_an_earlier_releas
     current = msgspec.to_builtins(Config())
     durable = {key: one for key, one in current["durable"].items() if key != "session_bytes"}
     folding = {key: one for key, one in current["folding"].items() if key != "divide_keys"}
+    defaults = set(default_keys(Config()))
     earlier = current | {"durable": durable | {"sessions": 1000, "queue_messages": 77}, "folding": folding}
-    assert differing(with_current_defaults(fingerprints(earlier)), fingerprints(current)) == ["durable.queue_messages"]
+    assert differing(with_current_defaults(fingerprints(earlier)), fingerprints(current), defaults) == [
+        "durable.queue_messages"
+    ]
     chosen = fingerprints(msgspec.to_builtins(Config(durable=Durable(sessions=1000))))
     assert differing(with_current_defaults(chosen), fingerprints(current)) == ["durable.sessions"]

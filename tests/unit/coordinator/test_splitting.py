@@ -6,8 +6,7 @@ import msgspec
 import pytest
 
 from autoscaler.inputs.observer import Observer
-from cluster.config import Config, Layers, RaySettings, RebalancingSettings, StoreSettings, config_from
-from cluster.config.changes import fingerprints
+from cluster.config import Layers, RaySettings, RebalancingSettings, StoreSettings, config_from
 from cluster.coordinator.stored_state import StoredState, decode_state
 from cluster.errors import ConfigError
 from cluster.messages import (
@@ -55,11 +54,6 @@ def test_the_configuration_decides_how_a_cluster_starts(placement, sections, exp
 def test_a_fixed_shared_placement_is_refused_on_several_machines():
     with pytest.raises(ConfigError, match=r"processes\.placement"):
         config_from({"processes": {"placement": "shared"}, "ray": {"address": "auto"}})
-
-
-def test_the_default_settings_are_no_change_for_a_running_cluster_of_an_earlier_release():
-    document = msgspec.to_builtins(Config())
-    assert fingerprints(document) == fingerprints({key: one for key, one in document.items() if key != "processes"})
 
 
 def test_the_state_of_an_earlier_release_opens():

@@ -6,8 +6,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from cluster.config import Config, Durable, Flow, MqttSettings
-from cluster.config.changes import fingerprints
+from cluster.config import Durable, Flow, MqttSettings
 from cluster.messages import OperatorRequest
 from cluster.mqtt.packets import PubackPacket, PublishPacket, SubscribePacket, TopicRequest
 from cluster.users import document
@@ -139,7 +138,3 @@ def test_publishers_wait_for_an_expected_subscriber(interruption, returns):
     else:
         site.wait(STALL_S + 2)
         assert not sensor.publish()
-
-
-def test_the_default_is_no_change_for_a_cluster_of_an_earlier_release():
-    assert "mqtt.persistent_policy" not in fingerprints(msgspec.to_builtins(Config()))

@@ -18,7 +18,6 @@ from actors.pipeline import postgres
 from actors.pipeline.loader import describe
 from actors.pipeline.supervisor import supervised_pipeline
 from cluster.config import LOCAL_OUTPUT, config_from, load_config
-from cluster.config.changes import fingerprints
 from cluster.errors import ConfigError, KittiwakeError
 from cluster.health.pipeline_status import ExportStatus, PipelineReport, TableStatus
 from cluster.health.verdict import faults_of, pipeline_flows
@@ -39,7 +38,6 @@ def test_one_setting_gives_a_table_of_all_readings(tmp_path):
     assert [(name, one.selection) for name, one in config.pipeline.tables.items()] == [("readings", "true")]
     own = config_from({"pipeline": {"to": "lake"}, "output": {"path": "log"}}).output
     assert (own.all, own.retention_age_s, own.budget_bytes) == (True, None, None)
-    assert fingerprints({"pipeline": None}) == {}
 
 
 @pytest.mark.parametrize(
