@@ -220,6 +220,7 @@ class Tally(msgspec.Struct, array_like=True, tag=2, gc=False):
             return self.sum
         if function == "mean":
             return self.sum / self.count if self.count else None
+        assert function in ("min", "max"), function
         return self.lowest if function == "min" else self.highest
 
 
@@ -363,6 +364,7 @@ class Endpoints(msgspec.Struct, array_like=True, tag=7, gc=False):
     def result(self, function: str) -> Scalar | None:
         if function == "increase":
             return self.increase
+        assert function in ("first", "last"), function
         return self.first if function == "first" else self.last
 
 
@@ -390,7 +392,7 @@ def counter_step(before: Any, after: Any) -> Any:
 
 
 def combined(function: str, older: Any, newer: Any) -> Any:
-    """Combine two values with an aggregate function: min, max, first, last or, by default, sum.
+    """Combine two values with an aggregate function: min, max, first, last, or one that needs the sum.
 
     An integer sum beyond 64 bits becomes a float.
     """
@@ -402,6 +404,7 @@ def combined(function: str, older: Any, newer: Any) -> Any:
         return older
     if function == "last":
         return newer
+    assert function in ("sum", "mean", "count", "increase"), function
     total = older + newer
     if type(total) is int and not INTEGER_LOWEST <= total <= INTEGER_HIGHEST:
         return float(total)

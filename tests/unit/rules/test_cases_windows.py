@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from cluster.rules.windows import Endpoints, Tally, combined
 from tests.support.cluster.durable import QUICK
 from tests.support.cluster.faults import gauge
 from tests.support.rules.cases import MIDNIGHT_S, MODES, Case, Reading, SimulatedCluster, check, series
@@ -189,3 +190,9 @@ def test_a_condition_does_not_retain_an_alarm_whose_state_was_discarded():
             assert {(one.what, one.per) for one in await valid(client, "crowd")} - {("full", "A")} == {("entered", "B")}
 
     asyncio.run(asyncio.wait_for(run(), 20))
+
+
+def test_an_aggregate_that_the_accumulators_do_not_know_gives_no_number():
+    for result in (Tally().result, Endpoints().result, lambda function: combined(function, 1, 2)):
+        with pytest.raises(AssertionError, match="median"):
+            result("median")
