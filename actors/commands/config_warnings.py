@@ -14,7 +14,7 @@ from actors.process.extras import missing_extra
 from cluster.conditions.recipients import sink_hints
 from cluster.config import ClientLimits, Config
 from cluster.config.sections import RETENTION_HOLD_S, SESSION_BYTES
-from cluster.config.sinks import Sink
+from cluster.config.sinks import DESTINATIONS, Sink
 from cluster.errors import KittiwakeError
 from cluster.health.verdict import MEMORY, MEMORY_ADVICE, OPEN_FILES_ADVICE
 from cluster.helpers.quantities import duration_text, size_text
@@ -27,14 +27,6 @@ from cluster.uplink.privacy.settings import ALL, NONE
 if TYPE_CHECKING:
     from actors.edge.site import LocalUplink
 
-SINK_MODULES = {
-    "webhook": ("webhooks", ("aiohttp", "httptools")),
-    "alertmanager": ("webhooks", ("aiohttp", "httptools")),
-    "apprise": ("apprise", ("apprise",)),
-    "postgres": ("postgres", ("psycopg",)),
-    "kafka": ("kafka", ("confluent_kafka",)),
-}
-"""The extra that each kind of sink needs, and modules that show whether it is installed."""
 FEW_CONNECTIONS = 10_000
 """An open-file limit that allows fewer connections is reported even if the configuration asks for no number."""
 
@@ -158,9 +150,9 @@ def _of_memory(config: Config) -> Iterator[tuple[str, str]]:
 
 
 def _of_extras(config: Config) -> Iterator[tuple[str, str]]:
-    needed = {f"sinks.{name}": SINK_MODULES[sink.kind] for name, sink in config.sinks.items() if sink.enabled}
+    needed = {f"sinks.{name}": DESTINATIONS[sink.kind][:2] for name, sink in config.sinks.items() if sink.enabled}
     if config.store.url is not None:
-        needed["store.url"] = SINK_MODULES["postgres"]
+        needed["store.url"] = DESTINATIONS["postgres"][:2]
     if config.output.path is not None:
         needed["output.path"] = "web", ("pyarrow",)
     if (pipeline := config.pipeline) is not None and pipeline.supervised:
@@ -168,7 +160,7 @@ def _of_extras(config: Config) -> Iterator[tuple[str, str]]:
         if (pipeline.spark or "").startswith("sc://"):
             needed["pipeline.spark"] = "connect", ("grpc",)
         if pipeline.postgres is not None:
-            needed["pipeline.postgres"] = SINK_MODULES["postgres"]
+            needed["pipeline.postgres"] = DESTINATIONS["postgres"][:2]
     for key, (extra, modules) in needed.items():
         if missing := next((module for module in modules if find_spec(module) is None), None):
             yield key, missing_extra("this", extra, missing)

@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 import msgspec
 
 from actors.clients.service_login import internal_client, local_client
-from actors.process.extras import EXTRA_OF
 from actors.sinks.alarms import AlarmSource
 from actors.sinks.consumer import MAX_DELIVER, RETRY_S, Consumer, Destination, Progress, Retry
 from actors.sinks.imitations import Imitations
@@ -32,7 +31,7 @@ from cluster.client.filters import has_shared_rule, split_rule
 from cluster.conditions.recipients import asks_for_results, expected_conditions, parse_sink_filter
 from cluster.conditions.subjects import subject_of
 from cluster.config import Config
-from cluster.config.sinks import OUTPUT_VARIABLE, SESSION_PREFIX, SESSION_VARIABLE, Sink
+from cluster.config.sinks import DESTINATIONS, OUTPUT_VARIABLE, SESSION_PREFIX, SESSION_VARIABLE, Sink
 from cluster.coordinator.sinks import sink_signature
 from cluster.errors import ConfigError, FilterError, KittiwakeError, RefusedError, SessionError
 from cluster.language.replay_clauses import NOW, Past, split_past, with_past
@@ -45,8 +44,6 @@ if TYPE_CHECKING:
     from actors.sinks.alertmanager import AlertmanagerDestination
     from actors.sinks.postgres import PostgresDestination
 
-WINDOWS = {"webhook": 256, "apprise": 256, "alertmanager": 256, "postgres": 8192, "kafka": 4096}
-"""The receive window for each kind of destination. For those that write batches, it is two batches."""
 RESTART_S_MAX = 60.0
 """The longest delay before a failed sink starts again. Frequent refused logins would lock its user out."""
 PAST_VARIABLE = "sink_past"
@@ -94,8 +91,7 @@ def _new_destination(name: str, settings: Sink, session: str | None) -> Destinat
         assert settings.kafka is not None, "a sink without a destination"
         return KafkaDestination(name, settings.kafka)
     except ModuleNotFoundError as error:
-        uses_http = settings.webhook or settings.alertmanager
-        extra = "webhooks" if uses_http else EXTRA_OF.get(error.name or "", settings.kind)
+        extra = DESTINATIONS[settings.kind].extra
         raise ConfigError(f"{error.name} is not installed: install Kittiwake with the extra `{extra}`") from error
 
 
@@ -197,7 +193,7 @@ class SinkRunner:
     def _durable_client(self) -> Client:
         return self._connect(
             SESSION_PREFIX,
-            receive_window=WINDOWS[self._settings.kind],
+            receive_window=DESTINATIONS[self._settings.kind].window,
             durable=True,
             manual_ack=True,
             expires=self._config.durable.expires_s_max,
@@ -238,7 +234,7 @@ class SinkRunner:
             self._consumer.expects_gap, self._consumer.resumed_s = expects_gap, time.time() if is_resumed else 0
             self._consumer.may_probe = not self._settings.strict_order
             if asks_for_results(self._settings.filter):
-                is_archive = self._settings.kind in ("postgres", "kafka")
+                is_archive = self._settings.is_archive
                 self._consumer.inspect = Imitations(self._config.conditions, self._source.admin, is_archive).mark
             following = self._finish_filter_change(client, self._consumer, current, earlier)
             tasks = [asyncio.create_task(self._consumer.run()), asyncio.create_task(following)]
@@ -269,7 +265,7 @@ class SinkRunner:
     async def _open_alarms(self, destination: Destination) -> list[Callable[[], Awaitable[None]]]:
         """Prepare a sink that may notify people of alarms, and return the jobs that run beside its consumer."""
         settings = self._settings
-        if settings.postgres or settings.kafka or self.queue.processes > 1:
+        if settings.is_archive or self.queue.processes > 1:
             return []
         source, client_id = self._source, client_id_of(self._name, settings)
         self._muting = MutingDestination(client_id, destination, source, self._record_failure, settings.ignore_mutes)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Annotated, Literal
+from typing import Annotated, Literal, NamedTuple
 
 from msgspec import Meta
 
@@ -17,7 +17,6 @@ SESSION_VARIABLE = "sink_session"
 OUTPUT_VARIABLE = "sink_output"
 """The context variable with a checksum of the `output.path` that the sink has last used. A restore deletes it."""
 SINKS_MAX = 100
-DESTINATIONS = ("webhook", "apprise", "alertmanager", "postgres", "kafka")
 REFUSING_STATUSES = (400, 413, 422)
 """The HTTP statuses that blame the request's content, so that a retry would fail too."""
 UNCLEAR_STATUSES = (403, 500)
@@ -32,6 +31,26 @@ _SQL_NAME_BYTES = 63
 
 Seconds = Annotated[float, Meta(gt=0)]
 Status = Annotated[int, Meta(ge=300, le=599)]
+
+
+class SinkKind(NamedTuple):
+    extra: str
+    modules: tuple[str, ...]
+    """The modules that show whether the extra is installed."""
+    window: int = 256
+    """The receive window. For a destination that writes batches, it is two batches."""
+    is_archive: bool = False
+    """Whether the destination stores readings, instead of notifying people."""
+
+
+DESTINATIONS = {
+    "webhook": SinkKind("webhooks", ("aiohttp", "httptools")),
+    "apprise": SinkKind("apprise", ("apprise",)),
+    "alertmanager": SinkKind("webhooks", ("aiohttp", "httptools")),
+    "postgres": SinkKind("postgres", ("psycopg",), 8192, is_archive=True),
+    "kafka": SinkKind("kafka", ("confluent_kafka",), 4096, is_archive=True),
+}
+"""The kinds of sink, by their key in `Sink`. `actors/sinks/sink.py` creates their destinations."""
 
 
 class WebhookSink(Settings, frozen=True):
@@ -197,6 +216,10 @@ class Sink(Settings, frozen=True):
         return next(key for key in DESTINATIONS if getattr(self, key) is not None)
 
     @property
+    def is_archive(self) -> bool:
+        return any(kind.is_archive and getattr(self, key) is not None for key, kind in DESTINATIONS.items())
+
+    @property
     def sends_payload(self) -> bool:
         return any(one is not None and one.payload for one in (self.webhook, self.postgres, self.kafka))
 
@@ -233,9 +256,9 @@ def sink_errors(name: str, sink: Sink) -> Iterator[tuple[tuple[str, ...], str]]:
         )
     if sink.alertmanager is not None and sink.alertmanager.expires_s < 3 * sink.alertmanager.resend_s:
         yield ("alertmanager", "expires_s"), "must be at least three times resend_s, or active alarms would expire"
-    if sink.processes > 1 and not (sink.postgres or sink.kafka):
+    if sink.processes > 1 and not sink.is_archive:
         yield ("processes",), "applies only to postgres and kafka"
-    if sink.timezone is not None and (sink.postgres or sink.kafka):
+    if sink.timezone is not None and sink.is_archive:
         yield ("timezone",), "applies to the text of messages, which this destination does not get"
     if sink.webhook is not None and not re.match("(?i)http://", sink.webhook.proxy or "http://"):
         yield ("webhook", "proxy"), "must begin with http://"
