@@ -32,6 +32,7 @@ DEFAULTS = {
     "client.id": "kittiwake",
     "enable.idempotence": True,
     "delivery.timeout.ms": 15_000,
+    "message.max.bytes": 64 << 20,  # so that the topic's limit decides; `batch.size` still limits a record batch
     "partitioner": "murmur2_random",  # as in the Java client
     "topic.metadata.propagation.max.ms": 5000,  # a missing topic is then named before the delivery timeout
 }

@@ -94,3 +94,15 @@ def test_writes_on_a_slow_network_stay_within_the_delivery_timeout(monkeypatch):
 def test_an_unknown_option_is_named():
     with pytest.raises(ConfigError, match="lingr"):
         KafkaDestination("a", KafkaSink("127.0.0.1:1", "readings", options={"lingr.ms": 1}))
+
+
+@pytest.mark.full
+def test_a_record_may_exceed_the_default_limit_of_the_library():
+    mock = Producer({"test.mock.num.brokers": 1, "log_level": 0})
+    (server,) = mock.list_topics("readings", timeout=WAIT_LIMIT_S).brokers.values()
+
+    async def scenario():
+        async with KafkaDestination("a", KafkaSink(f"{server.host}:{server.port}", "readings")) as destination:
+            assert await destination.write([notification(text="x" * 1_020_000)]) == 1
+
+    asyncio.run(scenario())
