@@ -399,7 +399,24 @@ def _value(metric: Any, datatype: int) -> Any:
 
 def _array(data: bytes, code: str) -> list[float]:
     count = len(data) // struct.calcsize(f"<{code}")
-    return list(struct.unpack_from(f"<{count}{code}", data))
+    return _shortest_floats(data, count) if code == "f" else list(struct.unpack_from(f"<{count}{code}", data))
+
+
+def _shortest_floats(data: bytes, count: int) -> list[float]:
+    """Like `_shortest_float` for a whole array, which would take a second for each MiB with that function."""
+    import numpy as np  # slow to import
+
+    exact = np.frombuffer(data, "<f4", count)
+    with np.errstate(all="ignore"):  # 0, NaN and the infinities get no candidate that equals them
+        values = exact.astype(float)
+        leading = np.floor(np.log10(np.abs(values)))
+        shortest = values.copy()
+        for digits in (8, 7, 6):
+            # Only positive powers of ten are exact, so large values are divided by one.
+            power, is_small = 10.0 ** np.abs(digits - 1 - leading), leading < digits
+            rounded = np.where(is_small, np.rint(values * power) / power, np.rint(values / power) * power)
+            np.copyto(shortest, rounded, where=rounded.astype("f4") == exact)
+    return list(shortest.tolist())
 
 
 def _shortest_float(value: float) -> float:

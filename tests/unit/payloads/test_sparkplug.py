@@ -1,6 +1,8 @@
 """Tests of Sparkplug B payloads, and of the aliases that birth messages declare."""
 
 import itertools
+import math
+import random
 import struct
 from contextlib import closing
 
@@ -290,3 +292,14 @@ def test_a_long_array_does_not_divide_a_message():
         sparkplug(metric(name="wave", datatype=23, bytes=bytes(2000)), metric(name="t", int=1)),
     )
     assert PayloadReader().parts(*message, 1, None) == [PayloadReader().attributes(*message, 1)]
+
+
+def test_the_elements_of_a_float_array_equal_single_floats():
+    data = struct.pack("<5f", 20.1, -0.3, 0, 1234567.9, 1.1e12)
+    found = read(sparkplug(metric(name="t", datatype=30, bytes=data)), "spBv1.0/g/NDATA/n")
+    assert [found[f"t.{index}"] for index in range(5)] == [20.1, -0.3, 0, 1234567.9, 1.1e12]
+    data = random.Random(1).randbytes(40_000)
+    for exact, one in zip(struct.unpack("<10000f", data), decoder._array(data, "f"), strict=True):
+        if 1e-14 < abs(exact) < 1e27:  # beyond, the powers of ten are rounded
+            assert one == decoder._shortest_float(exact)
+        assert math.isnan(exact) or struct.pack("f", one) == struct.pack("f", exact)
