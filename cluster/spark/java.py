@@ -125,12 +125,14 @@ def _shipped() -> Path | None:
 
 @contextmanager
 def java_home(java: Java) -> Iterator[Path]:
-    """Yield a temporary folder to use as JAVA_HOME while Spark's JVM starts."""
+    """Yield a temporary folder to use as JAVA_HOME while Spark's JVM starts. Raises SparkError."""
     with tempfile.TemporaryDirectory(prefix="kittiwake-java-") as folder:
         script = Path(folder, "bin", "java")
         script.parent.mkdir()
         script.write_text(launcher(java), encoding="utf-8")
         script.chmod(0o700)
+        if not os.access(script, os.X_OK):
+            raise SparkError(f"Spark cannot run programs in {script.parents[2]} (noexec): set TMPDIR to another folder")
         yield Path(folder)
 
 

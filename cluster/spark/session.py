@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+import tempfile
 import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
@@ -197,6 +198,8 @@ def _defaults(master: str) -> dict[str, str]:
 def _java_options(java: Java) -> list[str]:
     options = [f"-Dlog4j2.configurationFile={Path(__file__).with_name('log4j2.properties').as_uri()}"]
     options.append("-Duser.language=en")  # in a Turkish locale, Spark's `lower` would differ from the broker's
+    # The JVM ignores TMPDIR, and cannot load the libraries that it unpacks if /tmp is mounted noexec.
+    options.append(f'-Djava.io.tmpdir="{tempfile.gettempdir()}"')
     if java.major >= 24:
         # Suppress the warnings of newer Java versions about Netty's and Arrow's native memory access.
         options += ["--sun-misc-unsafe-memory-access=allow", "--enable-native-access=ALL-UNNAMED"]
