@@ -41,7 +41,7 @@ jobs:
       - run: HOME=/root ${{ inputs.command || '.ci/run' }}
       - name: Keep the output of the slow checks
         if: failure() && inputs.command
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v6
         with:
           name: logs-${{ job.container.id }}
           path: /root/.local/state/kittiwake-checks/*.log

@@ -3,7 +3,7 @@
 Programs of earlier releases import the short names. Pickles contain either kind, and travel between wheels and
 checkouts. An alias gives way to any other module of its name, such as the user's own `cluster.py`.
 
-A `.pth` file imports this module at each start of Python, so it imports nothing else until an alias is used.
+A `.pth` or `.start` file imports this module at each start of Python, so it imports nothing until an alias is used.
 Where Python reads no such file, `import kittiwake` installs the aliases.
 """
 

@@ -39,8 +39,10 @@ class RelocationHook(BuildHookInterface):
             aliases = {name: f"kittiwake.{name}" for name in packages}
             with (staged / "kittiwake/__init__.py").open("a", newline="\n") as file:
                 file.write(WITHOUT_PTH.format(aliases))
-        (staged / f"{ALIASES}.py").write_bytes((root / "configs/packaging/aliases.py").read_bytes())
-        (staged / f"{ALIASES}.pth").write_bytes(f"import {ALIASES}; {ALIASES}.install({aliases})\n".encode())
+        start = f"\n\ndef start() -> None:\n    install({aliases})\n".encode()
+        (staged / f"{ALIASES}.py").write_bytes((root / "configs/packaging/aliases.py").read_bytes() + start)
+        (staged / f"{ALIASES}.pth").write_bytes(f"import {ALIASES}; {ALIASES}.start()\n".encode())
+        (staged / f"{ALIASES}.start").write_bytes(f"{ALIASES}:start\n".encode())  # replaces it in Python 3.15 (PEP 829)
         build_data["force_include"] |= {str(path): path.name for path in staged.iterdir()}
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:

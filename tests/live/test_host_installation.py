@@ -92,7 +92,7 @@ def broker(account, **settings):
 def test_the_wheel_has_one_package_with_the_lines_of_the_source(wheel):
     with zipfile.ZipFile(wheel) as archive:
         names = {name.partition("/")[0] for name in archive.namelist() if ".dist-info/" not in name}
-        assert names == {"kittiwake", "_kittiwake_aliases.py", "_kittiwake_aliases.pth"}
+        assert names == {"kittiwake", "_kittiwake_aliases.py", "_kittiwake_aliases.pth", "_kittiwake_aliases.start"}
         assert [name for name in archive.namelist() if "__pycache__" in name] == []
         installed = archive.read("kittiwake/actors/launch.py").decode()
     assert installed.replace("from kittiwake.", "from ") == (ROOT / "actors/launch.py").read_text() != installed
@@ -146,6 +146,16 @@ def test_importing_the_package_provides_the_former_names_without_the_pth_file(wh
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
     expected = [str(tmp_path / "kittiwake/__init__.py"), "True", f"kittiwake.{FilterLimits.__module__}"]
     assert done.stdout.split() == expected, done.stderr
+
+
+def test_the_start_file_provides_the_former_names(wheel, tmp_path):
+    """Python 3.15 and later call its entry point, and ignore the `.pth` file."""
+    shutil.unpack_archive(wheel, tmp_path, "zip")
+    entry = (tmp_path / "_kittiwake_aliases.start").read_text().strip()
+    program = f"import pkgutil; pkgutil.resolve_name({entry!r})(); import cluster.errors as one; print(one.__name__)"
+    environment = {"PYTHONPATH": os.pathsep.join([str(tmp_path), str(site_packages(Path(sys.prefix)))])}
+    done = subprocess.run([sys.executable, "-S", "-c", program], cwd=tmp_path, env=environment, capture_output=True)
+    assert done.stdout.strip() == b"kittiwake.cluster.errors", done.stderr
 
 
 OWN_MODULES = """
