@@ -24,7 +24,8 @@ from msgspec.structs import replace
 
 from cluster.coordinator.shared import SharedState
 from cluster.errors import RefusedError
-from cluster.messages import CONNECTION_POINT, Peer, Send
+from cluster.helpers.quantities import duration_text
+from cluster.messages import CONNECTION_POINT, Log, Peer, Send
 from cluster.messages.documents import GroupStatus
 from cluster.messages.groups import EndPartition, FromMember, PartitionsStored, StoredPartition, ToMember
 from cluster.users.names import owner_of
@@ -93,7 +94,7 @@ class GroupLeases:
 
     def handle(self, peer: Peer, message: FromMember | PartitionsStored) -> None:
         if isinstance(message, PartitionsStored):
-            self.stored |= message.partitions
+            self._record(message.partitions)
             return
         heartbeat, group_id = decode(message.heartbeat, type=GroupHeartbeat), message.group_id
         name = message.client_id, message.instance, heartbeat.member
@@ -115,6 +116,24 @@ class GroupLeases:
         except RefusedError as error:
             reply = GroupAssignment(heartbeat.member, heartbeat.serial, refusal=error.reason)
         self._send(peer, name, reply)
+
+    def _record(self, reports: dict[str, StoredPartition]) -> None:
+        """Store the reports, and log each group whose expiry a member has lowered."""
+        lowered = {
+            group_id: self._expiry_s(group_id)
+            for name, one in reports.items()
+            if one.expires_s < self.stored.get(name, one).expires_s and (group_id := group_of(name))
+        }
+        self.stored |= reports
+        for group_id, before_s in lowered.items():
+            if (after_s := self._expiry_s(group_id)) < before_s:
+                text = f"a member has lowered the expiry of group {group_name(group_id)}"
+                self._shared.out.append(Log(f"{text} from {duration_text(before_s)} to {duration_text(after_s)}"))
+
+    def _expiry_s(self, group_id: str) -> int:
+        """Return the shortest expiry of a group's stored partitions, or 0."""
+        partitions = (self.stored.get(f"{group_id}/{number}") for number in range(PARTITIONS_MAX))
+        return min((one.expires_s for one in partitions if one), default=0)
 
     def _send(self, peer: Peer, name: MemberId, frame: GroupAssignment) -> None:
         self._shared.out.append(Send(peer, ToMember(name[0], name[1], encode(frame))))
@@ -172,9 +191,9 @@ class GroupLeases:
         member.owned.update(assigned)
         if before != (member.action, member.owned):
             self._prompt(group, name)
-        is_complete = group.was_complete or group.is_complete
+        is_complete, expiry_s = group.was_complete or group.is_complete, self._expiry_s(group_id)
         return GroupAssignment(
-            heartbeat.member, heartbeat.serial, group_id, assigned, share, is_complete, "", is_outdated
+            heartbeat.member, heartbeat.serial, group_id, assigned, share, is_complete, "", is_outdated, expiry_s
         )
 
     def _knows_owners(self, group_id: str) -> bool:

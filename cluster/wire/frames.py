@@ -1101,6 +1101,8 @@ class GroupAssignment(Frame, frozen=True, array_like=True, tag=100, gc=False):
     """Why the request has failed, or ""."""
     is_outdated: bool = False
     """Whether another member has replaced the group's filter, so that this one gets no partitions."""
+    expires_s: int = 0
+    """How long the group is kept without members, or 0 if it has no partitions yet."""
 
 
 # Frames for MQTT connections only; SDK clients may not send them

@@ -64,7 +64,7 @@ class Positions:
         self._unsent_acks: list[int] = []  # those of them that this connection has yet to report
         self._unsent_refusals: list[int] = []
         self._unsent_waiting: list[int] = []  # refused positions whose window slots the broker has yet to free
-        self._delayed_refusals: dict[int, object] = {}  # a token for each refusal that is reported later
+        self.delayed_refusals: dict[int, object] = {}  # a token for each refusal that is reported later
         self._rejections: deque[tuple[int, str]] = deque(maxlen=window)  # the latest, with their reasons
         self._unsent_rejections: list[tuple[int, str]] = []  # those that are not yet reported on this connection
         self._handed_out: set[int] = set()  # outstanding, and handed to the application since their last arrival
@@ -99,7 +99,7 @@ class Positions:
         self._unsent_acks = sorted(self._acked_ahead)
         self._unsent_refusals.clear()  # the broker redelivers all outstanding notifications anyway
         self._unsent_waiting.clear()
-        self._delayed_refusals.clear()
+        self.delayed_refusals.clear()
         self._unsent_rejections = list(self._rejections)
 
     def arrived(self, position: int) -> bool:
@@ -201,14 +201,14 @@ class Positions:
         if self.is_pending(position):
             self._set_state(position, "refused")
             self.hand(position)
-            self._delayed_refusals[position] = token
+            self.delayed_refusals[position] = token
             if free_slot:
                 self._unsent_waiting.append(position)
             self.changed()
 
         def request() -> None:
-            if self._delayed_refusals.get(position) is token and self.over is None:
-                del self._delayed_refusals[position]
+            if self.delayed_refusals.get(position) is token and self.over is None:
+                del self.delayed_refusals[position]
                 self._unsent_refusals.append(position)
                 self.changed()
 
@@ -244,10 +244,10 @@ class Positions:
         self.queued -= state == "queued"
         self._handed_out.discard(position)
         self._unsent_handouts.discard(position)
-        if self.refused or self._requeued or self._delayed_refusals:
+        if self.refused or self._requeued or self.delayed_refusals:
             self.refused.discard(position)
             self._requeued.pop(position, None)
-            self._delayed_refusals.pop(position, None)
+            self.delayed_refusals.pop(position, None)
         if is_reported and self._outstanding and position > next(iter(self._outstanding)):  # above `upto`
             self._acked_ahead.add(position)
             self._unsent_acks.append(position)

@@ -247,15 +247,20 @@ class Member:
                 self._log_loss(f"partition {reader.number} has exceeded handling_time ({self._options.handling_s:g} s)")
             self._unopened.pop(reader.number, None)
             del self.readers[reader.number], self._draining[reader.number]
-            reader.close()
+            self._close(reader)
             self._released_s[reader.number] = now_s
         elif reader.is_revoked and reader.channel.is_open:
-            reader.close()
+            self._close(reader)
         elif not reader.connection.count and reader.channel.is_open:
             is_at_limit = reader.protocol.byes["too_many"] > 3
             if is_at_limit or now_s - reader.started_s > LEASE_S:  # the next reader has the client's latest addresses
                 code = "too_many" if is_at_limit else "unreachable"
                 reader.connection.stop(ConnectionLostError(reader.connection.trouble, reason_code=code))
+
+    def _close(self, reader: PartitionReader, code: str = "released") -> None:
+        if reader.delivery.positions is not None and reader.delivery.positions.delayed_refusals:
+            self._warn("a partition leaves this member, so the delays of its refused notifications end early")
+        reader.close(code)
 
     def _is_overdue(self, reader: PartitionReader, now_s: float) -> bool:
         """Return whether a draining partition has waited too long. Progress within one batch extends its time."""
@@ -380,6 +385,8 @@ class Member:
             self._end_lease()
         if reply.is_outdated:
             self._warn("another member has replaced the group's filter, so this one gets no more notifications")
+        if 0 < (expires_s := self._options.session.expires_s) < reply.expires_s:
+            self._warn(f"this member lowers `expires` for the whole group, from {reply.expires_s} s to {expires_s} s")
         self._lease_s, self._leased_on = self._sent_s + LEASE_S, self._sent_on
         for number in self.readers.keys() - reply.partitions:
             self._draining.setdefault(number, now_s)
@@ -425,7 +432,7 @@ class Member:
         readers, self.readers = self.readers, {}
         for reader in readers.values():
             self._count_drops(reader)
-            reader.close("closed")
+            self._close(reader, "closed")
         self._handed.clear()
         self._turns.clear()
         self._former.clear()

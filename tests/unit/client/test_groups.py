@@ -14,7 +14,7 @@ from actors.commands.status import group_lines
 from cluster.config import Config, Durable, Flow, config_from
 from cluster.errors import ConfigError, FilterError, PolicyError, RefusedError
 from cluster.language import F
-from cluster.messages import COORDINATOR_PEER, MATCHER, Peer
+from cluster.messages import COORDINATOR_PEER, MATCHER, Log, Peer
 from cluster.testing import LocalCluster
 from tests.support import manual
 from tests.support.cluster.faults import connection_points_of, crash, restart_coordinator, session_disks, stalled_lane
@@ -507,3 +507,28 @@ async def test_an_idle_member_is_not_taken_for_busy():
         taken = await drain(other, 3)
         assert 0 < len(taken) < 40
         assert numbers(taken + await drain(idle)) == list(range(40))
+
+
+@pytest.mark.parametrize(("options", "count"), [({"expires": 60}, 1), ({"expires": "8d"}, 0), ({}, 0)])
+@simulated
+async def test_a_member_that_lowers_the_expiry_is_warned_and_logged(caplog, monkeypatch, options, count):
+    logged = []
+    monkeypatch.setattr("cluster.coordinator.groups.Log", lambda text: logged.append(text) or Log(text))
+    async with LocalCluster() as local:
+        for given in ({"expires": "7d"}, options):
+            _, stream = await join(local, **given)
+            await asyncio.sleep(3)
+            await stream.close()
+        assert caplog.text.count("lowers `expires` for the whole group, from 604800 s to 60 s") == count
+        assert ["has lowered the expiry of group billing" in line for line in logged] == [True] * count
+
+
+@pytest.mark.parametrize("delay_s", [0, 120])
+@simulated
+async def test_a_member_warns_if_it_ends_the_delay_of_a_refusal(caplog, delay_s):
+    async with LocalCluster() as local:
+        _, stream = await join(local)
+        await publish(local, [1])
+        await (await anext(stream)).refuse(delay_s)
+        await stream.close()
+        assert ("refused notifications end early" in caplog.text) == bool(delay_s)
