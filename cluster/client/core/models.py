@@ -275,6 +275,19 @@ def _time_of(unix_s: float) -> datetime | float:
     return datetime.fromtimestamp(unix_s, UTC) if _EARLIEST.timestamp() <= unix_s < _LATEST.timestamp() else unix_s
 
 
+def _entries(key: str, flat: dict[str, Any], model: _Shape | None) -> dict[str, dict[str, Any]]:
+    """Return a dict's entries that begin with `key`. A key such as `10.0.0.1` ends where a model's field follows."""
+    fields = model.fields if model and not model.others else {}
+    if not fields or any(name in fields or fields.get(name.partition(".")[0]) for name in flat):
+        return {key: flat}
+    groups: dict[str, dict[str, Any]] = {}
+    for name, value in flat.items():
+        head, dot, rest = name.partition(".")
+        if dot:
+            groups.setdefault(f"{key}.{head}", {})[rest] = value
+    return {found: one for longer, group in groups.items() for found, one in _entries(longer, group, model).items()}
+
+
 def _nested(flat: dict[str, Any], shape: _Shape | None, seconds_max: float, absent: tuple[int, ...] = ()) -> Any:
     """Restore the nesting, and convert the times beyond `seconds_max` to datetimes.
 
@@ -293,7 +306,9 @@ def _nested(flat: dict[str, Any], shape: _Shape | None, seconds_max: float, abse
             value = _time_of(value)
         members[name] = value
     for name, group in groups.items():
-        members[name] = _nested(group, shape.fields.get(name, shape.others), seconds_max)
+        inner = shape.fields.get(name, shape.others)
+        entries = {} if name in shape.fields or shape.is_list else _entries(name, group, inner)
+        members |= {key: _nested(one, inner, seconds_max) for key, one in (entries or {name: group}).items()}
     for published, name in shape.renamed.items():
         if published in members and name not in members:
             members[name] = members.pop(published)

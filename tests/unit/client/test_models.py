@@ -8,6 +8,7 @@ import pickle
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from types import SimpleNamespace
 from typing import Any, Literal
 from uuid import UUID
 
@@ -20,6 +21,7 @@ import pytest
 
 from cluster.client.core.attributes import AttributePacker
 from cluster.client.core.models import decoder_of
+from cluster.client.decoding import Columns
 from cluster.errors import DecodeError, RejectedError, SessionError
 from cluster.testing import LocalCluster
 from cluster.wire.dead_letters import pending_letters
@@ -215,3 +217,20 @@ def test_columns_make_a_table_in_every_library():
             stream.decoded(Count).get(timeout_s=1)
         stream.close()
         assert not stream.take_columns(names=["t"])
+
+
+def test_a_dict_of_models_may_have_dots_in_its_keys():
+    host = make_dataclass("Host", [("load", float, 0)])
+    site = make_dataclass("Site", [("hosts", dict[str, host])])
+    sent = site({"10.0.0.1": host(0.9), "10.0.0.2": host(0.2), "a": host(1), "load.example": host(2)})
+    assert decoder_of(site)(msgspec.msgpack.decode(AttributePacker().pack(sent))) == sent
+    unknown_fields = {"hosts.a.load": 1, "hosts.a.disk.load": 2, "hosts.b.disk.free": 3}
+    assert decoder_of(site)(unknown_fields) == site({"a": host(1), "b": host()})
+
+
+def test_columns_with_text_among_numbers_make_the_tables_that_the_manual_describes():
+    columns = Columns([SimpleNamespace(attributes={"t": one}) for one in (20, "unavailable", 20.5)])
+    assert pl.DataFrame(columns, strict=False)["t"].to_list() == ["20.0", "unavailable", "20.5"]
+    assert pd.DataFrame(columns)["t"].tolist() == [20, "unavailable", 20.5]
+    with pytest.raises(pa.ArrowException):
+        pa.table(columns)
