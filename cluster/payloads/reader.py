@@ -549,6 +549,9 @@ class PayloadReader:
         meaning = message.meaning
         found, levels = collector.found, meaning.attributes | {"topic": message.topic}
         added: dict[str, Value] = {}
+        for name, level in meaning.attributes.items() if meaning.keeps_paths else ():  # a preset has chosen the names
+            if name in found and str(found[name]) != level:
+                self.losses.record_replaced(message.topic, name)
         if (mapping := meaning.mapping) is not None:
             for name in mapping.sources:
                 for path, value in mapping.candidates(name, levels, document, found, reading):

@@ -228,3 +228,11 @@ def test_a_mapped_position_keeps_its_hemisphere_and_minutes(lat, lon, position):
 
 def test_fiware_reads_ultralight_without_a_number(reader):
     assert reader.attributes("/ul/key/door/attrs", b"state|open")["state"] == "open"
+
+
+@pytest.mark.parametrize(("host", "count"), [(b"a", 0), (rb"a\,b", 1)])
+def test_a_level_that_replaces_a_different_value_is_logged_once(host, count):
+    reader = PayloadReader((PayloadRule(preset="telegraf"),))
+    for _ in range(2):
+        assert reader.attributes("telegraf/a/net", b"net,host=%s rx=1" % host)["host"] == "a"
+    assert ["has its own 'host'" in one for one in reader.losses.take_notices()] == [True] * count
