@@ -33,8 +33,10 @@ AHEAD_S: Final = 3_600  # by default, a timestamp that is further in the future 
 COUNTER_MAX: Final = 10**8
 """A smaller number in `time` is an uptime, a duration or the time of an unset clock, and no timestamp."""
 YEAR_1_S: Final = -62_135_596_800
-ARCHIVE_S: Final = (YEAR_1_S + COUNTER_MAX, -86_400)
-"""The valid times before COUNTER_MAX. The others are from an unset clock, which counts from the year 1 or 1970."""
+YEAR_1900_S: Final = -2_208_988_800
+ARCHIVES_S: Final = ((YEAR_1_S + COUNTER_MAX, YEAR_1900_S - 3 * 86_400), (YEAR_1900_S + COUNTER_MAX, -86_400))
+"""The valid times before COUNTER_MAX. The others are from an unset clock, which counts from the year 1, from 1970, or
+from about 1900, as in NTP, C's `struct tm` and OLE."""
 
 _DAY = r"\d{4}[-/.]\d\d?[-/.]\d\d?|\d{8}"
 _CLOCK = r"\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?|\d{6}(?:[.,]\d+)?|\d{4}|\d\d"
@@ -73,7 +75,8 @@ def reading_time_s(
     ):
         device_s = seconds_at(timestamp)
         if device_s is not None and (
-            COUNTER_MAX <= device_s <= accepted_s + ahead_s or ARCHIVE_S[0] <= device_s <= ARCHIVE_S[1]
+            COUNTER_MAX <= device_s <= accepted_s + ahead_s
+            or any(first <= device_s <= last for first, last in ARCHIVES_S)
         ):
             return device_s
     sent_s = first_accepted_s(attributes, accepted_s) or accepted_s

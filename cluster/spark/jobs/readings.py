@@ -16,7 +16,7 @@ from pyspark.sql import functions as F
 
 from cluster.helpers.timestamps import EARLIEST
 from cluster.payloads.reading_time import (
-    ARCHIVE_S,
+    ARCHIVES_S,
     COUNTER_MAX,
     EDGE_TIME,
     OFFSET_MAX_S,
@@ -89,7 +89,9 @@ def own_time(columns: ReadingColumns) -> Column:
     integer, real = F.col("integers")[columns.time], F.col("numbers")[columns.time]
     micros = F.coalesce(_micros(integer), _micros(F.coalesce(real, unix_number)), F.when(unix_number.isNull(), parsed))
     usual = usual_time(number(F.lit(columns.time)), F.col("strings")[columns.time])
-    is_valid = micros.between(COUNTER_MAX * 10**6, YEAR_9999_US) | micros.between(*(one * 10**6 for one in ARCHIVE_S))
+    is_valid = micros.between(COUNTER_MAX * 10**6, YEAR_9999_US)
+    for first_s, last_s in ARCHIVES_S:
+        is_valid |= micros.between(first_s * 10**6, last_s * 10**6)
     return F.coalesce(usual, F.timestamp_micros(F.when(is_valid, micros)))
 
 

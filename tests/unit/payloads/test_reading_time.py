@@ -14,3 +14,8 @@ from tests.support.sinks import notification
 def test_sinks_and_the_map_agree(attributes, age_s):
     (reading,) = readings_of(attributes | {"temp": 1}, ReadingColumns(), NOW)
     assert reading.time_s == time_of(notification(time_us=NOW * 10**6, **attributes)) == NOW - age_s
+
+
+@pytest.mark.parametrize("time", ["1970-01-01T00:00:03Z", "1900-01-01T00:00:03Z", "1899-12-30 00:00", -2_208_988_800])
+def test_an_unset_clock_dates_no_reading(time):
+    assert time_of(notification(time_us=NOW * 10**6, time=time)) == NOW
