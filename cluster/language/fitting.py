@@ -146,17 +146,22 @@ class Misfit(msgspec.Struct, frozen=True):
     """A similar observed attribute name to suggest, the path of a list such as `tags.*`, or ""."""
 
     def __str__(self) -> str:
-        name, count = name_text(self.attribute), f"{self.readings:,}"
+        name, count = _visible(self.attribute), f"{self.readings:,}"
         if not self.having:
             subject = f"of {count} readings none has" if self.readings > 1 else "the only reading has no"
             described = f"{subject} {name}"
             if is_path(self.alike):
                 return f"{described}. To test the list, write {expression_text(Element('any', self.alike))}"
-            return f"{described}. Did you mean {name_text(self.alike)}?" if self.alike else described
+            return f"{described}. Did you mean {_visible(self.alike)}?" if self.alike else described
         if not self.wanted:
             return f"all of {count} readings have {name}, and the filter asks for those without it"
         where = f"all of {count} readings" if self.having == self.readings else f"all {self.having:,} readings with it"
         return f"{name} is {' or '.join(self.found)} in {where}, and the filter asks for {' or '.join(self.wanted)}"
+
+
+def _visible(name: str) -> str:
+    """Format a name, with the code of each character that cannot be seen, such as a no-break space."""
+    return "".join(one if one.isprintable() else f"<U+{ord(one):04X}>" for one in name_text(name))
 
 
 class Fit(NamedTuple):

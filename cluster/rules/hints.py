@@ -11,6 +11,7 @@ import difflib
 import math
 from collections.abc import Collection, Iterator
 from fractions import Fraction
+from itertools import combinations
 
 from cluster.errors import FilterError
 from cluster.language import tree
@@ -30,6 +31,7 @@ from cluster.language.expression import (
     NotTrue,
     Placed,
     PresentValue,
+    Quantified,
     RuleFunction,
     Tested,
     ValueNode,
@@ -41,7 +43,7 @@ from cluster.language.limits import WIDEST_LIMITS
 from cluster.language.normalise import normal_form
 from cluster.language.patterns import MATCHES, topic_pattern_fault
 from cluster.language.printer import expression_text, literal_text, name_text, text_of
-from cluster.language.terms import condition_of, tested_term, tree_of_condition
+from cluster.language.terms import condition_of, term_of, tested_term, tree_of_condition
 from cluster.language.text import template_of_text
 from cluster.language.tree import Comparison, Membership, StringMatch, Tree
 from cluster.rules.expression import Aggregate, HowMany, LastTold, LastValue
@@ -64,9 +66,25 @@ def subscription_hints(text: str, conditions: Collection[str] | None = None) -> 
     if rule is not None:
         tests += (rule.when, rule.until, rule.only, rule.urgent)
     hints += (hint for test in tests if test is not None for node in walk(test) if (hint := _computation_hint(node)))
+    conjunctions: list[list[Node]] = [
+        [term_of(name).node for one in node.operands if isinstance(one, tree.Predicate) and (name := tested_term(one))]
+        for node, _ in tree.walk(filter)
+        if isinstance(node, tree.And)
+    ]
+    conjunctions += ([*one.operands] for test in tests if test for one in walk(test) if isinstance(one, AllOf))
+    hints += (hint for one in conjunctions if (hint := _elements_hint(one)))
     if rule is not None and (hint := never_true(rule) or _stuck_alarm(widest(filter), rule)):
         hints.append(hint)
     return hints
+
+
+def _elements_hint(operands: list[Node]) -> str:
+    """Return a hint if a conjunction tests two fields of a list's objects with `any`. Otherwise ""."""
+    paths = {one.element.path for one in operands if isinstance(one, Quantified) and one.element.quantifier == "any"}
+    for first, second in combinations(sorted(paths), 2):
+        if first.partition("*")[0] == second.partition("*")[0]:
+            return f"any({first}) and any({second}) can be true for different elements of the list"
+    return ""
 
 
 def _computation_hint(node: Node) -> str:

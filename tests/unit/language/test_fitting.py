@@ -31,6 +31,7 @@ def seen_of(readings: list[dict[str, Any]]) -> Seen:
         ("no2 > 4000", CITY, True, ""),
         ("n02 > 40", CITY, False, "of 410 readings none has n02. Did you mean no2?"),
         ("NO2 > 40 and lat > 1", CITY, False, "of 410 readings none has NO2. Did you mean no2?"),
+        ("`a b` > 1", [{"a\xa0b": 2}], False, "the only reading has no `a b`. Did you mean `a<U+00A0>b`?"),
         ("ozone > 40", CITY, False, "of 410 readings none has ozone"),
         ("`o 3` > 40", CITY[:1], False, "the only reading has no `o 3`"),
         ("no2 > 40", TEXT, False, "no2 is text in all of 1,410 readings, and the filter asks for a number"),

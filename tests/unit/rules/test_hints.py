@@ -97,3 +97,19 @@ def test_what_can_never_work_gets_one_hint(text, hint) -> None:
 )
 def test_what_can_work_gets_no_hint(text) -> None:
     assert subscription_hints(text, ["warm"]) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "count"),
+    [
+        ('any(p.*.name) == "boiler" and x > 1 and any(p.*.value) > 90', 1),
+        ('exists k then when any(p.*.name) == "boiler" and any(p.*.value) > 90 per k', 1),
+        ('any(p.*.name) == "boiler" or any(p.*.value) > 90', 0),
+        ('any(p.*.name) == "boiler" and all(p.*.value) > 90', 0),
+        ('any(p.*.name) == "boiler" and any(q.*.value) > 90', 0),
+        ('any(tags) == "a" and any(tags) == "b"', 0),
+    ],
+)
+def test_two_fields_of_a_list_may_match_in_different_elements(text, count) -> None:
+    hint = "any(p.*.name) and any(p.*.value) can be true for different elements of the list"
+    assert subscription_hints(text) == [hint] * count
