@@ -26,6 +26,7 @@ class TlsFiles(Settings, frozen=True):
     certificate: The server certificate, followed by any intermediate certificates.
     key: The certificate's private key. The file must have mode 0600.
     client_ca: CA certificates. A client with a certificate issued by one of them can log in without a password.
+    The ports of `web` and `ngsi` ignore it.
     client_crl: The certificate revocation lists of those CAs. A revoked client certificate is refused.
     tickets: Whether SDK and MQTT clients get session tickets, with which they can resume TLS. HTTP clients get none.
     """
@@ -62,8 +63,8 @@ class ListeningPort(Settings, frozen=True):
 class ClientPort(ListeningPort, frozen=True):
     """The port for SDK clients.
 
-    host: The address that connection points listen on. A non-loopback address requires `users` and `tls`, or
-    `insecure`.
+    host: The address that connection points listen on. `*` means all IPv4 and IPv6 addresses. A non-loopback address
+    requires `users` and `tls`, or `insecure`, and gets an MQTT port only with `mqtt.port`.
     port: The port that the connection points listen on; see `shared`. 0 picks any free port.
     tls: `{certificate: FILE, key: FILE}` enables TLS. Add `client_ca: FILE` to let clients log in with a certificate
     issued by those CAs. Paths are relative to the configuration file. The files must exist on every machine that runs a

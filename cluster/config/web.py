@@ -15,6 +15,11 @@ _Word = Annotated[str, Meta(min_length=1, max_length=40)]
 class WebReadings(Settings, frozen=True):
     """The attribute names that the map reads from a publication, and the time zone in which it shows times.
 
+    station: The attribute that identifies a station.
+    quantity: The attribute that names a reading's quantity, if it has one.
+    time: The attribute with the device's timestamp.
+    latitude, longitude: The attribute with this coordinate, in degrees.
+    timezone: An IANA time zone, such as `Europe/Madrid`.
     time_published: true makes the history date a reading without a timestamp by the clock of the SDK that published it.
     """
 
@@ -28,7 +33,10 @@ class WebReadings(Settings, frozen=True):
 
 
 class WebHistory(Settings, frozen=True):
-    """The history behind the web page's charts. raw_days: number of days for which individual readings are kept."""
+    """The history behind the web page's charts.
+
+    raw_days: The number of days for which individual readings are kept.
+    """
 
     raw_days: Positive = 31
 

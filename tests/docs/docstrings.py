@@ -65,7 +65,7 @@ def described(kind) -> tuple[str, dict[str, str]]:
         node = definition(base)
         summary, *entries = ENTRY.split(ast.get_docstring(node) or "")
         for names, text in zip(entries[::2], entries[1::2], strict=True):
-            if all(name in inspect.get_annotations(base) for name in names.split(", ")):
+            if all(any(name in inspect.get_annotations(one) for one in base.__mro__) for name in names.split(", ")):
                 fields |= dict.fromkeys(names.split(", "), one_line(text))
             else:
                 summary += f"{names}: {text}"

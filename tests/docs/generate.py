@@ -25,10 +25,9 @@ from actors.edge.settings import EdgeSettings
 from autoscaler.policy import ConnectionCount, LayerPolicies, LayerPolicy, MatcherPolicy, ScalingPolicy, SplitMerge
 from bench import headlines
 from cluster import sdk
-from cluster.config import Settings
+from cluster.config import Config, Settings
 from cluster.config.pipeline import PipelineSettings
 from cluster.config.sinks import Sink
-from cluster.config.web import WebPush
 from cluster.messages import COORDINATOR
 from cluster.metrics.catalogue import METRICS, PREFIX, SLICE_LABELS
 from cluster.uplink.privacy.settings import PrivacySettings
@@ -52,7 +51,16 @@ CLIENT_HAS_ENDED = "\n* `ConnectionLostError`: The client has ended."
 """The introduction of the Python API says this once, for all methods."""
 
 
+OWN_SECTIONS = ("sinks", "pipeline")
+"""The top-level keys whose defaults are empty, but which get a section."""
+
+
+def _entry_path(section, field):
+    return f"{section}.{field.name}".lstrip(".") + ".NAME" * (typing.get_origin(field.type) is dict)
+
+
 def configuration():
+    seen = {}
     for section in sections():
         yield f"## {section.key or 'Top level'}"
         yield section.meaning if section.key else ""
@@ -61,8 +69,11 @@ def configuration():
             for one in section.settings
         ]
         yield table(("key", "default", "description"), rows)
-        if section.key == "web":  # its `push` is null by default, and so is not among the sections
-            yield from _keys("web.push", WebPush, {})
+        holder = getattr(Config(), section.key) if section.key else Config()
+        for field in msgspec.structs.fields(holder):
+            if section.key or not (isinstance(getattr(holder, field.name), Settings) or field.name in OWN_SECTIONS):
+                for inner in _nested(field.type):
+                    yield from _keys(_entry_path(section.key, field), inner, seen)
     yield "## sinks"
     yield from _keys("sinks.NAME", Sink, {})
     _, *pipeline = _keys("pipeline", PipelineSettings, {})  # Its first heading would repeat the section's.

@@ -1,11 +1,13 @@
 """The generated reference pages agree with the source."""
 
 import re
+import typing
 
 import msgspec
 import pytest
 
 from cluster import sdk
+from cluster.config import Config
 from tests.docs.docstrings import described, markdown
 from tests.docs.generate import (
     HEADLINE_PAGES,
@@ -104,3 +106,15 @@ def test_docstrings_become_markdown():
     assert (
         markdown(docstring) == "Do it.\n\n```text\ndo(1)\n```\n\n**Args:**\n\n* `a`: The first one.\n* `b`: The second."
     )
+
+
+def test_every_key_of_the_configuration_has_a_row():
+    def classes(kind):
+        if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
+            yield kind
+            yield from (one for field in msgspec.structs.fields(kind) for one in classes(field.type))
+        yield from (one for argument in typing.get_args(kind) for one in classes(argument))
+
+    tables = [set(re.findall(r"^\| `(\w+)` ", part, re.MULTILINE)) for part in PAGES["reference/configuration.md"]()]
+    sections = set(classes(Config)) - {Config}
+    assert not [kind for kind in sections if set(kind.__struct_fields__) not in tables]
